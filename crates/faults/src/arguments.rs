@@ -211,6 +211,10 @@ pub(crate) enum Figure {
     Deletes,
     /// Adding a node to the ring while clients send requests
     Ring,
+    /// Latency, bytes on a link and throughput with three regions
+    Regions,
+    /// Catching up after a whole region has missed as many writes as there are keys
+    Dark,
 }
 
 /// The output format.

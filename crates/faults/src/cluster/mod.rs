@@ -188,6 +188,16 @@ impl Cluster {
         Arc::clone(&self.pids)
     }
 
+    /// The process ID of a node, or 0 if it is down.
+    pub(crate) fn pid(&self, index: usize) -> u32 {
+        self.pids[index].load(Ordering::Relaxed)
+    }
+
+    /// Gives a node a further option, from its next start on.
+    pub(crate) fn set_option(&mut self, index: usize, name: &str, value: &str) {
+        self.nodes[index].arguments.push(format!("--{name}={value}"));
+    }
+
     /// The URL of each node for clients.
     pub(crate) fn urls(&self) -> Vec<String> {
         self.nodes.iter().map(|node| format!("http://{}", node.http)).collect()

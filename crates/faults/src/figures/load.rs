@@ -175,6 +175,15 @@ impl Foreground {
         Ok(())
     }
 
+    /// As [`Foreground::run`], for a given time.
+    pub(super) async fn run_for(&self, urls: &[String], length: Duration) -> Result<(), Trouble> {
+        let stop = async {
+            tokio::time::sleep(length).await;
+            self.stop();
+        };
+        tokio::join!(self.run(urls), stop).0
+    }
+
     async fn send(&self, client: &Client, number: u64) -> Result<(), Error> {
         let Requests {
             name,

@@ -6,6 +6,7 @@ mod load;
 mod measured;
 mod probe;
 mod refill;
+mod regions;
 mod ring;
 mod store;
 
@@ -77,6 +78,12 @@ async fn measure(arguments: &Figures, home: &Path) -> Result<Measured, Trouble> 
     if is_asked(Figure::Ring) {
         ring::measure(arguments, home, &mut measured).await?;
     }
+    if is_asked(Figure::Regions) {
+        regions::three(arguments, home, &mut measured).await?;
+    }
+    if is_asked(Figure::Dark) {
+        regions::dark(arguments, home, &mut measured).await?;
+    }
     Ok(measured)
 }
 
@@ -88,7 +95,10 @@ struct Stage {
 
 impl Stage {
     async fn new(arguments: &Figures, directory: &Path) -> Result<Stage, Trouble> {
-        let mut cluster = Cluster::plain(&arguments.tested.annulus, directory, NODES)?;
+        Stage::start(Cluster::plain(&arguments.tested.annulus, directory, NODES)?).await
+    }
+
+    async fn start(mut cluster: Cluster) -> Result<Stage, Trouble> {
         cluster.restore()?;
         await_ready(&mut cluster).await?;
         let probe = Probe::new(&cluster.urls())?;

@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use annulus_client::Options;
@@ -37,12 +36,8 @@ pub(super) async fn measure(arguments: &Figures, home: &Path, measured: &mut Mea
         options: Options::default(),
     };
     let quiet = Foreground::new(arguments.rate, requests.clone());
-    let (urls, length) = (stage.others(), quiet_time(objects));
-    let stop = async {
-        tokio::time::sleep(length).await;
-        quiet.stop();
-    };
-    tokio::join!(quiet.run(&urls), stop).0?;
+    let urls = stage.others();
+    quiet.run_for(&urls, quiet_time(objects)).await?;
     stage.rest().await?;
     wipe(&mut stage).await?;
     let busy = Foreground::new(arguments.rate, requests);
@@ -107,7 +102,7 @@ async fn wipe(stage: &mut Stage) -> Result<(), Trouble> {
 }
 
 async fn refill(stage: &Stage, objects: u64) -> Result<Refilled, Trouble> {
-    let process = stage.cluster.pids()[VICTIM].load(Ordering::Relaxed);
+    let process = stage.cluster.pid(VICTIM);
     let (linked, cpu, busy) = (Instant::now(), cpu_seconds(process), busy_seconds(process));
     stage.probe.until_recovered(objects as f64 * 0.99).await?;
     let seconds = linked.elapsed().as_secs_f64();
