@@ -133,7 +133,18 @@ impl Reader {
     }
 
     /// Reads a varint, which must have its shortest form.
+    #[inline]
     pub fn varint(&mut self, what: &'static str) -> Result<u64, DecodeError> {
+        match self.data.get(self.at) {
+            Some(&byte) if byte < 0x80 => {
+                self.at += 1;
+                Ok(byte.into())
+            }
+            _ => self.long_varint(what),
+        }
+    }
+
+    fn long_varint(&mut self, what: &'static str) -> Result<u64, DecodeError> {
         let mut value = 0u64;
         for (index, &byte) in self.data[self.at..].iter().take(MAX_VARINT_BYTES).enumerate() {
             let group = u64::from(byte & 0x7f);
@@ -157,6 +168,7 @@ impl Reader {
 
     /// Reads the number of items that follow, each at least `least_bytes` long. The result is safe to use as a
     /// capacity, because it is checked against the remaining input.
+    #[inline]
     pub fn count(&mut self, least_bytes: usize, what: &'static str) -> Result<usize, DecodeError> {
         let count = self.varint(what)?;
         match usize::try_from(count) {
@@ -179,6 +191,13 @@ impl Reader {
     pub fn bytes(&mut self, what: &'static str) -> Result<Bytes, DecodeError> {
         let length = self.count(1, what)?;
         self.take(length, what)
+    }
+
+    /// Skips a length-prefixed byte string.
+    #[inline]
+    pub fn skip_bytes(&mut self, what: &'static str) -> Result<(), DecodeError> {
+        self.at += self.count(1, what)?;
+        Ok(())
     }
 
     /// Reads a length-prefixed UTF-8 string.

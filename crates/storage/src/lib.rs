@@ -38,7 +38,6 @@ pub use hints::{DEFAULT_HINT_LIMIT_BYTES, Hint, HintCount, HintError, OverdueHin
 pub use history::DEFAULT_HISTORY_BYTES;
 pub use index::Page;
 pub use log::{Done, LogBatch, LogEntry};
-pub use log_index::LogLength;
 pub use replica::{
     Applied, ApplyError, Brings, DEFAULT_LOG_LIMIT, Expiring, LayoutError, LogPosition, LoggedChange, LoggedChanges,
     MAX_COUNTER, Replica, ReplicaSize, Scrubbed, StreamRequest, Streamed, StreamedPart, Supplied, Supply, Volume,

@@ -211,6 +211,23 @@ pub(crate) fn read_batch(engine: &impl Engine, number: u64) -> Result<Option<Log
     frame.map(|frame| read(&key, &frame)).transpose()
 }
 
+/// Reads the entries of one batch that concern a partition, without [`LogEntry::done`]. `None` if its record is gone.
+pub(crate) fn read_entries(
+    engine: &impl Engine,
+    number: u64,
+    partition: PartitionId,
+) -> Result<Option<Vec<LogEntry>>, EngineError> {
+    let key = key(number);
+    let Some(frame) = engine.get(Space::Log, &key)? else {
+        return Ok(None);
+    };
+    let mut reader = Reader::new(record::open(Space::Log, &key, frame)?);
+    let entries = decode_entries(&mut reader, |of| of.contains(partition));
+    entries
+        .map(Some)
+        .map_err(|error| record::damaged(Space::Log, &key, error.to_string()))
+}
+
 fn read(key: &[u8], frame: &[u8]) -> Result<LogBatch, EngineError> {
     let payload = record::open(Space::Log, key, Bytes::copy_from_slice(frame))?;
     let number = key
@@ -219,7 +236,7 @@ fn read(key: &[u8], frame: &[u8]) -> Result<LogBatch, EngineError> {
     record::decode(Space::Log, key, payload, |reader| {
         let mut batch = LogBatch {
             number: u64::from_be_bytes(number),
-            entries: decode_entries(reader)?,
+            entries: decode_entries(reader, |_| true)?,
             joined: decode_joined(reader)?,
             unnamed: Vec::new(),
             fingerprint_changes: decode_changes(reader)?,
@@ -261,17 +278,32 @@ fn decode_joined(reader: &mut Reader) -> Result<Vec<(PartitionId, CausalContext)
     joined.collect()
 }
 
-fn decode_entries(reader: &mut Reader) -> Result<Vec<LogEntry>, DecodeError> {
+fn decode_entries(reader: &mut Reader, is_wanted: impl Fn(PartitionId) -> bool) -> Result<Vec<LogEntry>, DecodeError> {
     let count = reader.count(2, "actors")?;
     let actors = (0..count)
         .map(|_| Actor::decode(reader))
         .collect::<Result<Vec<_>, _>>()?;
     let count = reader.count(6, "log entries")?;
-    (0..count).map(|_| decode_entry(reader, &actors)).collect()
+    let mut entries = Vec::new();
+    for _ in 0..count {
+        let partition = read_partition(reader)?;
+        if is_wanted(partition) {
+            entries.push(decode_entry(reader, partition, &actors)?);
+        } else {
+            skip_entry(reader)?;
+        }
+    }
+    Ok(entries)
 }
 
-fn decode_entry(reader: &mut Reader, actors: &[Actor]) -> Result<LogEntry, DecodeError> {
-    let partition = read_partition(reader)?;
+fn skip_entry(reader: &mut Reader) -> Result<(), DecodeError> {
+    for what in ["actor", "counter", "counter"] {
+        reader.varint(what)?;
+    }
+    reader.skip_bytes("key")
+}
+
+fn decode_entry(reader: &mut Reader, partition: PartitionId, actors: &[Actor]) -> Result<LogEntry, DecodeError> {
     let actor = reader.varint("actor")?;
     let actor = usize::try_from(actor).ok().and_then(|actor| actors.get(actor));
     let actor = *actor.ok_or_else(|| reader.malformed("actor"))?;

@@ -4,28 +4,32 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use annulus_causality::{Actor, CausalContext, Dot};
+use annulus_causality::{Actor, CausalContext};
 use annulus_ring::{PartitionId, Partitions};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::batch_set::BatchSet;
+use crate::log::LogEntry;
 
 /// The batch that names the dots `start..=end` of an actor.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     end: u64,
     batch: u64,
+    key: KeyHash,
+}
+
+/// Stands for the key of a log entry. Different keys may have the same hash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct KeyHash(u64);
+
+impl KeyHash {
+    pub(crate) fn of(scope: &[u8]) -> KeyHash {
+        KeyHash(xxh3_64(scope))
+    }
 }
 
 type Places = BTreeMap<(Actor, u64), Place>;
-
-/// The length of a partition's log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LogLength {
-    /// Entries with dots that some owner may lack.
-    pub entries: usize,
-    /// The batch of the oldest such entry; 0 if there is none.
-    pub oldest_batch: u64,
-}
 
 #[derive(Debug, Default)]
 pub(crate) struct LogIndex {
@@ -39,26 +43,18 @@ pub(crate) struct LogIndex {
     entries: usize,
 }
 
-/// The batches that name some missing dots.
-#[derive(Debug, Default)]
-pub(crate) struct Named {
-    /// The batches, in order, and the missing dots that each names.
-    pub(crate) batches: BTreeMap<u64, CausalContext>,
-    /// Whether they name all missing dots.
-    pub(crate) is_complete: bool,
-}
-
 impl LogIndex {
-    pub(crate) fn insert(&mut self, partition: PartitionId, actor: Actor, counters: RangeInclusive<u64>, batch: u64) {
+    pub(crate) fn insert(&mut self, partition: PartitionId, entry: &LogEntry, batch: u64) {
         let place = Place {
-            end: *counters.end(),
+            end: *entry.counters.end(),
             batch,
+            key: KeyHash::of(&entry.scope),
         };
         // Count the new entry before releasing the former one. If both belong to this batch, the batch must not become free in between.
         *self.needed.entry(batch).or_default() += 1;
         self.entries += 1;
         let places = self.partitions.entry(partition).or_default();
-        if let Some(former) = places.insert((actor, *counters.start()), place) {
+        if let Some(former) = places.insert((entry.actor, *entry.counters.start()), place) {
             self.release_entry(former.batch);
         }
     }
@@ -70,22 +66,19 @@ impl LogIndex {
         }
     }
 
-    /// Drops the entries whose dots all owners have. `everywhere` contains these dots.
+    /// Drops the entries whose dots all owners have. `everywhere` contains these dots. It does not visit the other entries,
+    /// of which there are many while an owner is away.
     pub(crate) fn release(&mut self, partition: PartitionId, everywhere: &CausalContext) {
         let Some(mut places) = self.partitions.remove(&partition) else {
             return;
         };
-        places.retain(|(actor, start), place| {
-            let covered = if *start == place.end {
-                everywhere.contains(Dot::new(*actor, *start))
-            } else {
-                is_covered(*actor, *start..=place.end, everywhere)
-            };
-            if covered {
+        for span in everywhere.spans() {
+            let (first, last) = span.dots().into_inner();
+            let within = (first.actor, first.counter)..=(last.actor, last.counter);
+            for (_, place) in places.extract_if(within, |_, place| place.end <= last.counter) {
                 self.release_entry(place.batch);
             }
-            !covered
-        });
+        }
         if !places.is_empty() {
             self.partitions.insert(partition, places);
         }
@@ -135,27 +128,29 @@ impl LogIndex {
         }
     }
 
-    pub(crate) fn find(&self, partition: PartitionId, missing: &CausalContext) -> Named {
-        let mut batches = BTreeMap::<u64, CausalContext>::new();
-        let mut found = CausalContext::new();
-        let places = self.partitions.get(&partition);
-        for (actor, counters) in missing.open_ranges() {
-            let (start, end) = (*counters.start(), *counters.end());
-            let places = places.into_iter().flat_map(|places| {
-                let before = places.range(..(actor, start)).next_back();
-                let before = before.filter(|((of, _), place)| *of == actor && place.end >= start);
-                before.into_iter().chain(places.range((actor, start)..=(actor, end)))
-            });
-            for ((_, first), place) in places {
-                let counters = start.max(*first)..=end.min(place.end);
-                found.insert_range(actor, counters.clone());
-                batches.entry(place.batch).or_default().insert_range(actor, counters);
+    /// The batch and the key of each entry that names some of the missing dots, oldest first. `None` if the log does not name all of them.
+    pub(crate) fn find(&self, partition: PartitionId, missing: &CausalContext) -> Option<Vec<(u64, KeyHash)>> {
+        let mut named = Vec::new();
+        for span in missing.spans() {
+            let places = self.partitions.get(&partition).filter(|_| !span.is_closed())?;
+            let actor = span.dots().start().actor;
+            let (start, end) = span.counters.into_inner();
+            let before = places.range(..(actor, start)).next_back();
+            let before = before.filter(|((of, _), place)| *of == actor && place.end >= start);
+            let mut found_to = start - 1;
+            for ((_, first), place) in before.into_iter().chain(places.range((actor, start)..=(actor, end))) {
+                if first.saturating_sub(1) > found_to {
+                    return None;
+                }
+                found_to = found_to.max(place.end);
+                named.push((place.batch, place.key));
+            }
+            if found_to < end {
+                return None;
             }
         }
-        Named {
-            batches,
-            is_complete: missing.is_subset(&found),
-        }
+        named.sort_by_key(|(batch, _)| *batch);
+        Some(named)
     }
 
     /// The first batch that names the beginning of one of these ranges. `None` if one of the beginnings is no longer named.
@@ -194,17 +189,8 @@ impl LogIndex {
         self.needed.keys().next().copied()
     }
 
-    pub(crate) fn length(&self, partition: PartitionId) -> LogLength {
-        let places = self.partitions.get(&partition);
-        LogLength {
-            entries: places.map_or(0, BTreeMap::len),
-            oldest_batch: places
-                .into_iter()
-                .flat_map(BTreeMap::values)
-                .map(|place| place.batch)
-                .min()
-                .unwrap_or(0),
-        }
+    pub(crate) fn length(&self, partition: PartitionId) -> usize {
+        self.partitions.get(&partition).map_or(0, BTreeMap::len)
     }
 
     /// The number of batches up to `trimmed_to` whose records can be deleted, and of those that need a checkpoint first.
@@ -230,10 +216,4 @@ impl LogIndex {
     pub(crate) fn reset(&mut self) {
         *self = LogIndex::default();
     }
-}
-
-fn is_covered(actor: Actor, counters: RangeInclusive<u64>, by: &CausalContext) -> bool {
-    let mut dots = CausalContext::new();
-    dots.insert_range(actor, counters);
-    dots.is_subset(by)
 }

@@ -13,6 +13,7 @@ mod known_ranges;
 mod layout;
 mod named;
 mod recovery;
+mod supply;
 mod volume;
 
 use std::borrow::Cow;
@@ -53,7 +54,7 @@ use crate::staged::Staged;
 /// At a million writes a second, an actor reaches it after 146,000 years.
 pub const MAX_COUNTER: u64 = 1 << 62;
 
-/// Default limit of log entries kept for owners that are missing them. An entry takes about 60 bytes on disk and as much in
+/// Default limit of log entries kept for owners that are missing them. An entry takes about 60 bytes on disk and 90 in
 /// memory. Above the limit the oldest entries are dropped, and owners that need them receive whole partitions.
 pub const DEFAULT_LOG_LIMIT: usize = 1_000_000;
 
@@ -303,7 +304,7 @@ impl<E: Engine> Replica<E> {
                 for partition in partitions.overlapping(entry.partition) {
                     // A partition without a clock was forgotten. No owner would release its entries.
                     if batch.number > checkpoint || !clocks.get(partition).is_empty() {
-                        log_index.insert(partition, entry.actor, entry.counters.clone(), batch.number);
+                        log_index.insert(partition, entry, batch.number);
                     }
                 }
             }

@@ -6,7 +6,7 @@ use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Times
 use annulus_ring::{Address, Bucket, Key, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, Space};
-use annulus_storage::{Engine as _, Replica, StreamRequest, StreamedPart};
+use annulus_storage::{Engine as _, Replica, StreamRequest, StreamedPart, Supply};
 use bytes::Bytes;
 
 fn dot(node: u64, counter: u64) -> Dot {
@@ -279,4 +279,35 @@ fn a_write_survives_while_other_partitions_are_discarded() {
         .unwrap();
     assert_eq!(replica.read(&kept).unwrap().versions().len(), 1);
     assert_eq!(replica.read(&given_away).unwrap().versions().len(), 0);
+}
+
+#[test]
+fn a_long_log_sends_each_key_once_however_often_it_was_written() {
+    let partition = address_of("k").partition;
+    let all = (0..).map(|number: u32| address_of(&format!("x{number}")));
+    let addresses: Vec<Address> = all
+        .filter(|address| address.partition == partition)
+        .take(1500)
+        .collect();
+    let (mut sender, mut receiver) = (replica(), replica());
+    for (counter, address) in (1..=3 * addresses.len() as u64).zip(addresses.iter().cycle()) {
+        let version = Version::new(counter.to_string().into(), None, Vec::new(), Timestamp::default(), None);
+        let (known, dot) = (sender.read(address).unwrap(), dot(1, counter));
+        let put = known.write(dot, Some(version), None, ConflictPolicy::Siblings);
+        sender.apply(address, put, &[dot].into_iter().collect()).unwrap();
+        if counter % 10 == 0 {
+            sender.commit().unwrap();
+        }
+    }
+    let mut sent = 0;
+    while receiver.clock(partition) != sender.clock(partition) {
+        let Supply::Objects { clock, objects, .. } = sender.supply(partition, receiver.clock(partition), 8000).unwrap()
+        else {
+            panic!("the log names all writes");
+        };
+        sent += objects.len();
+        receiver.apply_supply(partition, &clock, objects).unwrap();
+    }
+    assert_eq!(sent, addresses.len());
+    assert_eq!(receiver.fingerprints(partition), sender.fingerprints(partition));
 }

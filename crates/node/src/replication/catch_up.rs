@@ -19,7 +19,7 @@ use annulus_coordinator::Place;
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{ClockRange, Message, PartitionClock, SUB_RANGES, Want};
 use annulus_ring::{NodeId, PartitionId, Partitions, Placement};
-use annulus_storage::{LogLength, clock_hash};
+use annulus_storage::clock_hash;
 
 use self::covers::Covers;
 pub(crate) use self::lag::count_writes;
@@ -146,7 +146,7 @@ pub(crate) struct CatchUp {
     next_request: u64,
     /// The hash of this node's clock, and what was left of the log, when the log of each partition was last released. Missing if a peer's
     /// clock has changed since then.
-    released: BTreeMap<PartitionId, (u64, LogLength)>,
+    released: BTreeMap<PartitionId, (u64, usize)>,
     /// Since when some owner may need the log of a partition.
     needed_since: BTreeMap<PartitionId, Instant>,
     /// How many writes this node had stored at the last round.
@@ -605,7 +605,7 @@ impl CatchUp {
         // This is called for every partition once a second. Usually nothing has changed since the last time.
         let log = core.replica.log_length(partition);
         let state = core.replica.clock_hash(partition);
-        if log.entries == 0 || self.released.get(&partition) == Some(&(state, log)) {
+        if log == 0 || self.released.get(&partition) == Some(&(state, log)) {
             return;
         }
         let clock = core.replica.clock(partition);

@@ -12,20 +12,15 @@ use annulus_ring::{Address, PartitionId};
 use bytes::Bytes;
 
 use super::keys::address_of;
-use super::{
-    ApplyError, Brought, Replica, SCOPE_OFFSET, check_clock, check_plausible, object_key, parse_scope, position_of,
-};
+use super::{ApplyError, Brought, Replica, SCOPE_OFFSET, check_clock, check_plausible, object_key, position_of};
 use crate::engine::{Engine, EngineError, Space};
 use crate::fingerprint::{self, SUB_RANGES, first_position, sub_range_of, sub_ranges};
 use crate::known_ranges::KnownRange;
-use crate::log::{self, LogEntry};
-use crate::log_index::LogLength;
+use crate::log;
 use crate::record;
 
-/// Limit of keys in one answer.
-const MAX_KEYS: usize = 1024;
 /// Estimated size of an object without its values.
-const OBJECT_BYTES: usize = 64;
+pub(super) const OBJECT_BYTES: usize = 64;
 
 /// An object sent to an owner that is missing some of its dots.
 ///
@@ -154,8 +149,8 @@ impl<E: Engine> Replica<E> {
         self.log_index.partitions()
     }
 
-    /// The length of a partition's log.
-    pub fn log_length(&self, partition: PartitionId) -> LogLength {
+    /// Number of log entries of one partition that some owner may be missing.
+    pub fn log_length(&self, partition: PartitionId) -> usize {
         self.log_index.length(partition)
     }
 
@@ -190,80 +185,8 @@ impl<E: Engine> Replica<E> {
         Ok(())
     }
 
-    /// Returns what an owner with the clock `theirs` is missing. Stops at about `max_bytes`, but returns at least one key if
-    /// there is any.
-    pub fn supply(
-        &self,
-        partition: PartitionId,
-        theirs: &CausalContext,
-        max_bytes: usize,
-    ) -> Result<Supply, EngineError> {
-        self.check()?;
-        let clock = self.clocks.get(partition);
-        let missing = clock.difference(theirs);
-        let named = self.log_index.find(partition, &missing);
-        if !named.is_complete {
-            return Ok(Supply::LogShort);
-        }
-        let mut dots_of = BTreeMap::<Bytes, CausalContext>::new();
-        let mut more = false;
-        for (batch, wanted) in &named.batches {
-            if dots_of.len() >= MAX_KEYS {
-                more = true;
-                break;
-            }
-            let Some(entries) = self.entries_of(*batch)? else {
-                return Ok(Supply::LogShort);
-            };
-            for entry in entries.iter().filter(|entry| entry.partition.contains(partition)) {
-                let mut dots = CausalContext::new();
-                dots.insert_range(entry.actor, entry.counters.clone());
-                if dots.intersects(wanted) {
-                    let dots = dots.difference(theirs);
-                    dots_of.entry(entry.scope.clone()).or_default().union(&dots);
-                }
-            }
-        }
-        let mut objects = Vec::new();
-        let mut bytes = 0;
-        let mut brought = CausalContext::new();
-        for (scope, dots) in dots_of {
-            if bytes >= max_bytes {
-                more = true;
-                break;
-            }
-            let address = parse_scope(partition.placement, &scope, self.partitions)
-                .ok_or_else(|| record::damaged(Space::Log, &scope, "it names no key"))?;
-            let key = object_key(&address);
-            let object = if address.partition == partition {
-                self.with_known(partition, &key, self.stored(&key)?)
-            } else {
-                Object::default()
-            };
-            bytes += OBJECT_BYTES + scope.len() + value_bytes(&object);
-            brought.union(&dots);
-            brought.extend(object.dots());
-            objects.push(Supplied { address, dots, object });
-        }
-        // Leave out the dots that come with a later answer: they may belong to these keys.
-        let mut known = clock.difference(&missing);
-        known.union(&brought);
-        Ok(Supply::Objects {
-            clock: known,
-            objects,
-            more,
-        })
-    }
-
-    fn entries_of(&self, batch: u64) -> Result<Option<Vec<LogEntry>>, EngineError> {
-        if batch == self.next_batch {
-            return Ok(Some(self.log.entries().to_vec()));
-        }
-        Ok(log::read_batch(&self.engine, batch)?.map(|batch| batch.entries))
-    }
-
     /// Adds what the known ranges say to an object's context. The stored object may lack it.
-    fn with_known(&self, partition: PartitionId, key: &[u8], object: Object) -> Object {
+    pub(super) fn with_known(&self, partition: PartitionId, key: &[u8], object: Object) -> Object {
         self.known_ranges.of(partition, key).fold(object, Object::fill)
     }
 
@@ -686,12 +609,4 @@ fn brought(mut dots: CausalContext, object: &Object) -> Result<CausalContext, Ap
 pub(super) fn read_object(key: &[u8], frame: Bytes) -> Result<Object, EngineError> {
     let payload = record::open(Space::Object, key, frame)?;
     record::decode(Space::Object, key, payload, Object::decode)
-}
-
-fn value_bytes(object: &Object) -> usize {
-    object
-        .versions()
-        .iter()
-        .map(|(_, version)| version.value.len() + OBJECT_BYTES)
-        .sum()
 }

@@ -233,23 +233,23 @@ impl<E: Engine> Replica<E> {
     /// Logs the dots from `first` to the one with the counter `last`.
     fn log_entry(&mut self, whole: PartitionId, brought: &Brought<'_>, first: Dot, last: u64) {
         let counters = first.counter..=last;
-        for part in self.partitions.overlapping(whole) {
-            self.log_index
-                .insert(part, first.actor, counters.clone(), self.next_batch);
-        }
         let is_written = |dot: Dot| dot.actor == first.actor && counters.contains(&dot.counter);
         let done = if brought.after.dots().any(is_written) {
             Done::Written
         } else {
             brought.removal(self.wall_ms)
         };
-        self.log.push(LogEntry {
+        let entry = LogEntry {
             partition: whole,
             actor: first.actor,
             counters,
             scope: brought.key.slice(SCOPE_OFFSET..),
             done,
-        });
+        };
+        for part in self.partitions.overlapping(whole) {
+            self.log_index.insert(part, &entry, self.next_batch);
+        }
+        self.log.push(entry);
     }
 
     /// Notes that the log does not name everything that happened to this partition before the end of the next batch.

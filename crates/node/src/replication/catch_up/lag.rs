@@ -30,7 +30,7 @@ impl CatchUp {
         for (peer, lag) in lags.iter_mut().filter(|(peer, _)| is_away(peer)) {
             for partition in core.replica.logged_partitions() {
                 if self.shared.contains(*peer, partition) {
-                    lag.behind += core.replica.log_length(partition).entries as u64;
+                    lag.behind += core.replica.log_length(partition) as u64;
                     lag.partitions += 1;
                 }
             }
@@ -44,7 +44,7 @@ impl CatchUp {
             let since = self.needed_since.get(&partition);
             let age = since.map(|since| core.now.monotonic.saturating_duration_since(*since));
             let lag = lag_of(core, &mut partitions, partition);
-            lag.log_entries = core.replica.log_length(partition).entries;
+            lag.log_entries = core.replica.log_length(partition);
             lag.log_age_seconds = age.unwrap_or_default().as_secs();
         }
         let recovering = core.recovering();
