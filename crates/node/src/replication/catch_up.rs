@@ -4,6 +4,7 @@
 //! two nodes narrow the difference down to single partitions and exchange the clocks of those. A node that lacks dots then
 //! requests their objects, in pages. The sender keeps no state between pages.
 
+mod afar;
 mod covers;
 mod fetch;
 mod lag;
@@ -81,7 +82,7 @@ struct QueuedRequest {
 }
 
 /// What this node knows about a co-owner while their link is up.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct CoOwner {
     /// The peer's epoch when it sent each of its clocks, or an earlier one.
     heard_in: BTreeMap<PartitionId, u64>,
@@ -94,25 +95,11 @@ struct CoOwner {
     wants: Wants,
     pending: BTreeMap<u64, PendingRequest>,
     queue: VecDeque<QueuedRequest>,
-    /// Dots found missing before this time are requested at once: this node missed them while the link was down. Later ones are
-    /// given [`GRACE`] to arrive.
-    grace_from: Instant,
+    /// When the peer last passed on objects of a partition that it fetches from other regions. See [`afar`].
+    passed_on_at: Option<Instant>,
 }
 
 impl CoOwner {
-    fn new(now: Instant) -> CoOwner {
-        CoOwner {
-            heard_in: BTreeMap::new(),
-            contents: BTreeMap::new(),
-            sent_states: BTreeMap::new(),
-            diverged_since: BTreeMap::new(),
-            wants: Wants::default(),
-            pending: BTreeMap::new(),
-            queue: VecDeque::new(),
-            grace_from: now + GRACE,
-        }
-    }
-
     /// Forgets the partitions that the two nodes no longer share.
     fn keep_only(&mut self, is_shared: impl Fn(PartitionId) -> bool) {
         self.heard_in.retain(|partition, _| is_shared(*partition));
@@ -128,6 +115,8 @@ impl CoOwner {
 pub(crate) struct CatchUp {
     peers: BTreeMap<NodeId, CoOwner>,
     covers: BTreeMap<NodeId, Covers>,
+    /// When the link to each peer came up.
+    linked_at: BTreeMap<NodeId, Instant>,
     /// Peers that sent hashes before this node could answer them.
     unanswered: BTreeSet<NodeId>,
     /// Peers whose links came up while this node's epoch was unconfirmed.
@@ -184,6 +173,7 @@ impl CatchUp {
         CatchUp {
             peers: BTreeMap::new(),
             covers: BTreeMap::new(),
+            linked_at: BTreeMap::new(),
             unanswered: BTreeSet::new(),
             postponed: BTreeSet::new(),
             streams: BTreeMap::new(),
@@ -222,8 +212,7 @@ impl CatchUp {
         for (peer, co_owner) in &mut self.peers {
             co_owner.wants.remove(partition);
             if let Some(clock) = core.heard.beyond(*peer, partition, core.replica.clock(partition)) {
-                let streamed = true;
-                co_owner.wants.insert(partition, Wanted { clock, due, streamed });
+                co_owner.wants.insert(partition, Wanted::streamed(clock, due));
             }
         }
     }
@@ -438,8 +427,7 @@ impl CatchUp {
         }
         let mut clocks = Vec::new();
         let mut bytes = 0;
-        let now = core.now.monotonic;
-        let co_owner = self.peers.entry(to).or_insert_with(|| CoOwner::new(now));
+        let co_owner = self.peers.entry(to).or_default();
         for partition in partitions {
             let clock = core.replica.clock(partition).clone();
             let contents = core.replica.contents_hash(partition);
@@ -473,8 +461,7 @@ impl CatchUp {
             self.covers.entry(peer).or_default().cover(core, partition);
             let clock = core.replica.clock(partition);
             if !clock.is_empty() {
-                let now = core.now.monotonic;
-                let co_owner = self.peers.entry(peer).or_insert_with(|| CoOwner::new(now));
+                let co_owner = self.peers.entry(peer).or_default();
                 if core.heard.get(peer, partition) != Some(clock) {
                     core.heard.replace(peer, partition, clock.clone());
                     self.released.remove(&partition);
@@ -557,11 +544,7 @@ impl CatchUp {
         }
         let since = *co_owner.diverged_since.entry(partition).or_insert(core.now.monotonic);
         if since + GRACE <= core.now.monotonic && co_owner.wants.get(partition).is_none() {
-            let wanted = Wanted {
-                clock: core.replica.clock(partition).clone(),
-                due: core.now.monotonic,
-                streamed: true,
-            };
+            let wanted = Wanted::streamed(core.replica.clock(partition).clone(), core.now.monotonic);
             co_owner.wants.insert(partition, wanted);
             core.counters.apart += 1;
         }
@@ -571,16 +554,10 @@ impl CatchUp {
     fn record_clock(&mut self, core: &mut Core, peer: NodeId, partition: PartitionId, clock: CausalContext) {
         core.adopt_closed(partition, &clock);
         let is_behind = !clock.is_subset(core.replica.clock(partition));
-        let now = core.now.monotonic;
-        let co_owner = self.peers.entry(peer).or_insert_with(|| CoOwner::new(now));
+        let due = self.due_from(peer, core.now.monotonic);
+        let co_owner = self.peers.entry(peer).or_default();
         if is_behind && co_owner.wants.get(partition).is_none() {
-            let due = if co_owner.grace_from <= now { now + GRACE } else { now };
-            let wanted = Wanted {
-                clock: clock.clone(),
-                due,
-                streamed: false,
-            };
-            co_owner.wants.insert(partition, wanted);
+            co_owner.wants.insert(partition, Wanted::from_log(clock.clone(), due));
         }
         let last_clock = core.heard.replace(peer, partition, clock);
         let covers = self.covers.entry(peer).or_default();

@@ -158,9 +158,7 @@ impl Core {
         if self.apply(address, delta.object.clone(), &delta.dots).is_ok() {
             self.counters.versions_expired += expired.count();
             // No answer is needed: an owner that misses the delete catches up.
-            for owner in who.live_owners().filter(|owner| *owner != who.me) {
-                self.send_unasked(owner, Arc::clone(&delta));
-            }
+            self.send_unasked(who.live_owners().collect(), &delta);
         }
         bytes
     }

@@ -8,7 +8,7 @@ use annulus_coordinator::{
     Reply, Spread,
 };
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{Asks, Delta, Known, Message, PeerRead, PeerWrite, Refusal};
+use annulus_protocol::{Asks, Delta, Known, Message, PeerRead, PeerRelay, PeerWrite, Refusal};
 use annulus_ring::{Address, NodeId, Partitions};
 
 use crate::core::Core;
@@ -488,29 +488,37 @@ impl Core {
             dots,
             object: merged,
         });
-        for owner in stale {
-            self.counters.read_repairs += 1;
-            if owner == self.me {
-                // If the record is damaged, `apply` has already started the recovery of its partition. If this node has stopped being an
-                // owner meanwhile, there is nothing to repair.
-                let _ = self.apply(address, delta.object.clone(), &delta.dots);
-                continue;
-            }
-            self.send_unasked(owner, Arc::clone(&delta));
+        self.counters.read_repairs += stale.len() as u64;
+        if stale.contains(&self.me) {
+            // If the record is damaged, `apply` has already started the recovery of its partition. If this node has stopped being an
+            // owner meanwhile, there is nothing to repair.
+            let _ = self.apply(address, delta.object.clone(), &delta.dots);
         }
+        self.send_unasked(stale, &delta);
     }
 
-    /// Sends another owner a delta. The owner does not acknowledge it.
-    pub(crate) fn send_unasked(&mut self, owner: NodeId, delta: Arc<Delta>) {
-        let message = Message::Write(PeerWrite {
-            request: 0,
-            deadline: self.deadline_for_peer(owner, self.now.monotonic + self.settings.timeout),
-            epoch: self.epoch(),
-            durability: Durability::Memory,
-            hint_for: None,
-            delta,
-        });
-        self.send(owner, message);
+    /// Sends a delta to those of these owners that are not this node. They do not acknowledge it. It crosses to each other region once.
+    pub(crate) fn send_unasked(&mut self, mut owners: Vec<NodeId>, delta: &Arc<Delta>) {
+        owners.retain(|owner| *owner != self.me);
+        while !owners.is_empty() {
+            let to = owners.remove(0);
+            let write = PeerWrite {
+                request: 0,
+                deadline: self.deadline_for_peer(to, self.now.monotonic + self.settings.timeout),
+                epoch: self.epoch(),
+                durability: Durability::Memory,
+                hint_for: None,
+                delta: Arc::clone(delta),
+            };
+            let there = self.region_of(to);
+            let message = if delta.at.placement.is_regional() && there != self.region_of(self.me) {
+                let on = owners.extract_if(.., |owner| self.region_of(*owner) == there).collect();
+                Message::Relay(PeerRelay { on, write })
+            } else {
+                Message::Write(write)
+            };
+            self.send(to, message);
+        }
     }
 
     fn hints_of(&mut self, address: &Address) -> Result<Known, Refusal> {

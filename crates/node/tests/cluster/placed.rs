@@ -568,3 +568,38 @@ fn a_region_that_restarts_alone_serves_strict_requests() {
     world.advance(30 * SECOND);
     assert_eq!(values(&read(&mut world, "n1", "eve", strict()).unwrap()), ["pear"]);
 }
+
+#[test]
+fn the_delete_of_an_expired_value_crosses_the_link_once() {
+    let mut world = with_carts();
+    let options = Options {
+        ttl: Some(SECOND),
+        ..Options::default()
+    };
+    store(&mut world, "n1", "eve", "apple", options).unwrap();
+    world.advance(180 * SECOND);
+    // The write and its delete.
+    assert_eq!(
+        ["Relay", "Relayed", "Write"].map(|kind| messages(&world, kind)),
+        [2, 4, 4]
+    );
+}
+
+#[test]
+fn other_owners_fetch_from_afar_if_the_first_one_cannot() {
+    let mut world = with_carts();
+    world.advance(5 * SECOND);
+    EU.iter().for_each(|node| world.cut(id(node), id("n2")));
+    world.watch.lose.push("Relay");
+    let keys: Vec<String> = (0..20).map(|number| format!("k{number}")).collect();
+    for key in &keys {
+        store(&mut world, "n1", key, "pear", Options::default()).unwrap();
+    }
+    world.advance(25 * SECOND);
+    for key in &keys {
+        assert_eq!(
+            values(&read(&mut world, "n2", key, level(Level::Count(1))).unwrap()),
+            ["pear"]
+        );
+    }
+}

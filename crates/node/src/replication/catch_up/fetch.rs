@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use annulus_causality::Instant;
-use annulus_membership::Liveness;
 use annulus_protocol::{Caught, CaughtObject, CaughtPart, Message, SUB_RANGES, StreamWant, Want};
 use annulus_ring::{NodeId, PartitionId, Placement};
 use annulus_storage::{ApplyError, StreamRequest, Streamed, StreamedPart, Supplied};
@@ -16,8 +15,6 @@ use crate::core::durable::Completion;
 use crate::core::room::Stores;
 use crate::replication::catch_up::CatchUp;
 
-/// How long an owner fetches a partition from other regions before it is the next one's turn.
-const TURN_MILLIS: u64 = 5_000;
 /// One more request may be on its way for so many milliseconds that messages take.
 const MILLIS_FOR_ONE_MORE: usize = 3;
 
@@ -110,7 +107,7 @@ impl CatchUp {
                 self.on_fetched(core, peer, partition);
             } else if self.is_busy(partition, peer) {
                 self.reschedule(peer, partition, now + PAUSE);
-            } else if !core.fetches_from_afar(partition, peer) {
+            } else if wanted.is_some_and(|wanted| self.awaits_near_owner(core, partition, peer, wanted.since)) {
                 self.reschedule(peer, partition, now + RETRY);
             } else {
                 selected.push(partition);
@@ -220,6 +217,9 @@ impl CatchUp {
                 taken.map(|part| matches!(part, StreamedPart::Done))
             }
         };
+        if taken.is_ok() {
+            self.note_passed_on(core, partition, from);
+        }
         match taken {
             Ok(false) => {}
             Ok(true) => {
@@ -262,11 +262,7 @@ impl CatchUp {
         };
         match core.heard.beyond(peer, partition, ours) {
             Some(clock) => {
-                let wanted = Wanted {
-                    clock,
-                    due: core.now.monotonic + GRACE,
-                    streamed: false,
-                };
+                let wanted = Wanted::from_log(clock, core.now.monotonic + GRACE);
                 co_owner.wants.insert(partition, wanted);
                 if is_fresh {
                     core.record_caught_up(peer, partition);
@@ -279,26 +275,6 @@ impl CatchUp {
 }
 
 impl Core {
-    /// Whether this node may request a partition from a peer. If both are in different regions, the owners here take turns, and the others get the
-    /// data from the one whose turn it is. So it crosses the link between the regions once.
-    fn fetches_from_afar(&self, partition: PartitionId, peer: NodeId) -> bool {
-        let here = self.region_of(self.me);
-        if !partition.placement.is_regional() || self.region_of(peer) == here {
-            return true;
-        }
-        let holders = self
-            .topology()
-            .map(|topology| topology.holders(partition))
-            .unwrap_or_default();
-        let near = holders.into_iter().filter(|holder| self.region_of(*holder) == here);
-        // Right after a restart, the others here may not be reachable yet.
-        let is_up = |holder: &NodeId| *holder == self.me || self.membership.liveness(*holder) != Liveness::Down;
-        let near: Vec<NodeId> = near.filter(is_up).collect();
-        let turn = self.now.wall_millis / TURN_MILLIS + u64::from(partition.index);
-        let turn = turn.checked_rem(near.len() as u64).unwrap_or(0);
-        near.get(turn as usize).is_none_or(|holder| *holder == self.me)
-    }
-
     /// How many requests to a peer may wait for their answers. The longer messages take, the more are on their way.
     fn most_pending(&self, peer: NodeId) -> usize {
         let millis = self.round_trips.to(peer).map_or(0, |time| time.as_millis());

@@ -1,7 +1,9 @@
 //! Begins to compare clocks with a peer when the link comes up, and forgets the peer's state when it breaks.
 
+use annulus_causality::Instant;
 use annulus_ring::NodeId;
 
+use super::GRACE;
 use crate::core::Core;
 use crate::replication::catch_up::CatchUp;
 
@@ -14,9 +16,19 @@ impl CatchUp {
             self.postponed.insert(peer);
             return;
         }
+        self.linked_at.insert(peer, core.now.monotonic);
         self.refresh_shared(core);
         if self.unanswered.remove(&peer) || core.me > peer {
             self.send_roots(core, peer);
+        }
+    }
+
+    /// When to request dots that a peer has and this node lacks. Right after the link came up, they were missed while it was down. Later they
+    /// are probably on their way, and get [`GRACE`] to arrive.
+    pub(super) fn due_from(&self, peer: NodeId, now: Instant) -> Instant {
+        match self.linked_at.get(&peer) {
+            Some(&linked) if linked + GRACE <= now => now + GRACE,
+            _ => now,
         }
     }
 
@@ -37,6 +49,7 @@ impl CatchUp {
         core.heard.forget(peer);
         self.peers.remove(&peer);
         self.covers.remove(&peer);
+        self.linked_at.remove(&peer);
         // The replica remembers how far each stream has come, so this peer can continue it later.
         self.streams.retain(|_, from| *from != peer);
     }

@@ -18,10 +18,7 @@ impl CatchUp {
         if !core.is_reachable(from) {
             return;
         }
-        let co_owner = self
-            .peers
-            .entry(from)
-            .or_insert_with(|| CoOwner::new(core.now.monotonic));
+        let co_owner = self.peers.entry(from).or_default();
         if co_owner.queue.len() < MAX_QUEUED {
             co_owner.queue.push_back(QueuedRequest { number, wants });
         }

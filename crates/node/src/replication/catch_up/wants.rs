@@ -15,6 +15,26 @@ pub(super) struct Wanted {
     pub(super) due: Instant,
     /// Whether to stream the whole partition instead of fetching single dots from the peer's log.
     pub(super) streamed: bool,
+    /// When it was first due.
+    pub(super) since: Instant,
+}
+
+impl Wanted {
+    pub(super) fn from_log(clock: CausalContext, due: Instant) -> Wanted {
+        Wanted {
+            clock,
+            due,
+            streamed: false,
+            since: due,
+        }
+    }
+
+    pub(super) fn streamed(clock: CausalContext, due: Instant) -> Wanted {
+        Wanted {
+            streamed: true,
+            ..Wanted::from_log(clock, due)
+        }
+    }
 }
 
 #[derive(Debug, Default)]
