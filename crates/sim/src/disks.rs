@@ -53,7 +53,7 @@ impl World {
     }
 
     /// The disk with a node's data. It may be in another machine.
-    fn disk_of(&self, id: NodeId) -> &Disk {
+    pub(crate) fn disk_of(&self, id: NodeId) -> &Disk {
         let mut disks = self.processes.iter().map(|process| &process.disk);
         disks
             .find(|disk| disk.owner() == id)

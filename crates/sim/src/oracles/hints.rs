@@ -63,8 +63,9 @@ pub(crate) fn compare(world: &World, keepers: &[usize], dark: &[NodeId]) -> Resu
 fn kept(world: &World, keepers: &[usize], dark: &[NodeId]) -> Vec<(usize, NodeId, Vec<Hint>)> {
     let mut all = Vec::new();
     for &keeper in keepers {
+        let disk = world.disk_of(world.processes[keeper].id);
         // Disks that cannot be opened are reported by another check.
-        let Ok(replica) = Replica::open(world.processes[keeper].disk.copy(), world.partitions()) else {
+        let Ok(replica) = Replica::open(disk.copy(), world.partitions()) else {
             continue;
         };
         let hints = |owner: &NodeId| (keeper, *owner, replica.hints(*owner, 0, usize::MAX).unwrap_or_default());
