@@ -114,18 +114,18 @@ impl Core {
     /// count yet. This function is called again in the next round.
     pub(crate) fn record_caught_up(&mut self, peer: NodeId, partition: PartitionId) {
         let knows_epoch = |known: Advertised| known.epoch >= self.epoch();
-        if !self.membership.advertised_by(peer).is_some_and(knows_epoch)
-            || !self.other_owners(partition).contains(&peer)
-        {
+        if self.confirmation.is_confirmed(partition) || !self.membership.advertised_by(peer).is_some_and(knows_epoch) {
+            return;
+        }
+        let others = self.other_owners(partition);
+        if !others.contains(&peer) {
             return;
         }
         let Some(state) = self.confirmation.unconfirmed.get_mut(&partition) else {
             return;
         };
         state.caught.insert(peer);
-        let others = self.other_owners(partition);
-        let caught = &self.confirmation.unconfirmed[&partition].caught;
-        let has_all = others.iter().all(|owner| caught.contains(owner));
+        let has_all = others.iter().all(|owner| state.caught.contains(owner));
         let is_too_early = planted(Mutant::GainedAfterOne) && !self.owns(partition);
         if has_all || planted(Mutant::TrustedAfterOne) || is_too_early {
             self.confirmation.unconfirmed.remove(&partition);
@@ -142,8 +142,8 @@ impl Core {
             }
             self.replica.finish_recovery(partition);
         } else if partition.placement.is_regional()
-            && self.has_caught_up_with(partition, u8::MAX, Counted::Region)
             && self.replica.is_recovering(partition)
+            && self.has_caught_up_with(partition, u8::MAX, Counted::Region)
         {
             // It has all that its region has. For reads that count all owners, it stays unconfirmed.
             self.replica.finish_recovery(partition);

@@ -63,8 +63,13 @@ impl HeardClocks {
     ) -> Option<CausalContext> {
         let in_none = |clocks: &Clocks| {
             let mut theirs = owners.iter().filter_map(|owner| clocks.get(owner)?.get(&partition));
-            let first = ours.difference(theirs.next()?);
-            Some(theirs.fold(first, |lacking, theirs| lacking.difference(theirs)))
+            let mut lacking = ours.difference(theirs.next()?);
+            while !lacking.is_empty()
+                && let Some(theirs) = theirs.next()
+            {
+                lacking = lacking.difference(theirs);
+            }
+            Some(lacking)
         };
         in_none(&self.present).or_else(|| in_none(&self.past))
     }

@@ -457,8 +457,9 @@ impl CatchUp {
     }
 
     fn on_equal_range(&mut self, core: &mut Core, peer: NodeId, first: PartitionId, count: u32) {
-        for partition in self.shared.range(peer, first, count).to_vec() {
-            self.covers.entry(peer).or_default().cover(core, partition);
+        let shared = self.shared.range(peer, first, count).to_vec();
+        self.covers.entry(peer).or_default().cover_all(core, &shared);
+        for partition in shared {
             let clock = core.replica.clock(partition);
             if !clock.is_empty() {
                 let co_owner = self.peers.entry(peer).or_default();
@@ -581,8 +582,11 @@ impl CatchUp {
     fn release_log(&mut self, core: &mut Core, partition: PartitionId) {
         // This is called for every partition once a second. Usually nothing has changed since the last time.
         let log = core.replica.log_length(partition);
+        if log == 0 {
+            return;
+        }
         let state = core.replica.clock_hash(partition);
-        if log == 0 || self.released.get(&partition) == Some(&(state, log)) {
+        if self.released.get(&partition) == Some(&(state, log)) {
             return;
         }
         let clock = core.replica.clock(partition);

@@ -22,6 +22,14 @@ struct Cover {
     since: u64,
 }
 
+impl Cover {
+    fn now(core: &Core, place: Place) -> Cover {
+        let staged = u64::from(core.replica.staged_bytes() > 0);
+        let since = core.replica.last_batch() + staged;
+        Cover { place, since }
+    }
+}
+
 /// What this node has of one co-owner's log.
 #[derive(Debug, Default)]
 pub(super) struct Covers {
@@ -59,6 +67,22 @@ impl Covers {
         self.cover_to(core, partition, self.end);
     }
 
+    /// The same for many partitions, in ascending order. This runs for all partitions each second, so it avoids a search for each.
+    pub(super) fn cover_all(&mut self, core: &Core, partitions: &[PartitionId]) {
+        let (Some(place), Some(first)) = (self.end, partitions.first()) else {
+            return;
+        };
+        let cover = Cover::now(core, place);
+        let mut rest = partitions.iter().peekable();
+        for (partition, known) in self.partitions.range_mut(first..) {
+            if rest.next_if_eq(&partition).is_none() {
+                break;
+            }
+            *known = cover;
+        }
+        self.partitions.extend(rest.map(|partition| (*partition, cover)));
+    }
+
     /// The co-owner has sent a new clock, which may have dots that this node lacks. But if this node now has all dots of the `last` clock, it
     /// has everything that the co-owner had at that time.
     pub(super) fn cover_last(&mut self, core: &Core, partition: PartitionId, last: Option<CausalContext>) {
@@ -72,10 +96,8 @@ impl Covers {
     }
 
     fn cover_to(&mut self, core: &Core, partition: PartitionId, end: Option<Place>) {
-        let staged = u64::from(core.replica.staged_bytes() > 0);
-        let since = core.replica.last_batch() + staged;
         if let Some(place) = end {
-            self.partitions.insert(partition, Cover { place, since });
+            self.partitions.insert(partition, Cover::now(core, place));
         }
     }
 
