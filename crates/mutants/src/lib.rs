@@ -117,11 +117,13 @@ pub enum Mutant {
     HintsForAfar,
     /// A write crosses the link to another region once for each owner there.
     CrossesForEachOwner,
+    /// Reads say that they are fresh as soon as a dark region can be reached again.
+    ReturnedRegionIsFresh,
 }
 
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Mutant; 55] = [
+    pub const ALL: [Mutant; 56] = [
         Mutant::AcknowledgeBeforeSync,
         Mutant::FailedSyncIgnored,
         Mutant::HintCountsForRead,
@@ -177,6 +179,7 @@ impl Mutant {
         Mutant::AfarCountsAsNear,
         Mutant::HintsForAfar,
         Mutant::CrossesForEachOwner,
+        Mutant::ReturnedRegionIsFresh,
     ];
 }
 

@@ -21,6 +21,7 @@ mod region_lag;
 pub(crate) mod regions;
 pub(crate) mod room;
 pub(crate) mod silence;
+mod staleness;
 mod token;
 mod traffic;
 pub(crate) mod witness;
@@ -49,6 +50,7 @@ use crate::core::region_lag::RegionLags;
 use crate::core::regions::RoundTrips;
 use crate::core::room::Room;
 use crate::core::silence::Silence;
+use crate::core::staleness::Gaps;
 use crate::core::traffic::TrafficCounts;
 use crate::core::witness::Witness;
 use crate::io::{Effect, Severity};
@@ -111,6 +113,7 @@ pub(crate) struct Core {
     pub(crate) absent: BTreeSet<NodeId>,
     pub(crate) region_lags: RegionLags,
     pub(crate) traffic: TrafficCounts,
+    gaps: Gaps,
     holds: Holds,
     pub(crate) frozen: Frozen,
     pub(crate) counters: Counters,
@@ -199,6 +202,7 @@ impl Core {
             absent: BTreeSet::new(),
             region_lags: RegionLags::default(),
             traffic: TrafficCounts::default(),
+            gaps: Gaps::default(),
             holds: Holds::default(),
             frozen: Frozen::default(),
             counters: Counters::default(),
@@ -221,6 +225,7 @@ impl Core {
         core.retain_history();
         core.has_own_hints = core.replica.hint_summary().contains_key(&core.me);
         core.unconfirm_all();
+        core.open_all_gaps(memory.gap_since_ms);
         core.confirm_epoch();
         core.log_ignored_options();
         core.note_cluster();

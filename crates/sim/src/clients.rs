@@ -9,6 +9,7 @@ use annulus_coordinator::{
 };
 use annulus_ring::{Bucket, Key};
 
+use crate::oracles::staleness::Staleness;
 use crate::oracles::{Violation, regions, typed};
 use crate::queue::{MICROSECOND, Nanos};
 use crate::workloads::{Ask, Call, Manner, SIGHTS_KEPT, Sight, With};
@@ -43,6 +44,7 @@ pub(crate) struct Clients {
     pending: BTreeMap<u64, Pending>,
     pub(crate) operations: Vec<Operation>,
     pub(crate) typed: typed::Typed,
+    pub(crate) staleness: Staleness,
     /// The tokens of acknowledged writes, by request number.
     pub(crate) tokens: BTreeMap<u64, String>,
     pub(crate) sights: BTreeMap<(&'static str, String), Vec<(u32, Sight)>>,
@@ -258,6 +260,10 @@ impl Clients {
                 operation.counted = counted(options.r, found.region.as_deref());
                 if operation.session.is_none() {
                     check_region(number, options.r, found.region.as_deref())?;
+                    if matches!(operation.counted, Counted::Region(_)) {
+                        self.staleness
+                            .read(&key, number, operation.start_us * MICROSECOND, found);
+                    }
                 }
                 let is_thin = operation.counted == Counted::EachRegion && options.mode != Some(Mode::Strict);
                 operation.outcome = Outcome::Read {
@@ -285,6 +291,9 @@ impl Clients {
                 let (anywhere, in_region) = self.fewest_copies;
                 let fewest = if written.region.is_some() { in_region } else { anywhere };
                 check_written(number, written, &options, fewest).map_err(answers)?;
+                if options.durability != Some(Durability::Memory) {
+                    self.staleness.written(&key, number, at, written);
+                }
                 self.tokens.insert(number, written.token.clone());
                 operation.outcome = Outcome::Written {
                     answered: written.answered,

@@ -120,6 +120,7 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::AfarCountsAsNear => (&["isolate", "slow-disk"], &["registers"], Some(6)),
         // Some nodes of the region must be no owners.
         Mutant::HintsForAfar => (&["region-away"], &["registers"], Some(8)),
+        Mutant::ReturnedRegionIsFresh => (&[], &["registers"], Some(6)),
         _ => (&[], &[], None),
     };
     let is_about_feeds = matches!(
@@ -128,7 +129,11 @@ fn scope(mutant: Mutant) -> Scope {
     );
     let is_about_regions = matches!(
         mutant,
-        Mutant::ClosedWithoutRegion | Mutant::AfarCountsAsNear | Mutant::HintsForAfar | Mutant::CrossesForEachOwner
+        Mutant::ClosedWithoutRegion
+            | Mutant::AfarCountsAsNear
+            | Mutant::HintsForAfar
+            | Mutant::CrossesForEachOwner
+            | Mutant::ReturnedRegionIsFresh
     );
     let names = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect();
     Scope {

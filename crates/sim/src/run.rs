@@ -100,6 +100,7 @@ pub fn run(plan: &Plan, readable: Readable) -> Report {
         replies: BTreeMap::new(),
     };
     run.clients.copies_move = plan.moves_copies();
+    run.clients.staleness.is_checked = plan.only_regions_go_away();
     if let Err(violation) = run.run_stages() {
         run.world.watch.violations.push(violation);
     }

@@ -113,6 +113,7 @@ impl Core {
     /// While the peer does not know this node's epoch, it may still acknowledge writes that this node will not get. So it does not
     /// count yet. This function is called again in the next round.
     pub(crate) fn record_caught_up(&mut self, peer: NodeId, partition: PartitionId) {
+        self.narrow_gap(peer, partition);
         let knows_epoch = |known: Advertised| known.epoch >= self.epoch();
         if self.confirmation.is_confirmed(partition) || !self.membership.advertised_by(peer).is_some_and(knows_epoch) {
             return;

@@ -27,6 +27,7 @@ const CONSUMERS: &str = "consumers";
 const WITNESS: &str = "witness";
 const LAST_BATCHES: &str = "lives";
 const HISTORY_FROM: &str = "history-from";
+const GAP_SINCE: &str = "gap-since";
 
 /// Why a node cannot start from its data directory.
 #[derive(Debug, thiserror::Error)]
@@ -97,6 +98,8 @@ pub(crate) struct Memory {
     /// The last batch of each earlier incarnation in this directory.
     pub(crate) last_batches: BTreeMap<u64, u64>,
     pub(crate) history_from: u64,
+    /// Since when the node may lack writes of another region. See [`super::staleness`].
+    pub(crate) gap_since_ms: Option<u64>,
 }
 
 impl Memory {
@@ -138,6 +141,9 @@ impl Memory {
         if let Some(bytes) = get(HISTORY_FROM)? {
             memory.history_from = u64::from_be_bytes(array(HISTORY_FROM, &bytes)?);
         }
+        if let Some(bytes) = get(GAP_SINCE)?.filter(|bytes| !bytes.is_empty()) {
+            memory.gap_since_ms = Some(u64::from_be_bytes(array(GAP_SINCE, &bytes)?));
+        }
         for record in get(BUCKETS)?
             .map(|bytes| read(BUCKETS, bytes, decode_buckets))
             .transpose()?
@@ -162,6 +168,10 @@ pub(crate) fn put_incarnation(replica: &mut Replica, incarnation: u64) {
 
 pub(crate) fn put_history_from(replica: &mut Replica, incarnation: u64) {
     replica.put_meta(HISTORY_FROM, &incarnation.to_be_bytes());
+}
+
+pub(crate) fn put_gap_since(replica: &mut Replica, since_ms: Option<u64>) {
+    replica.put_meta(GAP_SINCE, since_ms.map(u64::to_be_bytes).as_slice().as_flattened());
 }
 
 pub(crate) fn put_secret(replica: &mut Replica, secret: &Secret) {

@@ -22,15 +22,12 @@ const ON_THE_WAY_MILLIS: u64 = 300;
 /// The clocks of another region are not requested again before this.
 const ASK_AGAIN: Duration = Duration::from_millis(900);
 
-/// Reads say that their region is behind only if it is by this much. Healthy regions are behind by up to two seconds.
-const MENTIONED: Duration = Duration::from_secs(3);
-
 #[derive(Debug, Default)]
 pub(crate) struct RegionLags {
     /// When this node's figures were computed. `None` if they never were.
     computed: Option<Instant>,
     own: RegionReport,
-    /// The latest reports from nodes of this region, and when they arrived.
+    /// The latest report from each peer, and when it arrived.
     of_peers: BTreeMap<NodeId, (Instant, RegionReport)>,
     /// The epoch of `partitions`.
     epoch: u64,
@@ -233,8 +230,7 @@ impl RegionLags {
             }
         }
         self.partitions = partitions;
-        // The nodes also compare their clocks once a second. But while clients write, that tells a region that is behind what it has, and not
-        // this one.
+        // Regions compare their clocks only every five seconds, and equal hashes inform only their receiver. So ask.
         for (owner, partitions) in questions {
             core.send(owner, Message::ClocksWanted(partitions));
         }
@@ -271,7 +267,11 @@ impl RegionLags {
         speaker.is_some_and(|(node, _)| node == core.me)
     }
 
-    fn note_away(&mut self, core: &Core) {
+    pub(super) fn is_away(&self, region: &str) -> bool {
+        self.away_since.contains_key(region)
+    }
+
+    fn note_away(&mut self, core: &mut Core) {
         let away = core
             .members_by_region()
             .into_iter()
@@ -281,10 +281,13 @@ impl RegionLags {
             (region.to_owned(), since.unwrap_or_else(|| core.last_heard_ms(&members)))
         });
         self.away_since = away.collect();
+        for (region, since_ms) in &self.away_since {
+            core.open_gap(region, *since_ms);
+        }
     }
 
     /// The age of the oldest write that a region lacks, and the size of all of them.
-    fn lag_of(&self, core: &Core, region: &str) -> (Duration, u64) {
+    pub(super) fn lag_of(&self, core: &Core, region: &str) -> (Duration, u64) {
         let own = self.computed.map(|at| (at, &self.own));
         let peers = self.of_peers.iter().filter(|(peer, _)| core.is_reachable(**peer));
         let reports = own.into_iter().chain(peers.map(|(_, (at, report))| (*at, report)));
@@ -311,6 +314,13 @@ impl Core {
         }
     }
 
+    /// Notes which regions are away. Heartbeats do that too, but a node that reaches nobody sends none.
+    pub(crate) fn note_away_regions(&mut self) {
+        let mut lags = std::mem::take(&mut self.region_lags);
+        lags.note_away(self);
+        self.region_lags = lags;
+    }
+
     /// What to tell a peer about other regions. If it is in another region itself, it only hears how far that is behind. `None` if there is only
     /// one region.
     pub(crate) fn region_report_for(&mut self, peer: NodeId) -> Option<RegionReport> {
@@ -327,18 +337,6 @@ impl Core {
             behind: behind.cloned().collect(),
             ..RegionReport::default()
         })
-    }
-
-    /// How old the oldest write of another region may be that this one lacks, if a partition has copies there. `None` if that is not worth
-    /// mentioning.
-    pub(crate) fn behind(&self, partition: PartitionId) -> Option<Duration> {
-        let regions = self.regions_of(partition.placement)?;
-        let here = self.region_of(self.me);
-        let away = &self.region_lags.away_since;
-        let away = regions.iter().filter_map(|(region, _)| away.get(region).copied());
-        let silent = away.map(|since| Duration::from_millis(self.now.wall_millis.saturating_sub(since)));
-        let told = self.region_lags.lag_of(self, here).0;
-        silent.chain([told]).max().filter(|behind| *behind >= MENTIONED)
     }
 
     /// All regions, and how far they are behind, sorted by name.

@@ -603,3 +603,33 @@ fn other_owners_fetch_from_afar_if_the_first_one_cannot() {
         );
     }
 }
+
+#[test]
+fn a_read_says_that_it_is_behind_until_its_node_has_caught_up() {
+    let mut world = with_carts();
+    store(&mut world, "n1", "eve", "apple", Options::default()).unwrap();
+    world.advance(5 * SECOND);
+    EU.iter()
+        .for_each(|eu| US.iter().for_each(|us| world.cut(id(eu), id(us))));
+    store(&mut world, "n1", "eve", "pear", Options::default()).unwrap();
+    world.advance(60 * SECOND);
+    store(&mut world, "n2", "bob", "plum", Options::default()).unwrap();
+    world.kill(id("n2"));
+    world.start(id("n2"));
+    world.advance(5 * SECOND);
+    let seen = |world: &mut World| {
+        let found = read(world, "n2", "eve", strict()).unwrap();
+        (
+            values(&found).concat(),
+            found.behind.map(|behind| behind >= 60 * SECOND),
+        )
+    };
+    assert_eq!(seen(&mut world), ("apple".to_owned(), Some(true)), "after a restart");
+    world.watch.lose.push("CaughtUp");
+    world.heal();
+    world.advance(SECOND);
+    assert_eq!(seen(&mut world), ("apple".to_owned(), Some(true)), "after the return");
+    world.watch.lose.clear();
+    world.advance(30 * SECOND);
+    assert_eq!(seen(&mut world), ("pear".to_owned(), None));
+}

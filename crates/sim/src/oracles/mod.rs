@@ -9,6 +9,7 @@ pub(crate) mod expired;
 pub(crate) mod hints;
 pub(crate) mod owners;
 pub(crate) mod regions;
+pub(crate) mod staleness;
 pub(crate) mod typed;
 
 use annulus_node::{Settings, Usage};

@@ -155,6 +155,13 @@ impl Plan {
         add("thin-link", 0.3, 30 * SECOND);
         add("moved-copies", 0.3, SECOND);
         add("moved-copies", 0.3, SECOND);
+        if rng.random_bool(0.15) {
+            let outages: Vec<PlannedFault> = self.faults.iter().copied().filter(is_outage).collect();
+            if !outages.is_empty() {
+                self.be_quiet();
+                self.faults = outages;
+            }
+        }
     }
 
     /// Nothing goes wrong, and nothing is slow.
@@ -177,8 +184,17 @@ impl Plan {
 
     /// Whether nothing goes wrong, and nothing is so slow that nodes would try again.
     pub(crate) fn is_quiet(&self) -> bool {
+        self.faults.is_empty() && self.only_regions_go_away()
+    }
+
+    /// The same, except that whole regions may go away.
+    pub(crate) fn only_regions_go_away(&self) -> bool {
         let losses = self.network.lost_per_million + self.network.twice_per_million;
         let slowest = self.sync.1.max(self.network.delay.1);
-        self.faults.is_empty() && self.lost_node.is_none() && losses == 0 && slowest <= 2 * MILLISECOND
+        self.faults.iter().all(is_outage) && self.lost_node.is_none() && losses == 0 && slowest <= 2 * MILLISECOND
     }
+}
+
+fn is_outage(fault: &PlannedFault) -> bool {
+    faults::ALL[fault.fault].name() == "region-away"
 }

@@ -54,6 +54,7 @@ impl Run<'_> {
             violations.extend(annulus_checker::check_with(&history, &promises));
         }
         self.check_typed();
+        self.check_staleness();
         for violation in violations {
             let detail = format!("{}: {}", violation.key, violation.detail);
             self.world.violated(violation.promise.name(), detail);
@@ -81,6 +82,20 @@ impl Run<'_> {
             ))
         });
         left.collect()
+    }
+
+    fn check_staleness(&mut self) {
+        let staleness = &self.clients.staleness;
+        let Some(token_key) = staleness.is_checked.then(|| self.world.token_key()).flatten() else {
+            return;
+        };
+        let checked = staleness.check(|(bucket, key), token| {
+            let scope = self.address(bucket, key.clone()).scope();
+            token_key.open(&scope, token).expect("a node has made the token")
+        });
+        if let Err(detail) = checked {
+            self.world.violated("reads say how stale they are", detail);
+        }
     }
 
     fn check_typed(&mut self) {

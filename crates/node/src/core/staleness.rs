@@ -1,0 +1,129 @@
+//! Says how old the writes of other regions may be that a local read misses: `Annulus-Behind`.
+//!
+//! **The rule.** While another region can be reached, it reports what this one lacks ([`super::region_lag`]). Nothing is known of the time
+//! in which it was away, or in which this node was down. So that whole time counts, until this node has caught up with the owners there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use annulus_mutants::{Mutant, planted};
+use annulus_ring::{NodeId, PartitionId};
+
+use crate::core::{Core, records};
+
+/// Reads say that their region is behind only if it is by this much. Healthy regions are behind by up to two seconds.
+const MENTIONED: Duration = Duration::from_secs(3);
+
+/// The regions whose writes this node may have missed.
+#[derive(Debug, Default)]
+pub(crate) struct Gaps(BTreeMap<String, Gap>);
+
+#[derive(Debug)]
+struct Gap {
+    /// In milliseconds since the Unix epoch.
+    since_ms: u64,
+    /// With which owners there this node has caught up since the region was last away.
+    caught: BTreeSet<(PartitionId, NodeId)>,
+}
+
+impl Core {
+    /// This node has started. `stored` is the beginning of the oldest gap that it had before.
+    pub(super) fn open_all_gaps(&mut self, stored: Option<u64>) {
+        let last_write = self.replica.last_stamp().map(|stamp| stamp.millis);
+        let since_ms = stored.or(last_write).unwrap_or(self.now.wall_millis);
+        let members = self
+            .topology()
+            .into_iter()
+            .flat_map(|topology| topology.ring().members());
+        let mut regions: BTreeSet<String> = members.map(|member| member.region.clone()).collect();
+        regions.remove(self.region_of(self.me));
+        regions.iter().for_each(|region| self.open_gap(region, since_ms));
+    }
+
+    /// This node reaches no node of a region.
+    pub(super) fn open_gap(&mut self, region: &str, since_ms: u64) {
+        if let Some(gap) = self.gaps.0.get_mut(region) {
+            return gap.caught.clear();
+        }
+        let caught = BTreeSet::new();
+        self.gaps.0.insert(region.to_owned(), Gap { since_ms, caught });
+        self.store_gaps();
+    }
+
+    /// This node has everything that a peer had of a partition a moment ago.
+    pub(super) fn narrow_gap(&mut self, peer: NodeId, partition: PartitionId) {
+        if self.gaps.0.is_empty() || !partition.placement.is_regional() {
+            return;
+        }
+        let member = self.cluster.as_ref().and_then(|cluster| cluster.topology.member(peer));
+        if let Some(gap) = member.and_then(|member| self.gaps.0.get_mut(&member.region)) {
+            gap.caught.insert((partition, peer));
+        }
+    }
+
+    /// Forgets the gaps that no partition has any more.
+    pub(crate) fn close_gaps(&mut self) {
+        let Some(ring) = self.topology().map(|topology| topology.ring()) else {
+            return;
+        };
+        let is_closed = |(region, gap): &(&String, &Gap)| {
+            let regional = ring.placements().filter(|placement| placement.is_regional());
+            let mut partitions = regional.flat_map(|placement| ring.partitions().ids(placement));
+            !self.region_lags.is_away(region)
+                && !partitions.any(|partition| self.owns(partition) && self.has_gap(partition, region, gap))
+        };
+        let closed: Vec<String> = self
+            .gaps
+            .0
+            .iter()
+            .filter(is_closed)
+            .map(|(region, _)| region.clone())
+            .collect();
+        if !closed.is_empty() {
+            self.gaps.0.retain(|region, _| !closed.contains(region));
+            self.store_gaps();
+        }
+    }
+
+    /// This node must have caught up with all owners there that it reaches, and with at least half of them. These have every write that the region
+    /// has acknowledged with `local_quorum`.
+    fn has_gap(&self, partition: PartitionId, region: &str, gap: &Gap) -> bool {
+        let owners = self
+            .topology()
+            .into_iter()
+            .flat_map(|topology| topology.preference_list(partition).owners);
+        let there = owners.filter(|owner| self.region_of(**owner) == region);
+        let (mut caught, mut others) = (0, 0);
+        for &owner in there {
+            if gap.caught.contains(&(partition, owner)) {
+                caught += 1;
+            } else if self.is_reachable(owner) {
+                return true;
+            } else {
+                others += 1;
+            }
+        }
+        caught < others
+    }
+
+    /// A restart must not make the node forget how long it has been cut off.
+    fn store_gaps(&mut self) {
+        let oldest = self.gaps.0.values().map(|gap| gap.since_ms).min();
+        records::put_gap_since(&mut self.replica, oldest);
+    }
+
+    /// How old the oldest write of another region may be that this node lacks in a partition. `None` if that is not worth mentioning.
+    pub(crate) fn behind(&self, partition: PartitionId) -> Option<Duration> {
+        let here = self.region_of(self.me);
+        let regions = self.regions_of(partition.placement)?;
+        regions.iter().find(|(region, _)| *region != here)?;
+        let is_open = |(region, gap): &(&String, &Gap)| {
+            self.has_gap(partition, region, gap)
+                && (!planted(Mutant::ReturnedRegionIsFresh) || self.region_lags.is_away(region))
+        };
+        let age = |(_, gap): (_, &Gap)| Duration::from_millis(self.now.wall_millis.saturating_sub(gap.since_ms));
+        let missed = self.gaps.0.iter().filter(is_open).map(age);
+        let (reported, _) = self.region_lags.lag_of(self, here);
+        missed.chain([reported]).max().filter(|behind| *behind >= MENTIONED)
+    }
+}
