@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_coordinator::{
-    Answer, Counted, Failure, KeyRequest, ListRequest, Mode, Operation, Options, Outcome, Page, Reply,
+    Answer, Counted, Failure, KeyRequest, Level, ListRequest, Mode, Operation, Options, Outcome, Page, Reply,
 };
 use annulus_protocol::{Message, PeerList, Refusal};
 use annulus_ring::{Bucket, Key, NodeId, PartitionId, Placement, Regions};
@@ -193,8 +193,17 @@ impl Requests {
         let Some(mut task) = self.tasks.take_if(id, |work| matches!(work, Work::List(_))) else {
             return;
         };
+        let is_for_declaration = matches!(task.requester, Requester::Task(..));
         let Work::List(work) = &mut task.work else { return };
         match reply {
+            // A fallback may have the key as a hint. The owners will get it, so the bucket is not empty.
+            Ok(Answer::Found(found))
+                if found.versions.is_empty() && is_for_declaration && work.request.options.r == Some(Level::All) =>
+            {
+                let bucket = &work.request.bucket;
+                let reason = format!("a write to bucket {bucket} has not reached all its owners yet; try again");
+                self.reply(core, task.requester, Err(Failure::NotReady { reason }));
+            }
             Ok(Answer::Found(found)) => {
                 work.reading = work.reading.saturating_sub(1);
                 if let Some((_, listed)) = work.keys.get_mut(place) {

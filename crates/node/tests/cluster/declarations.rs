@@ -7,7 +7,7 @@ use annulus_coordinator::{Answer, BucketConfig, BucketSpec, Failure, Options, Ou
 use annulus_protocol::{BucketRecord, Message};
 use annulus_ring::Bucket;
 
-use crate::testbed::{World, bucket, id, put};
+use crate::testbed::{SECOND, World, bucket, id, put, strict, values};
 
 fn lww() -> BucketSpec {
     BucketSpec {
@@ -443,4 +443,26 @@ fn no_write_is_lost_from_view_while_its_bucket_is_declared() {
         }
     }
     assert!(refused > 0 && stored > 0, "{refused} refused, {stored} stored");
+}
+
+#[test]
+fn a_bucket_whose_only_key_is_a_hint_keeps_its_placement() {
+    let mut world = World::formed(6);
+    let (owners, fallbacks) = world.preference("k");
+    owners.iter().for_each(|owner| world.kill(*owner));
+    world.advance(15 * SECOND);
+    world.put(fallbacks[0], "k", "v", None, Options::default()).unwrap();
+    world.watch.lose.push("HintsWait");
+    owners.iter().for_each(|owner| world.start(*owner));
+    world.advance(5 * SECOND);
+    let spec = BucketSpec {
+        n: Some(2),
+        ..BucketSpec::default()
+    };
+    world
+        .ask(owners[0], Request::DeclareBucket(bucket(), spec))
+        .unwrap_err();
+    world.watch.lose.clear();
+    world.advance(30 * SECOND);
+    assert_eq!(values(&world.get(owners[0], "k", strict()).unwrap()), ["v"]);
 }
