@@ -9,9 +9,9 @@ use std::{
 };
 
 /// A request that waits for another region weighs as much as this many bytes between regions.
-const FAR_REQUEST: u64 = 10_000;
-/// Copies in a further region need disks. These weigh as much as this part of all requests would if they waited.
-const WORTH_A_REGION: u64 = 10;
+const FAR_REQUEST_BYTES: u64 = 10_000;
+/// What the disks of a further region weigh, in bytes for each request to the bucket.
+const ADDED_REGION_BYTES: u64 = 1_000;
 /// A bucket can have this many copies.
 const MAX_COPIES: usize = 16;
 
@@ -82,14 +82,14 @@ impl Usage {
     /// What copies in one region more than now cost, besides the writes that they need.
     fn weight_of_region(&self) -> u64 {
         let requests: u64 = self.demand.values().map(|demand| demand.requests()).sum();
-        requests * FAR_REQUEST / WORTH_A_REGION
+        requests * ADDED_REGION_BYTES
     }
 
     /// What a better placement has less of.
     fn weight(&self, copies: &Copies, regions: &Regions) -> u64 {
         let Effect { far, bytes, .. } = self.effect(copies, regions);
         let further = copies.len().saturating_sub(self.copies.len()) as u64;
-        bytes + far * FAR_REQUEST + further * self.weight_of_region()
+        bytes + far * FAR_REQUEST_BYTES + further * self.weight_of_region()
     }
 
     pub(super) fn effect(&self, copies: &Copies, regions: &Regions) -> Effect {
@@ -109,10 +109,11 @@ impl Usage {
             let nearest = copies.keys().filter_map(|other| regions.distance(region, other));
             let nearest = nearest.min_by(f64::total_cmp);
             // A write that its home coordinates comes back to the copies in its own region.
+            let trips = if copies.contains_key(region) { 2.0 } else { 1.0 };
             let to_home = self
                 .home
                 .as_ref()
-                .map(|home| Some(2.0 * regions.distance(region, home)?));
+                .map(|home| Some(trips * regions.distance(region, home)?));
             for (requests, distance) in [(far_reads, nearest), (far_writes, to_home.unwrap_or(nearest))] {
                 is_known &= requests == 0 || distance.is_some();
                 waited += requests as f64 * distance.unwrap_or_default();
@@ -156,7 +157,7 @@ impl Usage {
         let most = self.copies.values().copied().max().unwrap_or(1);
         let saving = |region: &str| {
             let served = self.served_by_copies(region);
-            served.read_bytes + served.written_bytes + FAR_REQUEST * served.requests()
+            served.read_bytes + served.written_bytes + FAR_REQUEST_BYTES * served.requests()
         };
         let stays = |region: &String| {
             let must = self.home.as_ref() == Some(region) || regions.unclear.contains(region);

@@ -136,7 +136,7 @@ impl From<Capacity> for f64 {
 pub struct Member {
     /// The node's name, unique in the cluster.
     pub name: NodeName,
-    /// The data centre or cloud region, at most 64 bytes. Empty if there is only one.
+    /// The data centre or cloud region, at most 64 bytes.
     pub region: String,
     /// The rack or availability zone within the region, at most 64 bytes. The nodes of a zone may fail together, so the
     /// planner spreads a partition's owners over zones.

@@ -109,9 +109,4 @@ impl Regions {
     pub fn home(&self) -> Option<&str> {
         self.home.as_deref()
     }
-
-    /// Whether the copies live in the same places. The homes may differ.
-    pub fn has_same_copies(&self, other: &Regions) -> bool {
-        self.copies == other.copies
-    }
 }

@@ -185,6 +185,17 @@ impl Core {
             let home = present.home().filter(|home| spec.regions[name].contains_key(*home));
             let regions = Regions::new(copies, home).map_err(|error| invalid(error.to_string()))?;
             check_regions(topology.ring(), &regions)?;
+            let mut sharing = self
+                .buckets
+                .declared()
+                .filter(|(_, config)| config.placement == placement);
+            if let Some((other, _)) =
+                sharing.find(|(other, _)| spec.regions.get(other.as_str()) != spec.regions.get(name))
+            {
+                return Err(invalid(format!(
+                    "bucket {name} shares its placement with {other}; give both the same regions in one change"
+                )));
+            }
             changed.insert(placement, regions);
         }
         let next = topology
@@ -290,9 +301,11 @@ fn check_regions(ring: &Ring, regions: &Regions) -> Result<(), Failure> {
             Some(1) => format!("region {region} has 1 node in the ring, and so cannot have {copies} copies"),
             Some(nodes) => format!("region {region} has {nodes} nodes in the ring, and so cannot have {copies} copies"),
             None => {
-                let known: Vec<&str> = nodes.keys().copied().filter(|region| !region.is_empty()).collect();
-                if known.is_empty() {
-                    format!("no node of the ring is in region {region}; start the nodes with `--region`")
+                let known: Vec<&str> = nodes.keys().copied().collect();
+                if known == ["default"] {
+                    format!(
+                        "no node of the ring is in region {region}; put nodes there with `annulus ring set NODE… --region {region}`"
+                    )
                 } else {
                     format!(
                         "no node of the ring is in region {region}; the regions are {}",
