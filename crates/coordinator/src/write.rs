@@ -23,7 +23,7 @@ pub struct Participants<'a> {
     ///
     /// One owner of each region gets a write and passes it on to the others there, so that it crosses the link between the regions once. No
     /// fallback stands in for those that cannot be reached. They get the write later, from the log of another owner.
-    pub away: &'a [(NodeId, u8)],
+    pub remote: &'a [(NodeId, u8)],
 }
 
 /// A further group of owners, of which some must answer too: those in the other ring while the ring changes, or those in another region.
@@ -82,8 +82,8 @@ pub struct WriteRound {
     mode: Mode,
     /// Fallbacks that have not been used yet. The next one to use is last.
     fallbacks: Vec<NodeId>,
-    /// See [`Participants::away`].
-    away: Vec<(NodeId, u8)>,
+    /// See [`Participants::remote`].
+    remote: Vec<(NodeId, u8)>,
     /// The owners in other regions that were asked, each with the one that passes the write on to it.
     relayed: Vec<(NodeId, NodeId)>,
 }
@@ -103,7 +103,7 @@ impl WriteRound {
             me_is_owner,
             mode,
             fallbacks,
-            away: who.away.to_vec(),
+            remote: who.remote.to_vec(),
             relayed: Vec::new(),
         };
         for group in who.further {
@@ -117,7 +117,7 @@ impl WriteRound {
                 round.quorum.ask(owner, owner);
             } else if reachable {
                 round.quorum.ask(owner, owner);
-                if !round.is_away(owner) {
+                if !round.is_remote(owner) {
                     steps.push(WriteStep::Send { to: owner });
                 }
             } else {
@@ -125,7 +125,7 @@ impl WriteRound {
                 round.replace(owner, steps);
             }
         }
-        if let Some(regions) = who.away.iter().map(|(_, region)| *region).max() {
+        if let Some(regions) = who.remote.iter().map(|(_, region)| *region).max() {
             (0..=regions).for_each(|region| round.relay(region, |_| true, steps));
         }
         round
@@ -135,7 +135,7 @@ impl WriteRound {
     fn relay(&mut self, region: u8, is_wanted: impl Fn(NodeId) -> bool, steps: &mut Vec<WriteStep>) {
         let waits = |owner: NodeId| self.quorum.waiting().any(|waiting| waiting == owner);
         let here = self
-            .away
+            .remote
             .iter()
             .filter(|(_, other)| *other == region)
             .map(|(owner, _)| *owner);
@@ -183,7 +183,7 @@ impl WriteRound {
     pub fn on_failure(&mut self, from: NodeId, steps: &mut Vec<WriteStep>) {
         self.fallbacks.retain(|&spare| spare != from);
         let failed = self.quorum.fail(from);
-        if let Some(&(_, region)) = self.away.iter().find(|(owner, _)| *owner == from) {
+        if let Some(&(_, region)) = self.remote.iter().find(|(owner, _)| *owner == from) {
             // It may not have passed the write on.
             let through = self.relayed.iter().filter(|(_, relay)| *relay == from);
             let through: Vec<NodeId> = through.map(|(owner, _)| *owner).collect();
@@ -202,25 +202,25 @@ impl WriteRound {
     /// Does not send the write to these owners now: they get it later, from the log of another one. Returns false, and changes nothing, if the
     /// client may have to wait for one of them.
     pub fn postpone(&mut self, owners: &[NodeId]) -> bool {
-        let get_it_later = self.me_is_owner || owners.iter().all(|owner| self.is_away(*owner));
+        let get_it_later = self.me_is_owner || owners.iter().all(|owner| self.is_remote(*owner));
         get_it_later && self.quorum.postpone(owners)
     }
 
     /// The deadline has passed. A coordinator that is a fallback stores hints for all owners that have not answered.
     pub fn on_deadline(&mut self, steps: &mut Vec<WriteStep>) {
         if !self.me_is_owner {
-            let waiting = self.quorum.waiting().filter(|owner| !self.is_away(*owner));
+            let waiting = self.quorum.waiting().filter(|owner| !self.is_remote(*owner));
             steps.extend(waiting.map(|owner| WriteStep::KeepHint { owner }));
         }
     }
 
-    fn is_away(&self, owner: NodeId) -> bool {
-        self.away.iter().any(|(away, _)| *away == owner)
+    fn is_remote(&self, owner: NodeId) -> bool {
+        self.remote.iter().any(|(remote, _)| *remote == owner)
     }
 
     /// Arranges a hint for `owner`. A fallback counts towards the quorum in its place only if the write is sloppy.
     fn replace(&mut self, owner: NodeId, steps: &mut Vec<WriteStep>) {
-        if self.is_away(owner) && !planted(Mutant::HintsForAfar) {
+        if self.is_remote(owner) && !planted(Mutant::HintsForAfar) {
             return;
         }
         let fallback = match self.mode {

@@ -101,7 +101,7 @@ proptest! {
         let reachable: Vec<bool> =
             owners.iter().zip(&reachable).map(|(&owner, &reachable)| owner == me || (reachable && me_is_owner)).collect();
         let fallbacks: Vec<NodeId> = (0..fallbacks).map(|number| NodeId(200 + number)).collect();
-        let who = Participants { me, owners: &owners, reachable: &reachable, fallbacks: &fallbacks, further: &[], away: &[] };
+        let who = Participants { me, owners: &owners, reachable: &reachable, fallbacks: &fallbacks, further: &[], remote: &[] };
         let mode = if sloppy { Mode::Sloppy } else { Mode::Strict };
         let mut steps = Vec::new();
         let mut round = WriteRound::start(&who, 1, mode, &mut steps);
@@ -158,7 +158,7 @@ proptest! {
     ) {
         let owners = nodes(3);
         let reachable = [true, reachable[1], reachable[2]];
-        let who = Participants { me: ME, owners: &owners, reachable: &reachable, fallbacks: &[NodeId(9)], further: &[], away: &[] };
+        let who = Participants { me: ME, owners: &owners, reachable: &reachable, fallbacks: &[NodeId(9)], further: &[], remote: &[] };
         let mode = if sloppy { Mode::Sloppy } else { Mode::Strict };
         let mut steps = Vec::new();
         let mut round = ReadRound::start(&who, required, mode, ConflictPolicy::Siblings, Some(Object::default()), CausalContext::new(), &mut steps);
@@ -197,7 +197,7 @@ fn write_without_enough_nodes_fails_immediately() {
         reachable: &[true, false, false],
         fallbacks: &[],
         further: &[],
-        away: &[],
+        remote: &[],
     };
     let round = WriteRound::start(&who, 2, Mode::Sloppy, &mut Vec::new());
     assert_eq!(round.verdict(), Verdict::Unreachable);
@@ -213,7 +213,7 @@ fn fallback_replaces_an_owner_that_fails() {
         reachable: &[true, true, true],
         fallbacks: &[fallback],
         further: &[],
-        away: &[],
+        remote: &[],
     };
     let mut steps = Vec::new();
     let mut round = WriteRound::start(&who, 3, Mode::Sloppy, &mut steps);
@@ -242,7 +242,7 @@ fn empty_replica_is_repaired() {
         reachable: &[true, true, true],
         fallbacks: &[],
         further: &[],
-        away: &[],
+        remote: &[],
     };
     let mut steps = Vec::new();
     let mut round = ReadRound::start(
@@ -272,7 +272,7 @@ fn delete_wins_over_a_stale_replica() {
         reachable: &[true, true, true],
         fallbacks: &[],
         further: &[],
-        away: &[],
+        remote: &[],
     };
     let mut steps = Vec::new();
     let nothing = Some(Object::default());
@@ -309,7 +309,7 @@ fn slow_owner_causes_another_to_be_asked() {
         reachable: &[true, true, true],
         fallbacks: &[],
         further: &[],
-        away: &[],
+        remote: &[],
     };
     let mut steps = Vec::new();
     let mut round = ReadRound::start(
@@ -338,7 +338,7 @@ fn sloppy_read_with_one_owner_uses_hints() {
         reachable: &[true, false, false],
         fallbacks: &[NodeId(4), NodeId(5)],
         further: &[],
-        away: &[],
+        remote: &[],
     };
     let mut steps = Vec::new();
     let mut round = ReadRound::start(
@@ -367,7 +367,7 @@ fn unconfirmed_owner_counts_only_for_sloppy_reads_short_of_answers() {
         reachable,
         fallbacks: &[],
         further: &[],
-        away: &[],
+        remote: &[],
     };
     let start = |who: &Participants<'_>, mode, steps: &mut Vec<ReadStep>| {
         let local = Some(Object::default());
@@ -419,7 +419,7 @@ fn a_copy_is_postponed_until_the_client_has_to_wait_for_it() {
         reachable: &reachable,
         fallbacks: &[],
         further: &[],
-        away: &[],
+        remote: &[],
     };
     let mut steps = Vec::new();
     let mut round = WriteRound::start(&who, 2, Mode::Strict, &mut steps);

@@ -47,7 +47,7 @@ fn who(reachable: &[bool; 3]) -> Participants<'_> {
         reachable,
         fallbacks: &FALLBACKS,
         further: &[],
-        away: &[],
+        remote: &[],
     }
 }
 

@@ -1,4 +1,4 @@
-//! Holds back the writes of a bucket while its placement changes.
+//! Refuses writes to a bucket while its placement changes.
 //!
 //! A key is stored by its bucket's placement, and can be found only with the same one. So a placement can change only while the bucket is
 //! empty, and a write that arrives between the check and the declaration would be lost from view.
@@ -51,7 +51,7 @@ impl Core {
     }
 
     /// Whether a write to this address would be lost from view.
-    pub(crate) fn holds_back(&self, address: &Address) -> bool {
+    pub(crate) fn refuses_write(&self, address: &Address) -> bool {
         let Some(hold) = self.holds.0.get(&address.bucket) else {
             return false;
         };
@@ -65,7 +65,7 @@ impl Core {
     /// # Errors
     /// [`Failure::NotReady`] if the bucket's placement changes at this moment.
     pub(crate) fn check_not_held(&self, address: &Address) -> Result<(), Failure> {
-        if self.holds_back(address) {
+        if self.refuses_write(address) {
             return Err(Failure::NotReady {
                 reason: format!(
                     "bucket {} is just being declared or deleted; try again",

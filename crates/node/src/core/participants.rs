@@ -92,7 +92,7 @@ impl Core {
             reachable,
             fallbacks: fallbacks.collect(),
             further: further.into_iter().collect(),
-            away: Vec::new(),
+            remote: Vec::new(),
         }
     }
 
@@ -167,8 +167,8 @@ pub(crate) struct RequestNodes {
     pub(crate) fallbacks: Vec<NodeId>,
     /// The owners in the other ring while the ring changes, and those in other regions. Writes reach them too.
     pub(crate) further: Vec<FurtherOwners>,
-    /// See [`Participants::away`].
-    pub(crate) away: Vec<(NodeId, u8)>,
+    /// See [`Participants::remote`].
+    pub(crate) remote: Vec<(NodeId, u8)>,
 }
 
 impl RequestNodes {
@@ -179,7 +179,7 @@ impl RequestNodes {
             reachable: Vec::new(),
             fallbacks: Vec::new(),
             further: Vec::new(),
-            away: Vec::new(),
+            remote: Vec::new(),
         }
     }
 
@@ -210,7 +210,7 @@ impl RequestNodes {
             reachable: &self.reachable,
             fallbacks: &self.fallbacks,
             further: &self.further,
-            away: &self.away,
+            remote: &self.remote,
         }
     }
 

@@ -146,8 +146,8 @@ impl Core {
         self.measured_round_trip_to(region).unwrap_or(UNKNOWN)
     }
 
-    /// How far away the nodes are on which a request waits that `coordinator` serves.
-    pub(crate) fn farthest(&self, coordinator: NodeId, partition: PartitionId, counted: Counted) -> Duration {
+    /// The longest round trip to the coordinator, or to an owner that the request waits for.
+    pub(crate) fn longest_round_trip(&self, coordinator: NodeId, partition: PartitionId, counted: Counted) -> Duration {
         let owners = match (counted, self.topology()) {
             (Counted::All | Counted::EachRegion, Some(topology)) if self.round_trips.measured_at.is_some() => {
                 topology.preference_list(partition).owners
@@ -242,15 +242,15 @@ impl Core {
                 }
             }
         }
-        let mut away = Vec::new();
+        let mut remote = Vec::new();
         if is_write {
             let rest = all().filter(|owner| !counts(owner));
             further.push(group(rest.collect(), 0));
             for owner in all() {
                 let region = self.region_of(owner);
-                if region != here && !away.iter().any(|(known, _)| *known == owner) {
+                if region != here && !remote.iter().any(|(known, _)| *known == owner) {
                     let number = regions.iter().position(|other| *other == region).unwrap_or_default();
-                    away.push((owner, number as u8));
+                    remote.push((owner, number as u8));
                 }
             }
         }
@@ -268,7 +268,7 @@ impl Core {
             reachable: main.reachable,
             fallbacks: fallbacks.collect(),
             further,
-            away,
+            remote,
         }
     }
 

@@ -211,7 +211,9 @@ impl Requests {
             deadline
         } else {
             // The coordinator may ask owners in other regions, first what there is and then to store the write.
-            let distance = core.farthest(next, work.partition, work.counted).min(FARTHEST);
+            let distance = core
+                .longest_round_trip(next, work.partition, work.counted)
+                .min(FARTHEST);
             deadline.min(now.monotonic + self.latency.failover_after(next) + 3 * distance)
         };
         let start_by = if may_only_ask_again {

@@ -55,7 +55,7 @@ impl Core {
         self.check_room(stores).map_err(|_| Refusal::Storage)?;
         let address = self.address_of(&delta.at).ok_or(Refusal::NotOwner)?;
         self.check_epoch(epoch)?;
-        if self.holds_back(&address) {
+        if self.refuses_write(&address) {
             return Err(Refusal::Expired);
         }
         self.observe_stamps(&delta);
