@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
-use annulus_client::{Client, Error, Options, Put, Quorum};
+use annulus_client::{Client, Options, Put, Quorum, Read};
 use hdrhistogram::Histogram;
 
 use super::Nodes;
@@ -108,7 +108,7 @@ impl Load {
             }
             let key = format!("{level}/{number}/{count}");
             let put = client.put(&self.bucket, &key, Put::new(key.clone()), &options);
-            let is_good = self.record(region, level, put).await;
+            let is_good = self.record(region, level, async { put.await.is_ok() }).await;
             if is_good {
                 self.written.borrow_mut().push(Write {
                     region: region.clone(),
@@ -116,20 +116,19 @@ impl Load {
                     level,
                     acknowledged: Instant::now(),
                 });
-                self.record(
-                    region,
-                    Quorum::LocalQuorum,
-                    client.get(&self.bucket, &key, &Options::default()),
-                )
-                .await;
+                let finds_it = async {
+                    let read = client.get(&self.bucket, &key, &Options::default()).await;
+                    read.is_ok_and(|read| !matches!(read, Read::None { .. }))
+                };
+                self.record(region, Quorum::LocalQuorum, finds_it).await;
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    async fn record<T>(&self, region: &str, level: Quorum, request: impl Future<Output = Result<T, Error>>) -> bool {
+    async fn record(&self, region: &str, level: Quorum, request: impl Future<Output = bool>) -> bool {
         let (phase, sent) = (self.phase.get(), Instant::now());
-        let is_good = request.await.is_ok();
+        let is_good = request.await;
         // While a region is away, no other level can be met everywhere.
         if level == Quorum::LocalQuorum {
             self.requests.borrow_mut().push(Request {
@@ -165,6 +164,8 @@ impl Load {
             .filter(|request| request.is_good)
             .map(|request| request.ended)
             .collect();
+        // The time after the last success counts, too.
+        good.extend(here.iter().map(|request| request.ended).max());
         good.sort_unstable();
         for ended in good.into_iter().filter(|ended| *ended > since) {
             longest = longest.max(ended - last);

@@ -37,7 +37,7 @@ pub(super) struct Verdict<'a> {
     pub(super) missing: Missing,
     /// How long after its return the region served its clients again. `None` if it had written nothing before.
     pub(super) served: Option<Duration>,
-    /// How long after that all regions were equal.
+    /// How long after its return all regions were equal.
     pub(super) equal: Duration,
     /// Acknowledged writes that some region lacks at the end.
     pub(super) lost: usize,
