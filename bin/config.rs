@@ -199,6 +199,9 @@ options! {
         /// Maximum size of the hints kept for one peer
         #[arg(value_name = "SIZE")]
         hint_bytes_per_peer: Size = Size(node().hint_bytes_per_peer),
+        /// Maximum number of log entries kept for owners or regions that are away; beyond that, they compare whole partitions
+        #[arg(value_name = "COUNT")]
+        max_log_entries: usize = node().max_log_entries,
         /// Maximum size of the log that is kept for change feeds
         #[arg(value_name = "SIZE")]
         change_history: Size = Size(node().history_bytes),

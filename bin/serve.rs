@@ -488,6 +488,7 @@ fn settings(config: &Config, http: String, peer: String) -> Settings {
         timeout: config.timeout.0,
         min_free_bytes: config.min_free_bytes.0,
         hint_bytes_per_peer: config.hint_bytes_per_peer.0,
+        max_log_entries: config.max_log_entries,
         history_bytes: config.change_history.0,
         hint_lifetime: config.hint_lifetime.0,
         consumer_history_bytes: config.consumer_history.0,

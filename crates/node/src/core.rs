@@ -139,6 +139,7 @@ pub(crate) struct Core {
 
 impl Core {
     pub(crate) fn open(settings: Settings, mut replica: Replica, now: Now, seed: [u8; 32]) -> Result<Core, OpenError> {
+        replica.set_log_limit(settings.max_log_entries);
         let memory = Memory::load(&replica)?;
         let mut rng = StdRng::from_seed(seed);
         let me = NodeId::of(&settings.name);

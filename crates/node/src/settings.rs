@@ -7,7 +7,7 @@ use annulus_coordinator::MAX_SESSION_BYTES;
 use annulus_membership::ClusterId;
 use annulus_protocol::PROTOCOL_MAX;
 use annulus_ring::{Capacity, NodeName, Partitions};
-use annulus_storage::{DEFAULT_HINT_LIMIT_BYTES, DEFAULT_HISTORY_BYTES};
+use annulus_storage::{DEFAULT_HINT_LIMIT_BYTES, DEFAULT_HISTORY_BYTES, DEFAULT_LOG_LIMIT};
 
 /// The current time. The runtime reads it once per round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +55,8 @@ pub struct Settings {
     pub min_free_bytes: u64,
     /// Limit for the hints kept for one owner, in bytes.
     pub hint_bytes_per_peer: u64,
+    /// Limit for the log entries that are kept for owners that lack their writes.
+    pub max_log_entries: usize,
     /// Limit for the log that is kept for change feeds, in bytes.
     pub history_bytes: u64,
     /// Limit for the log while a named consumer needs it, in bytes. A smaller limit than `history_bytes` has no effect.
@@ -103,6 +105,7 @@ impl Settings {
             timeout: Duration::from_secs(5),
             min_free_bytes: 256 << 20,
             hint_bytes_per_peer: DEFAULT_HINT_LIMIT_BYTES,
+            max_log_entries: DEFAULT_LOG_LIMIT,
             history_bytes: DEFAULT_HISTORY_BYTES,
             consumer_history_bytes: 1 << 30,
             consumer_lifetime: Duration::from_secs(7 * 86_400),

@@ -633,3 +633,36 @@ fn a_read_says_that_it_is_behind_until_its_node_has_caught_up() {
     world.advance(30 * SECOND);
     assert_eq!(seen(&mut world), ("pear".to_owned(), None));
 }
+
+#[test]
+fn a_region_that_has_missed_more_than_the_log_names_gets_only_what_differs() {
+    let mut world = with_carts();
+    for node in EU.map(id) {
+        world.kill(node);
+        world.settings(node).max_log_entries = 2;
+        world.start(node);
+        world.advance(5 * SECOND);
+    }
+    let name = |number: u32| format!("k{number}");
+    for number in 0..300 {
+        store(&mut world, "n1", &name(number), "old", Options::default()).unwrap();
+    }
+    world.advance(10 * SECOND);
+    kill_all(&mut world, US);
+    world
+        .ask(id("n1"), on_key("carts", "k0", write(None, None, None), strict()))
+        .unwrap();
+    for number in 1..10 {
+        store(&mut world, "n1", &name(number), "new", Options::default()).unwrap();
+    }
+    assert!(world.metric(id("n1"), "log_entries") <= 2);
+    US.iter().for_each(|node| world.start(id(node)));
+    world.advance(30 * SECOND);
+    let sent: u64 = EU
+        .iter()
+        .map(|node| world.metric(id(node), "catch_up_objects_sent_total"))
+        .sum();
+    assert!((9..20).contains(&sent), "{sent}");
+    let found = [0, 1, 10].map(|number| values(&read(&mut world, "n2", &name(number), strict()).unwrap()).concat());
+    assert_eq!(found, ["", "new", "old"]);
+}
