@@ -40,7 +40,8 @@ impl Packer {
         packs
     }
 
-    /// Appends a packed frame. Its content is compressed if that saves at least an eighth.
+    /// Appends a packed frame. Its content is compressed if that saves at least a 32nd. Even with random values, the fields that each message
+    /// repeats save more than that.
     ///
     /// # Errors
     /// None, if `part` has at most [`MAX_PART_BYTES`].
@@ -53,7 +54,7 @@ impl Packer {
                 let from = start + HEADER_BYTES;
                 payload.resize(from + get_maximum_output_size(part.len()), 0);
                 let length = compress_into(part, &mut payload[from..]).unwrap_or(usize::MAX);
-                if length <= part.len() - part.len() / 8 {
+                if length <= part.len() - part.len() / 32 {
                     self.last_rest = 0;
                     return payload.truncate(from + length);
                 }
