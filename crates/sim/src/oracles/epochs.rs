@@ -17,6 +17,11 @@ impl Epochs {
     /// # Errors
     /// If the topology is invalid, or differs from an earlier one of the same epoch.
     pub(crate) fn topology(&mut self, bytes: &[u8]) -> Result<(), String> {
+        // A topology is sent many times, and decoding it is slow.
+        let hash = xxhash_rust::xxh3::xxh3_64(bytes);
+        if self.seen.values().any(|fingerprint| *fingerprint == hash) {
+            return Ok(());
+        }
         let topology = Topology::decode(bytes).map_err(|error| format!("an invalid topology was sent: {error}"))?;
         let (epoch, fingerprint) = (topology.epoch(), topology.fingerprint());
         if *self.seen.entry(epoch).or_insert(fingerprint) == fingerprint {
