@@ -103,10 +103,9 @@ pub(crate) fn return_lost_nodes(world: &mut World) -> bool {
 /// Buckets need nodes in the regions of their copies. If a region has lost all of its nodes, an operator adds them to the ring again. Returns
 /// whether there is no such region. Call it only after all nodes have returned.
 pub(crate) fn add_lost_regions(world: &mut World) -> bool {
-    let Some(asked) = (0..world.count()).find(|&node| knows_ring(world, node)) else {
-        return false;
-    };
-    let Some(topology) = world.processes[asked].node.as_ref().and_then(|node| node.topology()) else {
+    // Nodes may have used a later ring for a moment, and lost power before they stored it.
+    let rings = (0..world.count()).filter_map(|node| Some((node, world.processes[node].node.as_ref()?.topology()?)));
+    let Some((asked, topology)) = rings.rev().max_by_key(|(_, topology)| topology.epoch()) else {
         return false;
     };
     let ring = topology.ring();
