@@ -37,7 +37,7 @@ struct Arguments {
     /// With --trace: print the whole run, not the shrunk one.
     #[arg(long, requires = "trace")]
     whole: bool,
-    /// With --seed or --plan: if the run breaks a promise, write the shrunk plan to this file.
+    /// If a run breaks a promise, write its shrunk plan to this file. With many seeds, it is a directory.
     #[arg(long)]
     save: Option<PathBuf>,
     /// Run the plan in this file.
@@ -223,12 +223,16 @@ fn one(plan: &Plan, arguments: &Arguments) -> bool {
         show(&run_safely(&failure.smallest, Readable::Yes).lines);
     }
     if let Some(path) = &arguments.save {
-        match std::fs::write(path, failure.smallest.write()) {
-            Ok(()) => println!("the shrunk plan was written to {}", path.display()),
-            Err(error) => eprintln!("error: cannot write the shrunk plan to {}: {error}", path.display()),
-        }
+        save(&failure.smallest, path);
     }
     false
+}
+
+fn save(plan: &Plan, path: &Path) {
+    match std::fs::write(path, plan.write()) {
+        Ok(()) => println!("the shrunk plan was written to {}", path.display()),
+        Err(error) => eprintln!("error: cannot write the shrunk plan to {}: {error}", path.display()),
+    }
 }
 
 fn show(lines: &[String]) {
@@ -254,6 +258,9 @@ fn many(arguments: &Arguments, scope: Scope, mutant: Option<Mutant>) -> bool {
             failure.lines().iter().for_each(|line| println!("{line}"));
             let narrowed = narrowed(arguments);
             println!("repeat with: cargo xtask sim --seed {} --trace{narrowed}", failure.seed);
+            if let Some(directory) = &arguments.save {
+                save(&failure.smallest, &directory.join(format!("{}.json", failure.seed)));
+            }
         }
         *failures = summary.failures.len();
         if at.elapsed() > Duration::from_secs(5) {
