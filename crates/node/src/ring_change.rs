@@ -297,7 +297,10 @@ impl RingChanges {
         let is_mine = core.has_decided(attempt.epoch, &attempt.topology);
         match attempt.wish {
             Wish::Advance | Wish::Finish => {}
-            Wish::Place(placing) => self.place(core, requests, *placing),
+            Wish::Place(placing) => {
+                self.place(core, requests, *placing);
+                self.place_waiting(core, requests);
+            }
             Wish::Begin(requester, mut view) | Wish::Recover(requester, mut view) => {
                 let reply = if is_mine {
                     let change = core.topology().and_then(Topology::change);

@@ -5,7 +5,8 @@
 //! 1. Header: format `u8`, version `u64`, replicas `u8`, number of partitions at first `u32` and now `u32`, number
 //!    of members `u16`.
 //! 2. For each member: name, region and zone (each a length `u8` and UTF-8 text), and capacity in hundredths `u32`.
-//! 3. Only in the format with regions: the number of placements `u8`, and for each its number `u8`, its home (text, may be empty), the
+//! 3. Only in the format with regions: the number of placements `u8`, and for each its number `u8`, the bucket for which it is
+//!    reserved (text, only if the number has the bit [`RESERVED`]), its home (text, may be empty), the
 //!    number of regions `u8`, and for each region its name and number of copies `u8`. Then the number of regions' rings `u8`, and for each
 //!    the region's name, the length `u32` and the encoded ring.
 //! 4. For each partition: the member index of each owner, `u16`.
@@ -14,6 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::key::Bucket;
 use crate::member::{Capacity, Member, NodeId, NodeName};
 use crate::placement::Placement;
 use crate::position::{Partitions, PartitionsError};
@@ -56,6 +58,9 @@ pub(crate) fn encode(ring: &Ring, out: &mut Vec<u8>) {
     out.extend(ring.table().iter().flat_map(|owner| owner.to_le_bytes()));
 }
 
+/// Set in the number of a placement if the name of a bucket follows.
+const RESERVED: u8 = 0x80;
+
 fn put_text(text: &str, out: &mut Vec<u8>) {
     out.push(text.len() as u8);
     out.extend(text.as_bytes());
@@ -64,7 +69,10 @@ fn put_text(text: &str, out: &mut Vec<u8>) {
 fn put_regional(regional: &Regional, out: &mut Vec<u8>) {
     out.push(regional.definitions().len() as u8);
     for (placement, regions) in regional.definitions() {
-        out.push(placement.number());
+        out.push(placement.number() | regions.reserved_for().map_or(0, |_| RESERVED));
+        if let Some(bucket) = regions.reserved_for() {
+            put_text(bucket.as_str(), out);
+        }
         put_text(regions.home().unwrap_or_default(), out);
         out.push(regions.iter().count() as u8);
         for (region, copies) in regions.iter() {
@@ -321,6 +329,7 @@ impl<'a> Reader<'a> {
         let [count] = self.array()?;
         for _ in 0..count {
             let [number] = self.array()?;
+            let bucket = (number & RESERVED != 0).then(|| text(self)).transpose()?;
             let home = Some(text(self)?).filter(|home| !home.is_empty());
             let [regions] = self.array()?;
             let mut copies = Vec::new();
@@ -329,8 +338,14 @@ impl<'a> Reader<'a> {
                 let [number] = self.array()?;
                 copies.push((region, number));
             }
-            let regions = Regions::new(copies, home).map_err(|_| RingError::Regions)?;
-            definitions.insert(Placement::numbered(number).ok_or(RingError::Regions)?, regions);
+            let mut regions = Regions::new(copies, home).map_err(|_| RingError::Regions)?;
+            if let Some(bucket) = bucket {
+                regions = regions.reserve(Bucket::parse(bucket).map_err(|_| RingError::Regions)?);
+            }
+            definitions.insert(
+                Placement::numbered(number & !RESERVED).ok_or(RingError::Regions)?,
+                regions,
+            );
         }
         let mut rings = BTreeMap::new();
         let [count] = self.array()?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::key::Bucket;
 use crate::name::MAX_NAME_BYTES;
 use crate::ring::MAX_REPLICAS;
 
@@ -20,6 +21,7 @@ pub struct Regions {
     /// At least one region, each with at least one copy.
     copies: BTreeMap<String, u8>,
     home: Option<String>,
+    reserved_for: Option<Bucket>,
 }
 
 /// Why copies cannot be placed like this.
@@ -87,7 +89,28 @@ impl Regions {
         Ok(Regions {
             copies,
             home: home.map(str::to_owned),
+            reserved_for: None,
         })
+    }
+
+    /// The same places, as the placement of this bucket. The ring stores the name, because the bucket is declared only afterwards, and no
+    /// other one must take the placement in between.
+    #[must_use]
+    pub fn reserve(self, bucket: Bucket) -> Regions {
+        Regions {
+            reserved_for: Some(bucket),
+            ..self
+        }
+    }
+
+    /// See [`Regions::reserve`].
+    pub fn reserved_for(&self) -> Option<&Bucket> {
+        self.reserved_for.as_ref()
+    }
+
+    /// Whether both have the same copies and the same home.
+    pub fn has_same_places(&self, other: &Regions) -> bool {
+        (&self.copies, &self.home) == (&other.copies, &other.home)
     }
 
     /// Each region and its number of copies, sorted by name.

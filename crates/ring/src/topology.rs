@@ -380,13 +380,26 @@ impl Topology {
         })
     }
 
-    /// The topology in which more placements have a meaning, or another home. `None` if a change is in progress, or if `next` gives any
+    /// The topology in which more placements have a meaning, or another home. `None` if another kind of change is in progress, or if `next` gives any
     /// partition other owners.
     ///
     /// No data moves, so all nodes can use `next` as soon as they know it. Like every change, this one ends when all members have stored it.
+    /// The next definition need not wait for that.
     pub fn define(&self, next: Ring) -> Option<Topology> {
         let moves_nothing = next.keeps_owners_of(&self.ring);
-        let mut begun = self
+        let only_defines = |change: &&RingChange| {
+            change.stage == Stage::ReadingNew
+                && change.next == self.ring
+                && !change.is_cancelled
+                && change.lost.is_empty()
+        };
+        let ended = self.change.as_ref().filter(only_defines).map(|change| Topology {
+            epoch: self.epoch,
+            ..self.end(change)
+        });
+        let mut begun = ended
+            .as_ref()
+            .unwrap_or(self)
             .begin(next, BTreeSet::new(), Moves::default())
             .filter(|_| moves_nothing)?;
         if let Some(change) = &mut begun.change {

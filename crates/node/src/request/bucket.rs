@@ -297,8 +297,14 @@ impl Requests {
                 };
             }
             Ok(_) => {
+                let present = core.bucket_config(&record.bucket).placement;
                 let detail = match &record.config {
-                    Some(_) if core.bucket_config(&record.bucket).placement.is_regional() => {
+                    Some(config)
+                        if config.placement.is_regional() && present.is_regional() && config.placement != present =>
+                    {
+                        "it shares its placement with other buckets; move all of them with one request to /v1/cluster/changes"
+                    }
+                    Some(_) if present.is_regional() => {
                         "its copies live in regions, and the declaration must name `regions` as long as it has keys; `conflicts` can change only \
                          while it is empty"
                     }
@@ -455,7 +461,11 @@ impl Core {
         !declare.is_held && next != self.bucket_config(&record.bucket).placement
     }
 
-    fn declared_config(&self, spec: &BucketSpec, regional: Option<Placement>) -> Result<BucketConfig, Failure> {
+    pub(crate) fn declared_config(
+        &self,
+        spec: &BucketSpec,
+        regional: Option<Placement>,
+    ) -> Result<BucketConfig, Failure> {
         let defaults = default_config(regional.unwrap_or(self.usual_placement()));
         let invalid = |parameter, detail| Err(Failure::Invalid { parameter, detail });
         let copies = spec.regions.as_ref().map(Regions::copies);

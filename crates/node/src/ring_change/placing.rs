@@ -116,17 +116,19 @@ impl Core {
             return Err(Failure::NotReady { reason });
         }
         let placement = self.placement_for(topology, bucket, regions)?;
-        if topology.regions_of(placement) == Some(regions) && topology.ring().regions_of(placement).is_some() {
+        let defined = topology
+            .regions_of(placement)
+            .filter(|_| topology.ring().regions_of(placement).is_some());
+        let is_in_use = self.buckets.declared().any(|(_, config)| config.placement == placement);
+        if defined.is_some_and(|defined| {
+            defined.has_same_places(regions) && (is_in_use || defined.reserved_for() == Some(bucket))
+        }) {
             return Ok(Needs::Nothing(placement));
         }
         check_regions(topology.ring(), regions)?;
-        self.check_can_place(bucket, placement)?;
-        if topology.change().is_some() {
-            return Ok(Needs::EndOfChange);
-        }
-        let next = topology
-            .ring()
-            .with_regions(BTreeMap::from([(placement, regions.clone())]));
+        self.check_can_place(bucket, spec, placement)?;
+        let reserved = regions.clone().reserve(bucket.clone());
+        let next = topology.ring().with_regions(BTreeMap::from([(placement, reserved)]));
         let next = next.map_err(|error| invalid(error.to_string()))?;
         let next = match topology.define(next.clone()) {
             Some(defined) => Some(defined),
@@ -138,11 +140,21 @@ impl Core {
         Ok(next.map_or(Needs::EndOfChange, |next| Needs::Topology(Box::new(next))))
     }
 
-    /// A bucket gets another placement only while it is empty, and any member may have its only key.
-    fn check_can_place(&self, bucket: &Bucket, placement: Placement) -> Result<(), Failure> {
-        if self.bucket_config(bucket).placement == placement {
-            return Ok(());
+    /// The ring changes before the declaration is stored. So everything that could refuse the declaration is checked here, or else copies
+    /// would move although the request has failed.
+    fn check_can_place(&self, bucket: &Bucket, spec: &BucketSpec, placement: Placement) -> Result<(), Failure> {
+        let (present, next) = (self.bucket_config(bucket), self.declared_config(spec, Some(placement))?);
+        if present.placement == placement {
+            if present.conflicts == next.conflicts {
+                return Ok(());
+            }
+            return Err(Failure::Invalid {
+                parameter: "conflicts",
+                detail: "it cannot change together with `regions` or `home`; repeat the bucket's present value, because a declaration \
+                         without `conflicts` means `siblings`".to_owned(),
+            });
         }
+        // A bucket gets another placement only while it is empty, and any member may have its only key.
         let members = self.topology().map(Topology::members).unwrap_or_default();
         let away = members.iter().filter(|member| !self.is_reachable(**member));
         let names: Vec<String> = away.map(|member| self.name_of(*member)).collect();
@@ -196,7 +208,7 @@ impl Core {
                     "bucket {name} shares its placement with {other}; give both the same regions in one change"
                 )));
             }
-            changed.insert(placement, regions);
+            changed.insert(placement, regions.reserve(bucket));
         }
         let next = topology
             .ring()
@@ -268,16 +280,24 @@ impl Core {
         let used: BTreeSet<Placement> = others.map(|(_, config)| config.placement).collect();
         let present = self.buckets.config(bucket).map(|config| config.placement);
         let present = present.filter(|placement| placement.is_regional());
-        let means_this = |placement: &Placement| topology.regions_of(*placement) == Some(regions);
+        let means_this = |placement: &Placement| {
+            topology
+                .regions_of(*placement)
+                .is_some_and(|defined| defined.has_same_places(regions))
+        };
         if let Some(present) = present.filter(|present| !used.contains(present) || means_this(present)) {
             return Ok(present);
         }
         let free = || Placement::all_regional().filter(|placement| !used.contains(placement));
         let undefined = |placement: &Placement| topology.regions_of(*placement).is_none();
+        let reserved_for = |placement: &Placement| topology.regions_of(*placement)?.reserved_for();
+        // If nothing is known of the bucket, its declaration may be on its way.
+        let is_given_up =
+            |placement: &Placement| reserved_for(placement).is_none_or(|other| self.declared_version(other) > 0);
         let best = free()
-            .find(means_this)
+            .find(|placement| reserved_for(placement) == Some(bucket))
             .or_else(|| free().find(undefined))
-            .or_else(|| free().next());
+            .or_else(|| free().min_by_key(|placement| (!is_given_up(placement), !means_this(placement))));
         let shared = || used.iter().copied().find(means_this);
         best.or_else(shared).ok_or_else(|| Failure::LimitReached {
             detail: format!(

@@ -1,5 +1,7 @@
 //! Buckets whose copies live in given regions.
 
+mod moves;
+
 use std::time::Duration;
 
 use annulus_coordinator::{
@@ -167,48 +169,6 @@ fn if_the_near_copies_lack_a_quorum_another_region_serves() {
 }
 
 #[test]
-fn copies_move_to_other_regions_while_the_bucket_has_keys() {
-    let mut world = two_regions();
-    declare(&mut world, "carts", regions(&[("eu", 2)], None)).unwrap();
-    for number in 0..30 {
-        store(&mut world, "n1", &format!("k{number}"), "apple", Options::default()).unwrap();
-    }
-    // A node in a region without copies asks the nearest one that has some.
-    assert_eq!(
-        read(&mut world, "n2", "k3", strict()).unwrap().region.as_deref(),
-        Some("eu")
-    );
-    for copies in [&[("eu", 2), ("us", 3)][..], &[("us", 2)]] {
-        let view = declare(&mut world, "carts", regions(copies, None)).unwrap();
-        assert_eq!(view.regions.unwrap().iter().collect::<Vec<_>>(), copies);
-        for _ in 0..40 {
-            // Nothing is missing at any time.
-            assert_eq!(
-                values(&read(&mut world, "n1", "k3", Options::default()).unwrap()),
-                ["apple"]
-            );
-            world.advance(Duration::from_millis(500));
-        }
-        let found = read(&mut world, "n2", "k3", strict()).unwrap();
-        assert_eq!(
-            (values(&found), found.region.as_deref()),
-            (vec!["apple".to_owned()], Some("us"))
-        );
-    }
-    let listing = Request::List(ListRequest {
-        bucket: Bucket::parse("carts").unwrap(),
-        prefix: Default::default(),
-        start: Default::default(),
-        limit: 100,
-        options: strict(),
-    });
-    let Ok(Answer::Page(page)) = world.ask(id("n1"), listing) else {
-        panic!("no page")
-    };
-    assert_eq!(page.keys.len(), 30);
-}
-
-#[test]
 fn a_home_coordinates_all_writes() {
     let mut world = two_regions();
     declare(&mut world, "carts", regions(&[("eu", 3), ("us", 3)], Some("eu"))).unwrap();
@@ -281,75 +241,6 @@ fn an_old_disk_counts_in_a_read_of_each_region_after_a_majority_of_its_own() {
 }
 
 #[test]
-fn writes_also_need_the_new_regions_while_copies_move() {
-    let mut world = two_regions();
-    declare(&mut world, "carts", regions(&[("eu", 2)], None)).unwrap();
-    let moved = Request::DeclareBucket(Bucket::parse("carts").unwrap(), regions(&[("us", 3)], None));
-    world.send(id("n1"), moved);
-    let mut answered = Vec::new();
-    for number in 0..400 {
-        let written = store(&mut world, "n1", &format!("k{number}"), "apple", strict()).unwrap();
-        answered.extend(written.region);
-        world.advance(Duration::from_millis(100));
-    }
-    answered.dedup();
-    // Otherwise only owners that leave might have a write when they delete their data.
-    assert_eq!(answered, ["eu", "eu, us", "us"]);
-}
-
-#[test]
-fn impossible_places_are_refused_with_a_reason() {
-    let mut world = two_regions();
-    let mut refusal = |spec: BucketSpec| match declare(&mut world, "carts", spec) {
-        Err(Failure::Invalid { parameter, detail }) => format!("{parameter}: {detail}"),
-        other => panic!("{other:?}"),
-    };
-    assert_eq!(
-        refusal(regions(&[("ue", 1)], None)),
-        "regions: no node of the ring is in region ue; the regions are eu, us"
-    );
-    assert_eq!(
-        refusal(regions(&[("eu", 4)], None)),
-        "regions: region eu has 3 nodes in the ring, and so cannot have 4 copies"
-    );
-    let w = Some(Level::LocalQuorum);
-    assert_eq!(
-        refusal(BucketSpec {
-            w,
-            ..BucketSpec::default()
-        }),
-        "w: local_quorum needs `regions`, which say where the copies live"
-    );
-    let spec = BucketSpec {
-        n: Some(3),
-        ..regions(&[("eu", 2)], None)
-    };
-    assert_eq!(
-        refusal(spec),
-        "regions: they have 2 copies together, and `n` is 3; leave `n` out"
-    );
-    let elsewhere = world.ask(id("n1"), put("plain", "k", "v", None, level(Level::EachQuorum)));
-    assert!(
-        matches!(elsewhere, Err(Failure::Invalid { parameter: "r", .. })),
-        "{elsewhere:?}"
-    );
-}
-
-#[test]
-fn each_bucket_moves_by_itself() {
-    let mut world = two_regions();
-    for bucket in ["one", "two", "three"] {
-        declare(&mut world, bucket, regions(&[("eu", 3)], None)).unwrap();
-    }
-    let wider = declare(&mut world, "two", regions(&[("eu", 3), ("us", 1)], None)).unwrap();
-    assert_eq!(wider.n, 4);
-    let Ok(Answer::Bucket(one)) = world.ask(id("n2"), Request::GetBucket(Bucket::parse("one").unwrap())) else {
-        panic!("no bucket")
-    };
-    assert_eq!(one.n, 3);
-}
-
-#[test]
 fn a_full_link_carries_only_copies_that_a_client_waits_for() {
     let mut world = with_carts();
     world.advance(5 * SECOND);
@@ -375,29 +266,6 @@ fn a_full_link_carries_only_copies_that_a_client_waits_for() {
         (values(&found), found.region.as_deref()),
         (vec!["apple".to_owned()], Some("us"))
     );
-}
-
-/// The owners that leave have the only copies of what the dark region has missed.
-#[test]
-fn copies_leave_no_region_for_a_dark_one() {
-    let mut world = World::with(5, |settings| {
-        let is_eu = EU.contains(&settings.name.as_str());
-        settings.region = if is_eu { "eu" } else { "us" }.to_owned();
-    });
-    declare(&mut world, "carts", regions(&[("eu", 3), ("us", 2)], None)).unwrap();
-    world.advance(5 * SECOND);
-    ["n2", "n4"].iter().for_each(|node| world.kill(id(node)));
-    world.advance(15 * SECOND);
-    store(&mut world, "n1", "eve", "apple", Options::default()).unwrap();
-    let moved = world.send(
-        id("n1"),
-        Request::DeclareBucket(Bucket::parse("carts").unwrap(), regions(&[("us", 2)], None)),
-    );
-    world.advance(60 * SECOND);
-    assert!(world.reply(moved).is_some());
-    ["n2", "n4"].iter().for_each(|node| world.start(id(node)));
-    world.advance(60 * SECOND);
-    assert_eq!(values(&read(&mut world, "n1", "eve", strict()).unwrap()), ["apple"]);
 }
 
 #[test]
@@ -443,72 +311,6 @@ fn a_dead_node_is_replaced_while_another_region_is_dark() {
 }
 
 #[test]
-fn a_plan_says_how_much_moves_to_another_region() {
-    let mut world = with_carts();
-    world.advance(5 * SECOND);
-    let plan = |copies: [(&str, u8); 1]| RingChangeSpec {
-        regions: [(
-            "carts".to_owned(),
-            copies.map(|(region, copies)| (region.to_owned(), copies)).into(),
-        )]
-        .into(),
-        ..RingChangeSpec::default()
-    };
-    let Ok(Answer::RingPlan(less)) = world.ask(id("n2"), Request::PlanRing(plan([("eu", 3)]))) else {
-        panic!("no plan")
-    };
-    assert_eq!(less.moves.copies, 0);
-    let changed = world.ask(id("n2"), Request::ChangeRing(plan([("eu", 3)]))).unwrap();
-    assert!(matches!(changed, Answer::RingPlan(_)));
-    world.advance(15 * SECOND);
-    let both = RingChangeSpec {
-        regions: [("carts".to_owned(), [("eu".to_owned(), 3), ("us".to_owned(), 2)].into())].into(),
-        ..RingChangeSpec::default()
-    };
-    let Ok(Answer::RingPlan(more)) = world.ask(id("n2"), Request::PlanRing(both)) else {
-        panic!("no plan")
-    };
-    assert_eq!(more.moves.copies, 2 * 64);
-    assert!(more.nodes.iter().all(|node| US.contains(&&*node.name)));
-}
-
-#[test]
-fn a_region_keeps_the_nodes_that_its_buckets_need() {
-    let mut world = with_carts();
-    world.advance(5 * SECOND);
-    let remove = |node: &str| RingChangeSpec {
-        remove: vec![node.to_owned()],
-        ..RingChangeSpec::default()
-    };
-    let Err(Failure::Invalid { detail, .. }) = world.ask(id("n1"), Request::PlanRing(remove("n2"))) else {
-        panic!("the node may leave")
-    };
-    assert_eq!(
-        detail,
-        "bucket carts has 3 copies of each key in region us, and only 2 nodes would remain there; add other nodes there first, or change the \
-         regions of the bucket"
-    );
-    let spare = world.add("n7", |settings| {
-        settings.region = "ue".to_owned();
-        settings.join = vec!["n1:7".to_owned()];
-    });
-    world.start(spare);
-    world.advance(5 * SECOND);
-    let add = RingChangeSpec {
-        add: vec!["n7".to_owned()],
-        ..RingChangeSpec::default()
-    };
-    let Ok(Answer::RingPlan(plan)) = world.ask(id("n1"), Request::PlanRing(add)) else {
-        panic!("no plan")
-    };
-    assert!(
-        plan.warnings[0].starts_with("n7 will be alone in region \"ue\""),
-        "{:?}",
-        plan.warnings
-    );
-}
-
-#[test]
 fn a_region_says_how_far_it_may_be_behind() {
     let mut world = with_carts();
     store(&mut world, "n1", "eve", "apple", Options::default()).unwrap();
@@ -523,24 +325,6 @@ fn a_region_says_how_far_it_may_be_behind() {
     US.iter().for_each(|node| world.start(id(node)));
     world.advance(30 * SECOND);
     assert_eq!((behind(&mut world, "n1"), behind(&mut world, "n2")), (None, None));
-}
-
-/// Somebody who adds a region relies on it from then on.
-#[test]
-fn each_quorum_waits_for_the_copies_of_a_new_region() {
-    let mut world = two_regions();
-    declare(&mut world, "carts", regions(&[("eu", 3)], None)).unwrap();
-    store(&mut world, "n1", "eve", "apple", level(Level::EachQuorum)).unwrap();
-    declare(&mut world, "carts", regions(&[("eu", 3), ("us", 3)], None)).unwrap();
-    let refused = store(&mut world, "n1", "eve", "pear", level(Level::EachQuorum));
-    assert!(
-        matches!(&refused, Err(Failure::RegionUnreachable { region, .. }) if region == "us"),
-        "{refused:?}"
-    );
-    store(&mut world, "n1", "eve", "pear", Options::default()).unwrap();
-    world.advance(20 * SECOND);
-    let written = store(&mut world, "n1", "eve", "plum", level(Level::EachQuorum)).unwrap();
-    assert_eq!(written.region.as_deref(), Some("eu, us"));
 }
 
 #[test]
