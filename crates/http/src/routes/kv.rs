@@ -139,6 +139,8 @@ fn respond(
         }
         (versions, Verdict::Send) => siblings::respond(versions, found.etag, form),
     };
+    // A cache keeps each header that a `304` does not replace.
+    let updates_cache = response.status() == StatusCode::NOT_MODIFIED && found.region.is_some();
     let headers = response.headers_mut();
     if has_forms {
         headers.insert(header::VARY, HeaderValue::from_static("accept"));
@@ -146,7 +148,8 @@ fn respond(
     headers.insert(response::SIBLINGS, count(found.versions.len()));
     headers.insert(response::REPLICAS, response::replicas(found.answered, found.n));
     response::region(found.region.as_deref(), headers);
-    if let Some(behind) = found.behind {
+    if found.behind.is_some() || updates_cache {
+        let behind = found.behind.unwrap_or_default();
         headers.insert(response::BEHIND, HeaderValue::from(behind.as_secs()));
     }
     if found.unconfirmed > 0 {
@@ -214,7 +217,9 @@ fn cut(mut response: Response, range: &WantedRange) -> Response {
         let problem = NOT_IN_RANGE
             .because(format!("it has {length} bytes"))
             .fact("length", length);
+        let region = response.headers().get(response::REGION);
         return problem
+            .in_region(region.and_then(|region| region.to_str().ok()))
             .header(header::CONTENT_RANGE, content_range(&format!("*/{length}")))
             .into_response();
     };

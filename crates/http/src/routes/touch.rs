@@ -70,7 +70,8 @@ pub(super) async fn run<S: Service>(
             ..options
         };
         let found = kv::find(connection, (&bucket, &key), (options, session.clone())).await?;
-        let value = only_value(&found, (&bucket, &key))?;
+        let value =
+            only_value(&found, (&bucket, &key)).map_err(|problem| problem.in_region(found.region.as_deref()))?;
         check(&condition, &found)?;
         let expires = expiry.time();
         let options = expiry.add_to(options, Past::Refused)?;

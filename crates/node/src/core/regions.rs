@@ -361,8 +361,11 @@ impl Core {
         let mut regions: Vec<&str> = quorum.answerers().map(|node| self.region_of(node)).collect();
         regions.sort_unstable();
         regions.dedup();
-        // It is empty if only owners have answered that do not count yet.
-        (!regions.is_empty()).then(|| regions.join(", "))
+        if regions.is_empty() {
+            // Only owners have answered that have not caught up since their restart, such as this one.
+            regions.push(self.region_of(self.me));
+        }
+        Some(regions.join(", "))
     }
 
     /// The other owners in this node's region that answer reads of a partition. If the bucket has no regions, or no other copy here: all others.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use annulus_coordinator::Quorum;
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{NodeId, PartitionId};
 
@@ -112,11 +113,14 @@ impl Core {
         records::put_gap_since(&mut self.replica, oldest);
     }
 
-    /// How old the oldest write of another region may be that this node lacks in a partition. `None` if that is not worth mentioning.
-    pub(crate) fn behind(&self, partition: PartitionId) -> Option<Duration> {
-        let here = self.region_of(self.me);
+    /// How old the oldest write of another region may be that a read lacks. `None` if that is not worth mentioning, or if all regions
+    /// have answered.
+    pub(crate) fn behind(&self, partition: PartitionId, quorum: &Quorum) -> Option<Duration> {
         let regions = self.regions_of(partition.placement)?;
-        regions.iter().find(|(region, _)| *region != here)?;
+        let here = self.region_of(self.me);
+        let has_answered =
+            |region: &str| region == here || quorum.answerers().any(|node| self.region_of(node) == region);
+        regions.iter().find(|(region, _)| !has_answered(region))?;
         let is_open = |(region, gap): &(&String, &Gap)| {
             self.has_gap(partition, region, gap)
                 && (!planted(Mutant::ReturnedRegionIsFresh) || self.region_lags.is_away(region))

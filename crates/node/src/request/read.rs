@@ -468,10 +468,7 @@ impl Core {
             },
             seen: work.seen.as_ref().map(|_| Box::new(merged.context().clone())),
             region: self.regions_answering(work.address.partition, work.round.quorum()),
-            behind: match work.terms.reads {
-                Counted::Region => self.behind(work.address.partition),
-                Counted::All | Counted::EachRegion => None,
-            },
+            behind: self.behind(work.address.partition, work.round.quorum()),
         }))
     }
 

@@ -318,6 +318,12 @@ fn a_region_says_how_far_it_may_be_behind() {
     let behind = |world: &mut World, node: &str| read(world, node, "eve", strict()).unwrap().behind;
     assert_eq!((behind(&mut world, "n1"), behind(&mut world, "n2")), (None, None));
     kill_all(&mut world, US);
+    assert!(
+        read(&mut world, "n1", "eve", level(Level::Count(1)))
+            .unwrap()
+            .behind
+            .is_some()
+    );
     let cut_off = behind(&mut world, "n1").unwrap();
     assert!(cut_off >= 10 * SECOND && cut_off < 20 * SECOND, "{cut_off:?}");
     store(&mut world, "n1", "eve", "pear", Options::default()).unwrap();
