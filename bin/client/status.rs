@@ -71,6 +71,7 @@ impl Status {
         if regions.len() < 2 {
             regions.clear();
         }
+        warnings.extend(lone_nodes(&regions));
         let Cluster {
             cluster,
             epoch,
@@ -138,6 +139,18 @@ async fn ask(member: Member, has_data: bool) -> Line {
         replication,
         partitions_unconfirmed,
     }
+}
+
+/// Warns of nodes that are alone in their region although other regions have several. The name of the region may have a typo.
+fn lone_nodes(regions: &[Region]) -> impl Iterator<Item = String> {
+    let any_is_larger = regions.iter().any(|region| region.nodes.len() > 1);
+    regions.iter().filter_map(move |region| match &region.nodes[..] {
+        [node] if any_is_larger => Some(format!(
+            "{node} is alone in region {:?}; if this is a mistake, use `annulus ring set {node} --region NAME`",
+            region.name
+        )),
+        _ => None,
+    })
 }
 
 /// Warns of restarted nodes that strict reads may not count.

@@ -161,8 +161,9 @@ impl Core {
         }
         let clock = HybridClock::continuing(replica.last_stamp());
         let settles_at = cluster.is_some().then(|| now.monotonic + SETTLE);
+        let in_ring = cluster.as_ref().and_then(|cluster| cluster.topology.member(me));
         let membership = Membership::new(
-            membership_settings(&settings, incarnation),
+            membership_settings(&settings, in_ring, incarnation),
             memory.known,
             secret,
             memory.vote,
@@ -296,10 +297,15 @@ impl Core {
     }
 }
 
-fn membership_settings(settings: &Settings, incarnation: u64) -> annulus_membership::Settings {
+fn membership_settings(
+    settings: &Settings,
+    in_ring: Option<&Member>,
+    incarnation: u64,
+) -> annulus_membership::Settings {
     let member = Member {
         name: settings.name.clone(),
-        region: settings.region.clone(),
+        // Links treat a peer by the region that it announces, so that must be the one in the ring.
+        region: in_ring.map_or(&settings.region, |member| &member.region).clone(),
         zone: settings.zone.clone(),
         capacity: settings.capacity,
     };

@@ -475,7 +475,7 @@ impl Core {
                 // Buckets keep copies in regions.
                 "--region" => (
                     Severity::Warn,
-                    " To move the node, remove it from the ring, and add it again.",
+                    " To move the node, use `annulus ring set`, and restart it.",
                 ),
                 _ => (Severity::Info, ""),
             };

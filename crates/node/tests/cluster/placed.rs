@@ -456,3 +456,18 @@ fn a_region_that_has_missed_more_than_the_log_names_gets_only_what_differs() {
     let found = [0, 1, 10].map(|number| values(&read(&mut world, "n2", &name(number), strict()).unwrap()).concat());
     assert_eq!(found, ["", "new", "old"]);
 }
+
+#[test]
+fn a_node_announces_the_region_that_the_ring_gives_it() {
+    let mut world = two_regions();
+    let node = id("n6");
+    world.kill(node);
+    world.settings(node).region = "eu".to_owned();
+    world.start(node);
+    let contact = annulus_membership::Contact {
+        node: None,
+        address: "n1:7".to_owned(),
+    };
+    let hello = world.node(node).call(world.time(node), &contact).unwrap();
+    assert_eq!(hello.record.member.region, "us");
+}
