@@ -22,7 +22,7 @@ const FULL: Duration = Duration::from_millis(250);
 const LONGEST_WAIT: Duration = Duration::from_secs(30);
 
 /// Fewer bytes are not worth compressing.
-const LEAST_PACKED_BYTES: usize = 256;
+const LEAST_PACKED_BYTES: usize = 160;
 
 /// A link that has carried less than this counts as faster than it seemed. Otherwise one slow write would make it look full.
 const UNPROVEN_BYTES: f64 = 1024.0 * 1024.0;

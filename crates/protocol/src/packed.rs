@@ -2,9 +2,12 @@
 //!
 //! The sender cuts the stream into parts, at any place. Each part becomes a frame of its own, with a tag that no message has. The receiver
 //! puts the parts together again. Frames that are not packed can follow once the last packed one is complete.
+//!
+//! Each part is compressed with the end of the earlier parts as its dictionary. A part often has a single write, and most of its fields are
+//! like those of the write before.
 
 use bytes::{Bytes, BytesMut};
-use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
+use lz4_flex::block::{compress_into_with_dict, decompress_into_with_dict, get_maximum_output_size};
 
 use crate::frame::{FrameError, FrameReader, MAX_FRAME_BYTES, append_frame};
 
@@ -20,9 +23,27 @@ const PACKED: u8 = 0xff;
 /// The tag, and the length of the part in four bytes.
 const HEADER_BYTES: usize = 5;
 
-/// After the first part that did not get smaller, so many bytes are sent without trying. Then twice as many, and so on.
+/// Enough for a few small writes. The compressor hashes all of it for each part.
+const DICTIONARY_BYTES: usize = 4 << 10;
+
+/// The packer rests after this many bytes in a row that did not get smaller.
+const FUTILE_BYTES: usize = 64 << 10;
+
+/// In its first rest, the packer sends so many bytes without trying. Then twice as many, and so on.
 const FIRST_REST_BYTES: usize = 1 << 20;
 const LONGEST_REST_BYTES: usize = 64 << 20;
+
+/// The last bytes of the parts so far. Both ends of a connection have the same.
+#[derive(Debug, Default)]
+struct Dictionary(Vec<u8>);
+
+impl Dictionary {
+    fn push(&mut self, part: &[u8]) {
+        self.0
+            .extend_from_slice(&part[part.len().saturating_sub(DICTIONARY_BYTES)..]);
+        self.0.drain(..self.0.len().saturating_sub(DICTIONARY_BYTES));
+    }
+}
 
 /// Packs the frames of one connection, as long as that saves something.
 #[derive(Debug, Default)]
@@ -30,6 +51,9 @@ pub struct Packer {
     /// So many bytes are not compressed, because the last ones did not get much smaller.
     rest: usize,
     last_rest: usize,
+    /// Bytes since the last part that got smaller.
+    futile: usize,
+    dictionary: Dictionary,
 }
 
 impl Packer {
@@ -53,19 +77,25 @@ impl Packer {
                 payload.extend_from_slice(&(part.len() as u32).to_le_bytes());
                 let from = start + HEADER_BYTES;
                 payload.resize(from + get_maximum_output_size(part.len()), 0);
-                let length = compress_into(part, &mut payload[from..]).unwrap_or(usize::MAX);
+                let length =
+                    compress_into_with_dict(part, &mut payload[from..], &self.dictionary.0).unwrap_or(usize::MAX);
                 if length <= part.len() - part.len() / 32 {
-                    self.last_rest = 0;
+                    (self.last_rest, self.futile) = (0, 0);
                     return payload.truncate(from + length);
                 }
-                self.last_rest = (2 * self.last_rest).clamp(FIRST_REST_BYTES, LONGEST_REST_BYTES);
-                self.rest = self.last_rest;
+                self.futile += part.len();
+                if self.futile >= FUTILE_BYTES {
+                    self.last_rest = (2 * self.last_rest).clamp(FIRST_REST_BYTES, LONGEST_REST_BYTES);
+                    (self.rest, self.futile) = (self.last_rest, 0);
+                }
                 payload.truncate(start + 1);
             }
             self.rest = self.rest.saturating_sub(part.len());
             payload.extend_from_slice(&[0; HEADER_BYTES - 1]);
             payload.extend_from_slice(part);
-        })
+        })?;
+        self.dictionary.push(part);
+        Ok(())
     }
 }
 
@@ -73,7 +103,7 @@ impl Packer {
 #[derive(Debug)]
 pub struct Unpacker {
     frames: FrameReader,
-    unpacked: Option<FrameReader>,
+    unpacked: Option<(FrameReader, Dictionary)>,
 }
 
 impl Unpacker {
@@ -84,7 +114,7 @@ impl Unpacker {
 
     /// Reads frames that may be packed.
     pub fn packed(frames: FrameReader) -> Unpacker {
-        let unpacked = Some(FrameReader::new(MAX_FRAME_BYTES));
+        let unpacked = Some((FrameReader::new(MAX_FRAME_BYTES), Dictionary::default()));
         Unpacker { frames, unpacked }
     }
 
@@ -98,7 +128,7 @@ impl Unpacker {
     /// # Errors
     /// [`FrameError`] if a frame is damaged or too large. Close the connection.
     pub fn next_frame(&mut self) -> Result<Option<Bytes>, FrameError> {
-        let Some(unpacked) = &mut self.unpacked else {
+        let Some((unpacked, dictionary)) = &mut self.unpacked else {
             return self.frames.next_frame();
         };
         loop {
@@ -106,7 +136,9 @@ impl Unpacker {
                 return Ok(Some(payload));
             }
             match self.frames.next_frame()? {
-                Some(payload) if payload.first() == Some(&PACKED) => unpack(&payload, unpacked.buffer_mut())?,
+                Some(payload) if payload.first() == Some(&PACKED) => {
+                    unpack(&payload, dictionary, unpacked.buffer_mut())?
+                }
                 // A message between the parts of another one would be out of order.
                 Some(_) if !unpacked.buffer_mut().is_empty() => return Err(FrameError::Packed),
                 payload => return Ok(payload),
@@ -116,7 +148,7 @@ impl Unpacker {
 }
 
 /// Appends the part that a packed frame contains. Nothing is allocated before the length is checked.
-fn unpack(payload: &[u8], into: &mut BytesMut) -> Result<(), FrameError> {
+fn unpack(payload: &[u8], dictionary: &mut Dictionary, into: &mut BytesMut) -> Result<(), FrameError> {
     let (header, content) = payload.split_at_checked(HEADER_BYTES).ok_or(FrameError::Packed)?;
     let length = header[1..]
         .iter()
@@ -125,14 +157,17 @@ fn unpack(payload: &[u8], into: &mut BytesMut) -> Result<(), FrameError> {
     if length.max(content.len()) > MAX_PART_BYTES {
         return Err(FrameError::Packed);
     }
+    let start = into.len();
     if length == 0 {
         into.extend_from_slice(content);
-        return Ok(());
+    } else {
+        into.resize(start + length, 0);
+        let written = decompress_into_with_dict(content, &mut into[start..], &dictionary.0);
+        written
+            .ok()
+            .filter(|written| *written == length)
+            .ok_or(FrameError::Packed)?;
     }
-    let start = into.len();
-    into.resize(start + length, 0);
-    match decompress_into(content, &mut into[start..]) {
-        Ok(written) if written == length => Ok(()),
-        _ => Err(FrameError::Packed),
-    }
+    dictionary.push(&into[start..]);
+    Ok(())
 }

@@ -105,3 +105,19 @@ fn no_message_looks_packed() {
     assert!(Message::kinds().iter().all(|(tag, _)| *tag < 0xff));
     const { assert!(PACKED_SINCE > PROTOCOL_MIN) };
 }
+
+#[test]
+fn a_part_does_not_repeat_what_the_one_before_has_said() {
+    let mut payload: Vec<u8> = (0..500_u32)
+        .map(|number| xxh3_64(&number.to_le_bytes()) as u8)
+        .collect();
+    let (mut packer, mut wire, mut sent) = (Packer::default(), Vec::new(), Vec::new());
+    for tag in 1..=20 {
+        payload[0] = tag;
+        assert!(packer.packs(payload.len()));
+        packer.append(&mut wire, &frame(&payload)).unwrap();
+        sent.push(payload.clone());
+    }
+    assert!(wire.len() < 4 * payload.len(), "{}", wire.len());
+    assert_eq!(unpack(&wire).unwrap(), sent);
+}
