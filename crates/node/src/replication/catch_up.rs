@@ -22,6 +22,7 @@ use annulus_protocol::{ClockRange, Message, PartitionClock, SUB_RANGES, Want};
 use annulus_ring::{NodeId, PartitionId, Partitions, Placement};
 use annulus_storage::clock_hash;
 
+use self::afar::Window;
 use self::covers::Covers;
 pub(crate) use self::lag::count_writes;
 use self::wants::{Wanted, Wants};
@@ -55,7 +56,7 @@ const FULL_LINK_PAUSE: Duration = Duration::from_millis(10);
 const MAX_WANTS: usize = 16;
 /// Requests to one peer that are not answered, or whose answers are not durable yet.
 const MAX_PENDING: usize = 8;
-/// The same if the peer is in a region far away. No node answers more requests from one peer at a time.
+/// No node answers more requests from one peer at a time. A [`Window`] can grow to this.
 const MAX_QUEUED: usize = 64;
 /// How often clocks are compared with peers in other regions, in seconds. In a busy cluster, most clocks have changed each time.
 const FAR_SECONDS: u64 = 5;
@@ -97,6 +98,8 @@ struct CoOwner {
     queue: VecDeque<QueuedRequest>,
     /// When the peer last passed on objects of a partition that it fetches from other regions. See [`afar`].
     passed_on_at: Option<Instant>,
+    /// Only used if the peer is in another region.
+    window: Window,
 }
 
 impl CoOwner {

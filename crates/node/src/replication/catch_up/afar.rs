@@ -1,4 +1,4 @@
-//! Decides which owner fetches a partition from other regions, so that its data crosses the link once.
+//! Decides how partitions are fetched from other regions, so that their data crosses the link once, and fills it.
 //!
 //! **The rule.** The first live owner in a region fetches, and the others get the data from it. They fetch for themselves only if it passes
 //! nothing on for a while, for example because its disk is full or its own link is down.
@@ -9,11 +9,40 @@ use annulus_causality::Instant;
 use annulus_membership::Liveness;
 use annulus_ring::{NodeId, PartitionId};
 
+use super::MAX_QUEUED;
 use crate::core::Core;
 use crate::replication::catch_up::CatchUp;
 
 /// How long the second owner waits for the first one. The third one waits twice as long, and so on.
 const PATIENCE: Duration = Duration::from_secs(5);
+
+/// An answer that takes this much longer than a round trip has waited for the link.
+const QUEUED: Duration = Duration::from_millis(750);
+
+/// How many requests to a peer in another region may wait for their answers. A long link needs many. On a thin one, they would time out.
+#[derive(Debug)]
+pub(super) struct Window(usize);
+
+impl Default for Window {
+    fn default() -> Window {
+        Window(4)
+    }
+}
+
+impl Window {
+    pub(super) fn size(&self) -> usize {
+        self.0
+    }
+
+    /// An answer has taken this much longer than a round trip, while so many requests were pending.
+    pub(super) fn adapt(&mut self, delay: Duration, pending: usize) {
+        if delay > QUEUED {
+            self.0 = (self.0 - 1).max(1);
+        } else if pending >= self.0 {
+            self.0 = (self.0 + 1).min(MAX_QUEUED);
+        }
+    }
+}
 
 impl CatchUp {
     /// Whether this node leaves it to another owner in its region to request a partition from `peer`. It has wanted the partition `since` then.
@@ -50,5 +79,22 @@ impl Core {
             .take_while(|holder| *holder != self.me)
             .filter(is_fetcher)
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_window_settles_where_the_link_begins_to_queue() {
+        for (millis_per_page, settled) in [(1, MAX_QUEUED..=MAX_QUEUED), (100, 7..=8), (3000, 1..=1)] {
+            let mut window = Window::default();
+            for _ in 0..200 {
+                let pending = window.size();
+                window.adapt(Duration::from_millis(millis_per_page * pending as u64), pending);
+            }
+            assert!(settled.contains(&window.size()), "{window:?}");
+        }
     }
 }

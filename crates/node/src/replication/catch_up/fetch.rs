@@ -9,14 +9,15 @@ use annulus_ring::{NodeId, PartitionId, Placement};
 use annulus_storage::{ApplyError, StreamRequest, Streamed, StreamedPart, Supplied};
 
 use super::wants::Wanted;
-use super::{GRACE, MAX_PENDING, MAX_QUEUED, MAX_WANTS, PAUSE, PendingRequest, REQUEST_TIMEOUT, RETRY};
+use super::{GRACE, MAX_PENDING, MAX_WANTS, PAGE_BYTES, PAUSE, PendingRequest, REQUEST_TIMEOUT, RETRY, count_writes};
 use crate::core::Core;
 use crate::core::durable::Completion;
+use crate::core::participants::Distance;
 use crate::core::room::Stores;
 use crate::replication::catch_up::CatchUp;
 
-/// One more request may be on its way for so many milliseconds that messages take.
-const MILLIS_FOR_ONE_MORE: usize = 3;
+/// About so many writes of 1 KiB fill a page.
+const PAGE_WRITES: u64 = (PAGE_BYTES >> 10) as u64;
 
 impl CatchUp {
     /// Requests what is due from all co-owners.
@@ -31,8 +32,12 @@ impl CatchUp {
 
     pub(super) fn send_due_requests(&mut self, core: &mut Core, peer: NodeId) {
         self.drop_late_requests(core, peer);
+        let far = self
+            .peers
+            .get(&peer)
+            .filter(|_| core.distance_to(peer) == Distance::OtherRegion);
+        let most = far.map_or(MAX_PENDING, |co_owner| co_owner.window.size());
         // One request at a time still makes progress, even if clients alone keep the engine behind.
-        let most = core.most_pending(peer);
         let may_send_more = |pending: usize, core: &Core| pending < most && !core.replica.is_engine_behind();
         while let Some(co_owner) = self.peers.get(&peer)
             && (co_owner.pending.is_empty() || may_send_more(co_owner.pending.len(), core))
@@ -66,7 +71,10 @@ impl CatchUp {
             return;
         };
         let late = co_owner.pending.extract_if(.., |_, request| request.deadline <= now);
-        let late = late.flat_map(|(_, request)| request.partitions.into_keys());
+        let late = late.flat_map(|(_, request)| {
+            co_owner.window.adapt(REQUEST_TIMEOUT, 0);
+            request.partitions.into_keys()
+        });
         for partition in late.collect::<Vec<_>>() {
             self.streams.remove(&partition);
             self.reschedule(peer, partition, now + RETRY);
@@ -99,7 +107,8 @@ impl CatchUp {
         let due = co_owner.flat_map(|peer| peer.wants.due(now));
         // More than fit in a request, because some of them will be dropped or postponed.
         let due: Vec<PartitionId> = due.take(4 * MAX_WANTS).collect();
-        let mut selected = Vec::new();
+        let (mut selected, mut writes) = (Vec::new(), 0_u64);
+        let is_far = core.distance_to(peer) == Distance::OtherRegion;
         for partition in due {
             let clock = core.replica.clock(partition);
             let wanted = self.wanted(peer, partition);
@@ -111,8 +120,19 @@ impl CatchUp {
                 self.reschedule(peer, partition, now + RETRY);
             } else {
                 selected.push(partition);
+                if let Some(wanted) = wanted.filter(|_| is_far) {
+                    let missing = wanted.clock.difference(clock);
+                    // A stream also brings the writes of closed incarnations, whose number is unknown.
+                    let more = if wanted.streamed {
+                        missing.count()
+                    } else {
+                        count_writes(&missing)
+                    };
+                    writes = writes.saturating_add(more);
+                }
             }
-            if selected.len() == MAX_WANTS {
+            // Partitions that do not fit into the page would wait a long round trip for nothing, while other peers could send them.
+            if selected.len() == MAX_WANTS || writes >= PAGE_WRITES {
                 break;
             }
         }
@@ -136,12 +156,17 @@ impl CatchUp {
 
     /// A peer answered a request with a page.
     pub(crate) fn on_caught_up(&mut self, core: &mut Core, from: NodeId, request: u64, caught: Vec<Caught>) {
-        let co_owner = self.peers.get_mut(&from);
-        let pending = co_owner.and_then(|peer| peer.pending.get_mut(&request));
+        let Some(co_owner) = self.peers.get_mut(&from) else {
+            return;
+        };
+        let pending = co_owner.pending.get_mut(&request);
         let Some(pending) = pending.filter(|pending| !pending.partitions.is_empty() && core.failed.is_none()) else {
             return;
         };
         let sent = std::mem::take(&mut pending.partitions);
+        let took = (core.now.monotonic + REQUEST_TIMEOUT).saturating_duration_since(pending.deadline);
+        let delay = took.saturating_sub(core.round_trips.to(from).unwrap_or_default());
+        co_owner.window.adapt(delay, co_owner.pending.len());
         for partition in sent.keys() {
             self.reschedule(from, *partition, core.now.monotonic);
         }
@@ -275,12 +300,6 @@ impl CatchUp {
 }
 
 impl Core {
-    /// How many requests to a peer may wait for their answers. The longer messages take, the more are on their way.
-    fn most_pending(&self, peer: NodeId) -> usize {
-        let millis = self.round_trips.to(peer).map_or(0, |time| time.as_millis());
-        MAX_PENDING + (millis as usize / MILLIS_FOR_ONE_MORE).min(MAX_QUEUED - MAX_PENDING)
-    }
-
     /// Adds its address to each object. The replica refuses objects that do not belong to the partition.
     fn addressed(&mut self, placement: Placement, objects: Vec<CaughtObject>) -> Vec<Supplied> {
         let addressed = objects.into_iter().filter_map(|caught| {
