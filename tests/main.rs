@@ -14,6 +14,7 @@ mod hostile;
 mod import;
 mod options;
 mod quorum;
+mod regions;
 mod released;
 mod restart;
 mod ring;
