@@ -186,12 +186,15 @@ impl Core {
     }
 
     /// Whether this node may coordinate writes to a partition. It must have caught up with another owner to know what a write
-    /// replaces. Exception: it coordinates sloppy writes if no other owner can be reached, or as long as its epoch is unconfirmed.
+    /// replaces. Exception: it coordinates sloppy writes if no other owner can be reached, or as long as its epoch is unconfirmed. An owner in
+    /// another region is enough for them if none in this region can be reached.
     pub(crate) fn may_coordinate(&self, partition: PartitionId, mode: Mode) -> bool {
         let knows_enough = || self.has_caught_up_with(partition, 1, Counted::Region);
+        let reaches_none = |owners: Vec<NodeId>| !owners.iter().any(|owner| self.is_reachable(*owner));
         let is_alone = || {
-            let others = self.other_owners(partition);
-            !self.is_epoch_confirmed() || !others.iter().any(|owner| self.is_reachable(*owner))
+            !self.is_epoch_confirmed()
+                || reaches_none(self.other_owners(partition))
+                || (self.has_caught_up_with(partition, 1, Counted::All) && reaches_none(self.near_owners(partition)))
         };
         !self.is_recovering(partition) && (knows_enough() || (mode == Mode::Sloppy && is_alone()))
     }

@@ -471,3 +471,13 @@ fn a_node_announces_the_region_that_the_ring_gives_it() {
     let hello = world.node(node).call(world.time(node), &contact).unwrap();
     assert_eq!(hello.record.member.region, "us");
 }
+
+#[test]
+fn the_only_live_node_of_a_region_becomes_ready_after_a_restart() {
+    let mut world = with_carts();
+    world.advance(5 * SECOND);
+    kill_all(&mut world, US);
+    world.start(id("n6"));
+    world.advance(20 * SECOND);
+    assert!(world.ready(id("n6")));
+}
