@@ -228,8 +228,7 @@ impl Node {
         core.measure_round_trips();
         core.confirm_epoch();
         core.follow_traffic();
-        core.note_away_regions();
-        core.close_gaps();
+        core.follow_gaps();
         self.catch_up.compare_clocks(core);
         core.settle_recoveries();
         self.catch_up.note_needed_logs(core);

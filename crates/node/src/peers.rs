@@ -167,6 +167,7 @@ impl Node {
 
     /// Ends all waiting for answers from `peer`. Requests ask other nodes instead.
     fn on_unreachable(&mut self, peer: NodeId) {
+        self.core.note_away_regions();
         self.handoff.on_link_down(peer);
         self.catch_up.drop_co_owner(&mut self.core, peer);
         self.closing.interrupt(peer);

@@ -282,7 +282,15 @@ impl RegionLags {
         });
         self.away_since = away.collect();
         for (region, since_ms) in &self.away_since {
-            core.open_gap(region, *since_ms);
+            // What it had reported as missing here is still missing.
+            let there = self
+                .of_peers
+                .iter()
+                .filter(|(peer, _)| core.region_of(**peer) == region);
+            let reports = there.map(|(_, (at, report))| (*at, report));
+            let (age, _) = reported_lag(core, reports, core.region_of(core.me));
+            let oldest_ms = core.now.wall_millis.saturating_sub(age.as_millis() as u64);
+            core.open_gap(region, oldest_ms.min(*since_ms));
         }
     }
 
@@ -291,16 +299,25 @@ impl RegionLags {
         let own = self.computed.map(|at| (at, &self.own));
         let peers = self.of_peers.iter().filter(|(peer, _)| core.is_reachable(**peer));
         let reports = own.into_iter().chain(peers.map(|(_, (at, report))| (*at, report)));
-        let mut lag = (Duration::ZERO, 0_u64);
-        for (at, report) in reports {
-            for behind in report.behind.iter().filter(|behind| behind.region == region) {
-                let passed = core.now.monotonic.saturating_duration_since(at);
-                let age = Duration::from_millis(behind.age_millis).saturating_add(passed);
-                lag = (lag.0.max(age), lag.1.saturating_add(behind.bytes));
-            }
-        }
-        lag
+        reported_lag(core, reports, region)
     }
+}
+
+/// What these reports say of a region. Each comes with the time when it was made.
+fn reported_lag<'a>(
+    core: &Core,
+    reports: impl Iterator<Item = (Instant, &'a RegionReport)>,
+    region: &str,
+) -> (Duration, u64) {
+    let mut lag = (Duration::ZERO, 0_u64);
+    for (at, report) in reports {
+        for behind in report.behind.iter().filter(|behind| behind.region == region) {
+            let passed = core.now.monotonic.saturating_duration_since(at);
+            let age = Duration::from_millis(behind.age_millis).saturating_add(passed);
+            lag = (lag.0.max(age), lag.1.saturating_add(behind.bytes));
+        }
+    }
+    lag
 }
 
 impl Core {

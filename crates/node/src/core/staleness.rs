@@ -1,11 +1,12 @@
 //! Says how old the writes of other regions may be that a local read misses: `Annulus-Behind`.
 //!
 //! **The rule.** While another region can be reached, it reports what this one lacks ([`super::region_lag`]). Nothing is known of the time
-//! in which it was away, or in which this node was down. So that whole time counts, until this node has caught up with the owners there.
+//! in which it was away, or in which this node was down or suspended. So that whole time counts, until this node has caught up with the owners there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use annulus_causality::Instant;
 use annulus_coordinator::Quorum;
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{NodeId, PartitionId};
@@ -17,7 +18,11 @@ const MENTIONED: Duration = Duration::from_secs(3);
 
 /// The regions whose writes this node may have missed.
 #[derive(Debug, Default)]
-pub(crate) struct Gaps(BTreeMap<String, Gap>);
+pub(crate) struct Gaps {
+    open: BTreeMap<String, Gap>,
+    /// When [`Core::follow_gaps`] last ran. If that is long ago, the process was suspended.
+    followed: Option<Instant>,
+}
 
 #[derive(Debug)]
 struct Gap {
@@ -28,10 +33,10 @@ struct Gap {
 }
 
 impl Core {
-    /// This node has started. `stored` is the beginning of the oldest gap that it had before.
-    pub(super) fn open_all_gaps(&mut self, stored: Option<u64>) {
+    /// This node has heard nothing `since` then. If that is unknown, its last write counts.
+    pub(super) fn open_all_gaps(&mut self, since: Option<u64>) {
         let last_write = self.replica.last_stamp().map(|stamp| stamp.millis);
-        let since_ms = stored.or(last_write).unwrap_or(self.now.wall_millis);
+        let since_ms = since.or(last_write).unwrap_or(self.now.wall_millis);
         let members = self
             .topology()
             .into_iter()
@@ -43,27 +48,43 @@ impl Core {
 
     /// This node reaches no node of a region.
     pub(super) fn open_gap(&mut self, region: &str, since_ms: u64) {
-        if let Some(gap) = self.gaps.0.get_mut(region) {
+        if let Some(gap) = self.gaps.open.get_mut(region) {
             return gap.caught.clear();
         }
         let caught = BTreeSet::new();
-        self.gaps.0.insert(region.to_owned(), Gap { since_ms, caught });
+        self.gaps.open.insert(region.to_owned(), Gap { since_ms, caught });
         self.store_gaps();
     }
 
     /// This node has everything that a peer had of a partition a moment ago.
     pub(super) fn narrow_gap(&mut self, peer: NodeId, partition: PartitionId) {
-        if self.gaps.0.is_empty() || !partition.placement.is_regional() {
+        if self.gaps.open.is_empty() || !partition.placement.is_regional() {
             return;
         }
         let member = self.cluster.as_ref().and_then(|cluster| cluster.topology.member(peer));
-        if let Some(gap) = member.and_then(|member| self.gaps.0.get_mut(&member.region)) {
+        if let Some(gap) = member.and_then(|member| self.gaps.open.get_mut(&member.region)) {
             gap.caught.insert((partition, peer));
         }
     }
 
+    /// Runs once a second.
+    pub(crate) fn follow_gaps(&mut self) {
+        let pause = self.since_followed();
+        if pause >= MENTIONED {
+            self.open_all_gaps(Some(self.now.wall_millis.saturating_sub(pause.as_millis() as u64)));
+        }
+        self.gaps.followed = Some(self.now.monotonic);
+        self.note_away_regions();
+        self.close_gaps();
+    }
+
+    fn since_followed(&self) -> Duration {
+        let now = self.now.monotonic;
+        now.saturating_duration_since(self.gaps.followed.unwrap_or(now))
+    }
+
     /// Forgets the gaps that no partition has any more.
-    pub(crate) fn close_gaps(&mut self) {
+    fn close_gaps(&mut self) {
         let Some(ring) = self.topology().map(|topology| topology.ring()) else {
             return;
         };
@@ -75,13 +96,13 @@ impl Core {
         };
         let closed: Vec<String> = self
             .gaps
-            .0
+            .open
             .iter()
             .filter(is_closed)
             .map(|(region, _)| region.clone())
             .collect();
         if !closed.is_empty() {
-            self.gaps.0.retain(|region, _| !closed.contains(region));
+            self.gaps.open.retain(|region, _| !closed.contains(region));
             self.store_gaps();
         }
     }
@@ -109,25 +130,34 @@ impl Core {
 
     /// A restart must not make the node forget how long it has been cut off.
     fn store_gaps(&mut self) {
-        let oldest = self.gaps.0.values().map(|gap| gap.since_ms).min();
+        let oldest = self.gaps.open.values().map(|gap| gap.since_ms).min();
         records::put_gap_since(&mut self.replica, oldest);
     }
 
-    /// How old the oldest write of another region may be that a read lacks. `None` if that is not worth mentioning, or if all regions
-    /// have answered.
+    /// How old the oldest write of another region may be that a read lacks. `None` if that is not worth mentioning, or if half of the
+    /// owners in each other region have answered.
     pub(crate) fn behind(&self, partition: PartitionId, quorum: &Quorum) -> Option<Duration> {
         let regions = self.regions_of(partition.placement)?;
         let here = self.region_of(self.me);
-        let has_answered =
-            |region: &str| region == here || quorum.answerers().any(|node| self.region_of(node) == region);
-        regions.iter().find(|(region, _)| !has_answered(region))?;
+        let answers = |region: &str| {
+            quorum
+                .answerers()
+                .filter(|node| self.region_of(*node) == region)
+                .count()
+        };
+        regions
+            .iter()
+            .find(|(region, copies)| *region != here && 2 * answers(region) < usize::from(*copies))?;
         let is_open = |(region, gap): &(&String, &Gap)| {
             self.has_gap(partition, region, gap)
                 && (!planted(Mutant::ReturnedRegionIsFresh) || self.region_lags.is_away(region))
         };
         let age = |(_, gap): (_, &Gap)| Duration::from_millis(self.now.wall_millis.saturating_sub(gap.since_ms));
-        let missed = self.gaps.0.iter().filter(is_open).map(age);
+        let missed = self.gaps.open.iter().filter(is_open).map(age);
         let (reported, _) = self.region_lags.lag_of(self, here);
-        missed.chain([reported]).max().filter(|behind| *behind >= MENTIONED)
+        missed
+            .chain([reported, self.since_followed()])
+            .max()
+            .filter(|behind| *behind >= MENTIONED)
     }
 }

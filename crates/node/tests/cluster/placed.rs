@@ -481,3 +481,31 @@ fn the_only_live_node_of_a_region_becomes_ready_after_a_restart() {
     world.advance(20 * SECOND);
     assert!(world.ready(id("n6")));
 }
+
+#[test]
+fn a_backlog_still_counts_when_the_region_that_reported_it_goes_dark() {
+    let mut world = with_carts();
+    world.advance(5 * SECOND);
+    world.watch.lose.extend(["Relay", "CaughtUp"]);
+    store(&mut world, "n2", "eve", "apple", Options::default()).unwrap();
+    world.advance(30 * SECOND);
+    US.iter().for_each(|node| world.kill(id(node)));
+    assert!(read(&mut world, "n1", "eve", strict()).unwrap().behind >= Some(29 * SECOND));
+}
+
+#[test]
+fn the_time_in_which_a_region_was_suspended_counts_as_lag() {
+    let mut world = with_carts();
+    world.advance(5 * SECOND);
+    US.iter().for_each(|node| world.pause(id(node)));
+    world.watch.lose.extend(["Gossip", "ClockHashes", "Clocks"]);
+    world.advance(20 * SECOND);
+    let client = world.send(id("n2"), on_key("carts", "eve", Operation::Get, level(Level::Count(1))));
+    world.resume(id("n2"));
+    world.advance(SECOND);
+    let reply = world.reply(client);
+    assert!(
+        matches!(&reply, Some(Ok(Answer::Found(found))) if found.behind >= Some(19 * SECOND)),
+        "{reply:?}"
+    );
+}
