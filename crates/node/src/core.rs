@@ -19,6 +19,7 @@ pub(crate) mod participants;
 pub(crate) mod records;
 mod region_lag;
 pub(crate) mod regions;
+mod reservations;
 pub(crate) mod room;
 pub(crate) mod silence;
 mod staleness;
@@ -48,6 +49,7 @@ use crate::core::holds::Holds;
 use crate::core::records::{Cluster, DurableTopology, Memory, OpenError};
 use crate::core::region_lag::RegionLags;
 use crate::core::regions::RoundTrips;
+use crate::core::reservations::Reservations;
 use crate::core::room::Room;
 use crate::core::silence::Silence;
 use crate::core::staleness::Gaps;
@@ -115,6 +117,7 @@ pub(crate) struct Core {
     pub(crate) traffic: TrafficCounts,
     gaps: Gaps,
     holds: Holds,
+    reservations: Reservations,
     pub(crate) frozen: Frozen,
     pub(crate) counters: Counters,
     pub(crate) rng: StdRng,
@@ -206,6 +209,7 @@ impl Core {
             traffic: TrafficCounts::default(),
             gaps: Gaps::default(),
             holds: Holds::default(),
+            reservations: Reservations::default(),
             frozen: Frozen::default(),
             counters: Counters::default(),
             rng,

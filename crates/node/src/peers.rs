@@ -334,6 +334,7 @@ impl Core {
             severity: Severity::Info,
             text,
         });
+        self.note_reservations(&topology);
         let before = self.cluster.take().map(|cluster| cluster.topology);
         let is_first = before.is_none();
         self.cluster = Some(Cluster::new(self.me, id, TokenKey::new(*key.bytes()), topology));

@@ -291,13 +291,11 @@ impl Core {
         let free = || Placement::all_regional().filter(|placement| !used.contains(placement));
         let undefined = |placement: &Placement| topology.regions_of(*placement).is_none();
         let reserved_for = |placement: &Placement| topology.regions_of(*placement)?.reserved_for();
-        // If nothing is known of the bucket, its declaration may be on its way.
-        let is_given_up =
-            |placement: &Placement| reserved_for(placement).is_none_or(|other| self.declared_version(other) > 0);
+        let given_up = free().filter(|placement| !self.is_reserved(*placement));
         let best = free()
             .find(|placement| reserved_for(placement) == Some(bucket))
             .or_else(|| free().find(undefined))
-            .or_else(|| free().min_by_key(|placement| (!is_given_up(placement), !means_this(placement))));
+            .or_else(|| given_up.min_by_key(|placement| !means_this(placement)));
         let shared = || used.iter().copied().find(means_this);
         best.or_else(shared).ok_or_else(|| Failure::LimitReached {
             detail: format!(

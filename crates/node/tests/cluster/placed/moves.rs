@@ -274,3 +274,22 @@ fn buckets_that_are_declared_at_once_get_placements_of_their_own() {
         [1, 6, 6, 6, 6, 6]
     );
 }
+
+#[test]
+fn only_one_of_two_declarations_gets_the_last_placement() {
+    let mut world = two_regions();
+    for number in 0..46 {
+        declare(&mut world, &format!("b{number}"), regions(&[("eu", 1)], None)).unwrap();
+    }
+    let clients = ["eu", "us"].map(|home| {
+        let spec = regions(&[("eu", 1), ("us", 1)], Some(home));
+        world.send(id("n1"), Request::DeclareBucket(Bucket::parse(home).unwrap(), spec))
+    });
+    world.advance(2 * SECOND);
+    let replies = clients.map(|client| world.reply(client).unwrap());
+    assert!(
+        matches!(replies, [Ok(_), Err(Failure::LimitReached { .. })]),
+        "{replies:?}"
+    );
+    assert_eq!(view_of(&mut world, "eu").regions.unwrap().home(), Some("eu"));
+}
