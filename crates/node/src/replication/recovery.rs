@@ -230,6 +230,7 @@ impl Core {
         self.history_from = self.incarnation;
         records::put_history_from(&mut self.replica, self.incarnation);
         self.counters.recoveries += 1;
+        self.settle_recoveries();
     }
 
     /// Ends the recovery of partitions that have no other owner: there is nobody to catch up with.
