@@ -280,6 +280,11 @@ fn a_disk_without_space_accepts_deletes_and_restarts_while_the_log_has_room() {
     let mut engine = place.open();
     let key = |number: u32| format!("key number {number:05}").into_bytes();
     (0..20_000).for_each(|number| put(&mut engine, &key(number), b"value"));
+    // Threads in the background decide where the log ends now. It must have room, so go on to the next segment.
+    let segment = engine.log.end().segment;
+    while engine.log.end().segment == segment {
+        put(&mut engine, &key(0), b"value");
+    }
     let options = AppendOptions {
         reserve_bytes: u64::MAX / 8,
         ..place.options()
