@@ -117,8 +117,8 @@ pub enum Mutant {
     HintsForAfar,
     /// A write crosses the link to another region once for each owner there.
     CrossesForEachOwner,
-    /// Reads say that they are fresh as soon as a dark region can be reached again.
-    ReturnedRegionIsFresh,
+    /// After a restart, a node counts from then how long another region has been away.
+    RestartForgetsLag,
 }
 
 impl Mutant {
@@ -179,7 +179,7 @@ impl Mutant {
         Mutant::AfarCountsAsNear,
         Mutant::HintsForAfar,
         Mutant::CrossesForEachOwner,
-        Mutant::ReturnedRegionIsFresh,
+        Mutant::RestartForgetsLag,
     ];
 }
 

@@ -48,9 +48,17 @@ pub fn hunt(mutants: &[Mutant], first: u64, jobs: usize, on_result: &(dyn Fn(&Hu
 fn hunt_one(mutant: Mutant, first: u64) -> Hunted {
     let begun = Instant::now();
     let scope = scope(mutant);
-    let found = (first..first.saturating_add(SEEDS)).find_map(|seed| {
-        let report = run_safely(&Plan::draw(seed, &scope), Readable::No);
-        report.violations.into_iter().next().map(|violation| (seed, violation))
+    // The lag that reads report is checked only in some runs.
+    let can_show =
+        |plan: &Plan| mutant != Mutant::RestartForgetsLag || (plan.only_regions_go_away() && !plan.is_quiet());
+    let plans = (first..u64::MAX).map(|seed| Plan::draw(seed, &scope)).filter(can_show);
+    let found = plans.take(SEEDS as usize).find_map(|plan| {
+        let report = run_safely(&plan, Readable::No);
+        report
+            .violations
+            .into_iter()
+            .next()
+            .map(|violation| (plan.seed, violation))
     });
     Hunted {
         mutant,
@@ -120,7 +128,7 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::AfarCountsAsNear => (&["isolate", "slow-disk"], &["registers"], Some(6)),
         // Some nodes of the region must be no owners.
         Mutant::HintsForAfar => (&["region-away"], &["registers"], Some(8)),
-        Mutant::ReturnedRegionIsFresh => (&[], &["registers"], Some(6)),
+        Mutant::RestartForgetsLag => (&[], &["registers"], Some(6)),
         _ => (&[], &[], None),
     };
     let is_about_feeds = matches!(
@@ -133,7 +141,7 @@ fn scope(mutant: Mutant) -> Scope {
             | Mutant::AfarCountsAsNear
             | Mutant::HintsForAfar
             | Mutant::CrossesForEachOwner
-            | Mutant::ReturnedRegionIsFresh
+            | Mutant::RestartForgetsLag
     );
     let names = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect();
     Scope {

@@ -36,7 +36,8 @@ impl Core {
     /// This node has heard nothing `since` then. If that is unknown, its last write counts.
     pub(super) fn open_all_gaps(&mut self, since: Option<u64>) {
         let last_write = self.replica.last_stamp().map(|stamp| stamp.millis);
-        let since_ms = since.or(last_write).unwrap_or(self.now.wall_millis);
+        let since = since.or(last_write).filter(|_| !planted(Mutant::RestartForgetsLag));
+        let since_ms = since.unwrap_or(self.now.wall_millis);
         let members = self
             .topology()
             .into_iter()
@@ -148,10 +149,7 @@ impl Core {
         regions
             .iter()
             .find(|(region, copies)| *region != here && 2 * answers(region) < usize::from(*copies))?;
-        let is_open = |(region, gap): &(&String, &Gap)| {
-            self.has_gap(partition, region, gap)
-                && (!planted(Mutant::ReturnedRegionIsFresh) || self.region_lags.is_away(region))
-        };
+        let is_open = |(region, gap): &(&String, &Gap)| self.has_gap(partition, region, gap);
         let age = |(_, gap): (_, &Gap)| Duration::from_millis(self.now.wall_millis.saturating_sub(gap.since_ms));
         let missed = self.gaps.open.iter().filter(is_open).map(age);
         let (reported, _) = self.region_lags.lag_of(self, here);
