@@ -89,7 +89,7 @@ impl World {
                 let id = process.id;
                 let disk = self.disk_of(id).clone();
                 let others = disks_in_use(&self.processes, id);
-                self.losses.abandon(&disk, others, self.partitions);
+                self.losses.abandon(&disk, others, &topology);
             } else if !is_lost && topology.member(process.id).is_some() {
                 process.is_declared_lost = false;
             }

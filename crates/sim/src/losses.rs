@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use annulus_causality::{CausalContext, Dot, TokenKey};
-use annulus_ring::{Address, MAX_HALVINGS, PartitionId, Partitions};
+use annulus_ring::{Address, MAX_HALVINGS, PartitionId, Partitions, Topology};
 use annulus_storage::Replica;
 
 use crate::disk::Disk;
@@ -55,23 +55,30 @@ impl Losses {
         let before = Held::on(disk.copy(), partitions, Damage::Ignored);
         change(disk);
         let left = others.map(Disk::after_power_loss).chain([disk.copy()]);
-        self.record(&before, left, partitions);
+        self.record(&before, left.map(|disk| Held::on(disk, partitions, Damage::Excluded)));
     }
 
     /// Records the writes that only this disk holds. Its node was declared lost, so nobody asks it for them any more.
-    pub(crate) fn abandon<'a>(&mut self, disk: &Disk, others: impl Iterator<Item = &'a Disk>, partitions: Partitions) {
+    ///
+    /// What another node has handed over is no copy, even if it has not deleted it yet.
+    pub(crate) fn abandon<'a>(&mut self, disk: &Disk, others: impl Iterator<Item = &'a Disk>, topology: &Topology) {
+        let (layout, partitions) = (topology.ring().partitions(), topology.ring().partitions().original());
         let before = Held::on(disk.copy(), partitions, Damage::Ignored);
-        for (partition, lost) in self.record(&before, others.map(Disk::after_power_loss), partitions) {
+        let left = others.map(|other| {
+            let mut held = Held::on(other.after_power_loss(), partitions, Damage::Excluded);
+            held.owned
+                .retain(|part, _| topology.is_holder(other.owner(), layout.containing(*part)));
+            held
+        });
+        for (partition, lost) in self.record(&before, left) {
             self.abandoned.entry(partition).or_default().union(&lost);
         }
     }
 
     /// Records and returns the writes that were on one disk before, and are not on any disk that is left.
-    fn record(&mut self, before: &Held, left: impl Iterator<Item = Disk>, partitions: Partitions) -> Dots {
+    fn record(&mut self, before: &Held, left: impl Iterator<Item = Held>) -> Dots {
         self.count += 1;
-        let left: Vec<Held> = left
-            .map(|other| Held::on(other, partitions, Damage::Excluded))
-            .collect();
+        let left: Vec<Held> = left.collect();
         let mut lost = Dots::new();
         for (partition, dots) in before.all() {
             let mut owned = dots.clone();
