@@ -484,8 +484,6 @@ impl Run<'_> {
     }
 
     fn on_fault(&mut self, index: usize, edge: Edge) {
-        // A node notices that its clock has jumped only with its next input, which may come after the last call.
-        self.alone_with_wrong_clock |= self.world.is_time_wrong();
         let planned = self.plan.faults[index];
         let fault = faults::ALL[planned.fault];
         let now = self.world.now;
