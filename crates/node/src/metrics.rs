@@ -234,7 +234,7 @@ pub struct Usage {
     pub ring_change: Option<u64>,
     /// Whether partitions that this node has handed over are still on its disk.
     pub has_leftovers: bool,
-    /// Whether a majority of the members agrees on the time. Otherwise the node uses its own clock, right or wrong.
+    /// Whether a majority of the members agrees on the time. Otherwise the time that the node uses may be wrong.
     pub knows_time: bool,
 }
 

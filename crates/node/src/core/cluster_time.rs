@@ -1,7 +1,8 @@
 //! Determines the wall-clock time that a node uses for timestamps and expiry.
 //!
 //! Members exchange their wall clocks, in the handshake and with every heartbeat. If a majority agrees on a time that differs
-//! from this node's clock, the node uses the majority's time and logs a warning.
+//! from this node's clock, the node uses the majority's time and logs a warning. While no majority agrees, the node keeps the time
+//! on which the last one agreed.
 //!
 //! A node sends its peers what its own clock shows, never the corrected time. Otherwise nodes would confirm each other's errors.
 
@@ -37,6 +38,8 @@ pub(crate) struct ClusterTime {
     /// This machine's uncorrected wall clock at the last input.
     wall_millis: u64,
     verdict: Verdict,
+    /// The clock on which a majority last agreed. `None` if none has since this node started.
+    agreed: Option<i64>,
     /// Whether a peer's clock is new or has moved since the last verdict, or the members have changed.
     is_outdated: bool,
     last_step: Instant,
@@ -63,6 +66,7 @@ impl ClusterTime {
             own: ahead_of_monotonic(now.wall_millis, now.monotonic),
             wall_millis: now.wall_millis,
             verdict: Verdict::Unknown,
+            agreed: None,
             is_outdated: true,
             last_step: now.monotonic,
             reads_until: Instant::ZERO,
@@ -109,9 +113,17 @@ impl ClusterTime {
 
     /// The correction that is added to this node's clock, in milliseconds.
     pub(crate) fn correction(&self) -> i64 {
+        self.replacement().map_or(0, |clock| clock.saturating_sub(self.own))
+    }
+
+    /// The clock that this node uses instead of its own, if that is wrong.
+    fn replacement(&self) -> Option<i64> {
         match self.verdict {
-            Verdict::Wrong { majority } => majority.saturating_sub(self.own),
-            Verdict::Right | Verdict::Unknown => 0,
+            Verdict::Right => None,
+            Verdict::Wrong { majority } => Some(majority),
+            Verdict::Unknown => self
+                .agreed
+                .filter(|agreed| agreed.abs_diff(self.own) > TOLERANCE.unsigned_abs()),
         }
     }
 
@@ -139,6 +151,9 @@ impl ClusterTime {
             },
             None => Verdict::Unknown,
         };
+        if self.is_known() {
+            self.agreed = Some(self.replacement().unwrap_or(self.own));
+        }
         self.is_outdated = false;
     }
 }
@@ -163,10 +178,10 @@ impl Core {
             time.judge(self.me, members.map(Member::id));
             self.warn_of_clock();
         }
-        if let Verdict::Wrong { majority } = self.cluster_time.verdict
+        if let Some(clock) = self.cluster_time.replacement()
             && !planted(Mutant::OwnClockTrusted)
         {
-            self.now.wall_millis = wall_millis(majority, now.monotonic);
+            self.now.wall_millis = wall_millis(clock, now.monotonic);
         }
         self.replica.set_time(self.now.wall_millis);
     }
@@ -175,7 +190,7 @@ impl Core {
         let correction = self.cluster_time.correction();
         if correction != 0 {
             let text = format!(
-                "This machine's clock is {} {} the time that a majority of the members agree on. The node uses the \
+                "This machine's clock is {} {} the time that a majority of the members last agreed on. The node uses the \
                  majority's time, and no data is lost. Correct the clock.",
                 in_words(correction),
                 if correction < 0 { "ahead of" } else { "behind" },
@@ -246,6 +261,7 @@ mod tests {
                 own,
                 wall_millis: 0,
                 verdict: Verdict::Unknown,
+                agreed: None,
                 is_outdated: true,
                 last_step: Instant::ZERO,
                 reads_until: Instant::ZERO,

@@ -83,6 +83,20 @@ fn two_nodes_with_different_clocks_refuse_writes() {
 }
 
 #[test]
+fn without_a_majority_a_node_keeps_the_time_on_which_the_last_one_agreed() {
+    for ahead in [YEAR_MILLIS, -YEAR_MILLIS] {
+        let mut world = last_write_wins(2);
+        world.kill(id("n1"));
+        world.ahead.insert(id("n2"), ahead);
+        world.advance(3 * SECOND);
+        assert_eq!(world.metric(id("n2"), "clock_wrong_seconds"), 365 * 24 * 3600);
+        world.ahead.clear();
+        world.advance(3 * SECOND);
+        assert_eq!(world.metric(id("n2"), "clock_wrong_seconds"), 0);
+    }
+}
+
+#[test]
 fn a_value_from_the_far_future_is_replaced_by_later_writes() {
     for conflicts in [ConflictPolicy::LastWriteWins, ConflictPolicy::Siblings] {
         let mut world = last_write_wins(3);
