@@ -64,8 +64,8 @@ fn expired_versions_are_deleted_once_on_every_disk() {
 
 #[test]
 fn a_clock_that_is_years_ahead_deletes_nothing() {
-    // Two nodes cannot know whose clock is wrong. Each hides the versions that have expired by its own clock.
-    for (nodes, is_hidden) in [(3, false), (2, true)] {
+    // Two nodes cannot know whose clock is wrong. They keep the time on which they last agreed.
+    for nodes in [3, 2] {
         let mut world = with_ttl(nodes, 60 * MINUTE, ConflictPolicy::Siblings);
         let (owners, _) = world.preference("k");
         world.put(owners[0], "k", "v", None, Options::default()).unwrap();
@@ -76,7 +76,7 @@ fn a_clock_that_is_years_ahead_deletes_nothing() {
         world.ahead.insert(owners[0], YEAR_MILLIS);
         world.advance(10 * MINUTE);
         let found = world.get(owners[0], "k", one).unwrap();
-        assert_eq!(found.versions.is_empty(), is_hidden, "{nodes} nodes");
+        assert_eq!(found.versions.len(), 1, "{nodes} nodes");
         assert_eq!(world.get(owners[1], "k", one).unwrap().versions.len(), 1);
         assert_eq!(records(&world, owners[0]), [1; 3]);
         world.ahead.clear();
