@@ -9,7 +9,8 @@
 //! two share an owner. If its disk has lost the write, `w - 1` of the `n - 1` other owners still have it. The shared owner has
 //! caught up with `r` others, and `r + (w - 1) > n - 1`. So it has caught up with an owner that has the write.
 //!
-//! If only the owners in one region count, the rule and its proof hold for these owners: the others in the region are enough.
+//! If only the owners in one region count, the rule and its proof hold for these owners: the others in the region are enough. A recovering
+//! node needs one among them that is not recovering itself. If the region has lost all its copies, only other regions have its writes.
 //!
 //! Until then:
 //!
@@ -44,6 +45,8 @@ struct Unconfirmed {
     /// Whether the node has every write that it ever acknowledged, and lacks only what others took for it. Then it counts in reads all the
     /// same.
     counts: bool,
+    /// Whether one of `caught` is in this region, and was not recovering itself.
+    has_intact_neighbour: bool,
 }
 
 impl Confirmation {
@@ -100,10 +103,11 @@ impl Core {
         if self.other_owners(partition).is_empty() {
             return;
         }
-        let caught = BTreeSet::new();
-        self.confirmation
-            .unconfirmed
-            .insert(partition, Unconfirmed { caught, counts });
+        let state = Unconfirmed {
+            counts,
+            ..Unconfirmed::default()
+        };
+        self.confirmation.unconfirmed.insert(partition, state);
         self.recovery.begun.push((partition, Cause::Restart));
     }
 
@@ -122,10 +126,13 @@ impl Core {
         if !others.contains(&peer) {
             return;
         }
+        let is_intact_neighbour = partition.placement.is_regional() && self.is_intact_neighbour(peer);
         let Some(state) = self.confirmation.unconfirmed.get_mut(&partition) else {
             return;
         };
         state.caught.insert(peer);
+        state.has_intact_neighbour |= is_intact_neighbour;
+        let has_intact_neighbour = state.has_intact_neighbour;
         let has_all = others.iter().all(|owner| state.caught.contains(owner));
         let is_too_early = planted(Mutant::GainedAfterOne) && !self.owns(partition);
         if has_all || planted(Mutant::TrustedAfterOne) || is_too_early {
@@ -142,7 +149,7 @@ impl Core {
                 state.counts |= !leaving.is_empty() && leaving.iter().all(|owner| state.caught.contains(owner));
             }
             self.replica.finish_recovery(partition);
-        } else if partition.placement.is_regional()
+        } else if has_intact_neighbour
             && self.replica.is_recovering(partition)
             && self.has_caught_up_with(partition, u8::MAX, Counted::Region)
         {

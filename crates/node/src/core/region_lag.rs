@@ -347,13 +347,23 @@ impl Core {
         }
         let (there, own) = (self.region_of(peer), &self.region_lags.own);
         if there == self.region_of(self.me) {
-            return Some(own.clone());
+            let is_recovering = self.replica.is_any_recovering();
+            return Some(RegionReport {
+                is_recovering,
+                ..own.clone()
+            });
         }
         let behind = own.behind.iter().filter(|lag| lag.region == there);
         Some(RegionReport {
             behind: behind.cloned().collect(),
             ..RegionReport::default()
         })
+    }
+
+    /// Whether the peer is in this region, and has said last that none of its partitions is recovering.
+    pub(crate) fn is_intact_neighbour(&self, peer: NodeId) -> bool {
+        let report = self.region_lags.of_peers.get(&peer);
+        self.region_of(peer) == self.region_of(self.me) && report.is_some_and(|(_, report)| !report.is_recovering)
     }
 
     /// All regions, and how far they are behind, sorted by name.
