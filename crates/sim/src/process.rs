@@ -48,15 +48,29 @@ pub(crate) struct Process {
 pub(crate) struct Clock {
     /// How much too fast the monotonic clock runs, in parts per million.
     pub(crate) drift_ppm: i64,
-    /// How far the wall clock is ahead, in milliseconds.
-    pub(crate) ahead_millis: i64,
+    /// The sum of the wall clock's jumps by seconds, which nodes tolerate, in milliseconds.
+    pub(crate) near_millis: i64,
+    /// The sum of its jumps by minutes or more, which nodes must notice.
+    pub(crate) far_millis: i64,
+}
+
+impl Clock {
+    /// The smallest far jump. It is noticed even if near jumps move the same clock back by up to a minute.
+    pub(crate) const FAR_MILLIS: u64 = 2 * 60 * 1000;
+
+    /// How far the wall clock is ahead. Far jumps that nearly cancel each other cancel entirely: what was left of them would be a near
+    /// jump that the plan does not show, and that the oracles would not allow for.
+    pub(crate) fn ahead_millis(&self) -> i64 {
+        let is_far = self.far_millis.unsigned_abs() >= Clock::FAR_MILLIS;
+        self.near_millis + if is_far { self.far_millis } else { 0 }
+    }
 }
 
 impl Process {
     pub(crate) fn now(&self, now: Nanos) -> Now {
         let since = (now - self.started) as i128;
         let monotonic = since + since * i128::from(self.clock.drift_ppm) / 1_000_000;
-        let wall = (START_MILLIS + now / MILLISECOND).saturating_add_signed(self.clock.ahead_millis);
+        let wall = (START_MILLIS + now / MILLISECOND).saturating_add_signed(self.clock.ahead_millis());
         Now {
             monotonic: Instant::from_nanos(monotonic as u64),
             wall_millis: wall,

@@ -161,7 +161,7 @@ impl World {
     /// Whether some node may use a wrong time and cannot know it: it reaches no majority, or most of the nodes that are left in the ring have
     /// wrong clocks.
     pub(crate) fn is_time_wrong(&self) -> bool {
-        let is_wrong = |process: &Process| process.clock.ahead_millis.unsigned_abs() > 60_000;
+        let is_wrong = |process: &Process| process.clock.ahead_millis().unsigned_abs() > 60_000;
         let mut wrong = self.processes.iter().filter(|process| is_wrong(process));
         wrong.any(|process| {
             let Some(node) = &process.node else { return false };
@@ -243,7 +243,7 @@ impl World {
                 looked_at_disk: None,
                 clock: Clock {
                     drift_ppm: plan.drift_ppm.get(index).copied().unwrap_or(0),
-                    ahead_millis: 0,
+                    ..Clock::default()
                 },
                 extra_sync: 0,
             });

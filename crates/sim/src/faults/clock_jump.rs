@@ -20,12 +20,12 @@ impl Fault for ClockJump {
 
     fn begin(&self, world: &mut World, mut dice: Dice) {
         let node = dice.node(world);
-        world.processes[node].clock.ahead_millis += jump(&mut dice);
+        world.processes[node].clock.near_millis += jump(&mut dice);
     }
 
     fn end(&self, world: &mut World, mut dice: Dice) {
         let node = dice.node(world);
-        world.processes[node].clock.ahead_millis -= jump(&mut dice);
+        world.processes[node].clock.near_millis -= jump(&mut dice);
     }
 }
 

@@ -1,6 +1,7 @@
 //! A wall clock jumps forwards or backwards by minutes to years.
 
 use super::{Dice, Fault};
+use crate::process::Clock;
 use crate::world::World;
 
 pub(super) struct ClockYears;
@@ -20,13 +21,13 @@ impl Fault for ClockYears {
 
     fn begin(&self, world: &mut World, mut dice: Dice) {
         if let Some(node) = one_of_a_minority(world, &mut dice) {
-            world.processes[node].clock.ahead_millis += jump(&mut dice);
+            world.processes[node].clock.far_millis += jump(&mut dice);
         }
     }
 
     fn end(&self, world: &mut World, mut dice: Dice) {
         if let Some(node) = one_of_a_minority(world, &mut dice) {
-            world.processes[node].clock.ahead_millis -= jump(&mut dice);
+            world.processes[node].clock.far_millis -= jump(&mut dice);
         }
     }
 }
@@ -40,9 +41,9 @@ fn one_of_a_minority(world: &World, dice: &mut Dice) -> Option<usize> {
 /// In milliseconds.
 const MINUTE: u64 = 60 * 1000;
 
-/// A jump in milliseconds. It is large enough to be noticed even if another fault moves the same clock back by up to a minute.
+/// A jump in milliseconds.
 fn jump(dice: &mut Dice) -> i64 {
     let most = [10, 48 * 60, 10 * 365 * 24 * 60][dice.below(3) as usize] * MINUTE;
-    let millis = (2 * MINUTE + dice.below(most)) as i64;
+    let millis = (Clock::FAR_MILLIS + dice.below(most)) as i64;
     if dice.chance(50) { millis } else { -millis }
 }
