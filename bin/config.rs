@@ -18,6 +18,7 @@ use serde::Serialize;
 use crate::engine::EngineKind;
 use crate::kafka::{Schema, parse_route};
 use crate::logs;
+use crate::security::Plain;
 
 pub(crate) use layers::Arguments;
 pub(crate) use units::{Endpoint, Size, Span};
@@ -31,7 +32,7 @@ pub(crate) struct ConfigError {
 }
 
 impl ConfigError {
-    fn new(place: &str, detail: &str) -> ConfigError {
+    pub(crate) fn new(place: &str, detail: &str) -> ConfigError {
         ConfigError {
             place: place.to_owned(),
             detail: detail.trim_end().to_owned(),
@@ -129,6 +130,12 @@ options! {
         /// Form a new cluster once this many nodes see each other; set the same number on all of them
         #[arg(value_name = "NODES", value_parser = parse_positive)]
         bootstrap_expect: usize,
+        /// File with this node's key and certificate, from `annulus cert`; both ports then need TLS, and clients need credentials
+        #[arg(value_name = "FILE")]
+        certificate: PathBuf,
+        /// Append the audit log to this file [default: stderr with --certificate, and none without]
+        #[arg(value_name = "FILE")]
+        audit_log: PathBuf,
         /// Storage engine [default: the one that the data directory has, and `append` for a new one]
         engine: EngineKind,
         /// Threads that serve clients; with 0, the node's thread does that too [default: one for every four processors, 3 at most]
@@ -145,6 +152,9 @@ options! {
         /// Addresses of other nodes, separated by commas; this node's own address may be among them
         #[arg(value_name = "HOST:PORT,…", value_parser = parse_list::<Endpoint>)]
         join: Endpoints = "",
+        /// While a cluster switches to --certificate or back: whom to serve without TLS and without credentials
+        #[arg(value_name = "WHOM")]
+        allow_plain: Plain = "none",
         /// Region of this node
         #[arg(value_name = "NAME", value_parser = parse_place)]
         region: String = node().region,
@@ -258,7 +268,10 @@ impl Config {
         Config::load_with(arguments, |variable| std::env::var_os(variable))
     }
 
-    fn load_with(arguments: Arguments, environment: impl Fn(&str) -> Option<OsString>) -> Result<Config, ConfigError> {
+    pub(crate) fn load_with(
+        arguments: Arguments,
+        environment: impl Fn(&str) -> Option<OsString>,
+    ) -> Result<Config, ConfigError> {
         Config::try_from(arguments.layered(environment)?)
     }
 

@@ -83,5 +83,8 @@ fn configuration(http: &Endpoint, directory: &Path) -> Result<Config, ConfigErro
     // Nobody balances load over a single node.
     let quiet = ["--log", "warn", "--drain-delay", "0s"].map(std::ffi::OsStr::new);
     let serve = Serve::parse_from(own.into_iter().chain(options).chain(quiet));
-    Config::load(serve.arguments)
+    // In a shell for client commands, this variable names an administrator's certificate.
+    Config::load_with(serve.arguments, |variable| {
+        std::env::var_os(variable).filter(|_| variable != "ANNULUS_CERTIFICATE")
+    })
 }

@@ -11,6 +11,7 @@ use std::{
 
 use annulus_client::Client;
 use annulus_connect::{Connector, ConnectorError, Progress, kafka::KafkaSink};
+use annulus_security::Token;
 use clap::ValueEnum;
 use serde::Serialize;
 use tokio::{sync::watch, time::sleep};
@@ -86,18 +87,24 @@ impl Copying {
     }
 
     /// Copies until the process ends. That may happen at any moment, because a position is stored only after Kafka has all changes before it.
-    /// `http` is the address where this node serves clients.
-    pub(crate) fn start(self, http: SocketAddr) -> io::Result<()> {
+    /// `http` is the address where this node serves clients, and `token` lets this process read there.
+    pub(crate) fn start(self, http: SocketAddr, token: Option<Token>) -> io::Result<()> {
         if self.routes.is_empty() {
             return Ok(());
         }
         std::fs::create_dir_all(&self.folder)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let url = format!("http://{}", reachable(http));
+        let builder = match token {
+            Some(token) => Client::builder().token(token.reveal()).send_token_without_tls(),
+            None => Client::builder(),
+        };
+        let client = builder
+            .build([format!("http://{}", reachable(http))])
+            .map_err(io::Error::other)?;
         let run = move || {
             let copies = self.routes.into_iter().map(|route| {
                 let file = self.folder.join(format!("{}-{}.position", route.bucket, route.topic));
-                runtime.spawn(keep_copying(url.clone(), self.target.clone(), route, file))
+                runtime.spawn(keep_copying(client.clone(), self.target.clone(), route, file))
             });
             for copy in copies.collect::<Vec<_>>() {
                 // The panic hook has logged a panic.
@@ -124,9 +131,9 @@ fn reachable(mut listener: SocketAddr) -> SocketAddr {
     listener
 }
 
-async fn keep_copying(url: String, target: Target, route: Route, file: PathBuf) {
+async fn keep_copying(client: Client, target: Target, route: Route, file: PathBuf) {
     loop {
-        if let Err(error) = copy(&url, &target, &route, file.clone()).await {
+        if let Err(error) = copy(client.clone(), &target, &route, file.clone()).await {
             route.progress.count_failure();
             tracing::error!(
                 "cannot copy bucket {} to Kafka, trying again in {} s: {error}",
@@ -138,13 +145,12 @@ async fn keep_copying(url: String, target: Target, route: Route, file: PathBuf) 
     }
 }
 
-async fn copy(url: &str, target: &Target, route: &Route, file: PathBuf) -> Result<(), ConnectorError> {
+async fn copy(client: Client, target: &Target, route: &Route, file: PathBuf) -> Result<(), ConnectorError> {
     let Route {
         bucket,
         topic,
         progress,
     } = route;
-    let client = Client::new([url])?;
     let name = format!("Kafka topic {topic}");
     let connector = Connector::new(
         client,

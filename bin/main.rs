@@ -8,6 +8,7 @@ mod kafka;
 mod logs;
 mod migrate;
 mod runtime;
+mod security;
 mod serve;
 mod signals;
 
@@ -96,7 +97,7 @@ fn main() -> ExitCode {
 }
 
 fn configured(arguments: Arguments, then: impl FnOnce(&Config) -> ExitCode) -> ExitCode {
-    match Config::load(arguments) {
+    match Config::load(arguments).and_then(|config| security::load(&config).map(|_| config)) {
         Ok(config) => then(&config),
         Err(error) => refuse(&error),
     }

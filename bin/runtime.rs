@@ -23,6 +23,8 @@ mod service;
 mod syncer;
 #[cfg(test)]
 mod tests;
+mod trust;
+mod waiting_room;
 
 use annulus_membership::{Contact, Hello, HelloError};
 use annulus_node::Figures;

@@ -2,10 +2,12 @@
 
 use std::cell::RefCell;
 use std::io;
+use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use annulus_coordinator::Request;
@@ -13,6 +15,7 @@ use annulus_http::Limits;
 use annulus_membership::ClusterId;
 use annulus_node::Settings;
 use annulus_ring::NodeName;
+use annulus_security::{Port, Security};
 use annulus_storage::directory::DirectoryError;
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::{DataDirectory, Engine};
@@ -20,7 +23,7 @@ use tokio::net::{TcpListener, TcpSocket, lookup_host};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, LocalSet};
 
-use crate::config::{Config, Endpoint};
+use crate::config::{Config, ConfigError, Endpoint};
 use crate::engine::{EngineKind, EngineSizes};
 use crate::kafka::Copying;
 use crate::logs;
@@ -62,6 +65,8 @@ enum ServeError {
         address: Endpoint,
         error: io::Error,
     },
+    #[error(transparent)]
+    Config(#[from] ConfigError),
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     #[error(transparent)]
@@ -151,11 +156,14 @@ fn advertised(configured: &Endpoint, listener: &TcpListener) -> Result<String, S
     if configured.port() != 0 {
         return Ok(configured.to_string());
     }
-    let local = listener.local_addr().map_err(|error| ServeError::System {
-        doing: "reading the port of the listener",
+    Ok(configured.with_port(local_address(listener)?.port()).to_string())
+}
+
+fn local_address(listener: &TcpListener) -> Result<SocketAddr, ServeError> {
+    listener.local_addr().map_err(|error| ServeError::System {
+        doing: "reading the address of the listener",
         error,
-    })?;
-    Ok(configured.with_port(local.port()).to_string())
+    })
 }
 
 /// Serves one node, through all its incarnations in this process.
@@ -167,6 +175,7 @@ struct Server<'a> {
     peer: Rc<TcpListener>,
     clients: Rc<Clients>,
     gauges: Rc<Gauges>,
+    security: Arc<Security>,
     clock: Clock,
     /// Kept between incarnations, as data on a disk would be.
     memory: MemoryEngine,
@@ -183,6 +192,11 @@ impl<'a> Server<'a> {
         if engine == EngineKind::Memory {
             directory.forget_cluster();
         }
+        let listening = [
+            (Port::Clients, local_address(http)?),
+            (Port::Peers, local_address(&peer)?),
+        ];
+        let security = Arc::new(crate::security::start(config, listening)?);
         let http = advertised(config.http_address(), http)?;
         let settings = settings(config, http, advertised(config.peer_address(), &peer)?);
         let gauges = Gauges::new(Copying::new(config));
@@ -199,6 +213,7 @@ impl<'a> Server<'a> {
             peer: Rc::new(peer),
             clients: Rc::new(Clients::new("the node is opening its data directory")),
             gauges: Rc::new(gauges),
+            security,
             clock: Clock::start(),
             memory: MemoryEngine::new(),
         })
@@ -216,8 +231,11 @@ impl<'a> Server<'a> {
         let (stop, stopping) = watch::channel(false);
         let (scrapes, asked) = mpsc::unbounded_channel();
         tokio::task::spawn_local(Rc::clone(&self.gauges).answer(asked));
-        let service = Service::new(&self.clients, scrapes);
+        let service = Service::new(&self.clients, scrapes, Arc::clone(&self.security));
+        let own_token = self.security.own_token().cloned();
         tokio::task::spawn_local(service.clone().watch());
+        let security = Arc::clone(&self.security);
+        tokio::task::spawn_local(async move { security.keep().await });
         let (ready, copying) = (
             log_ready(service.clone(), self.config.name.clone()),
             self.gauges.copying.clone(),
@@ -226,7 +244,7 @@ impl<'a> Server<'a> {
         tokio::task::spawn_local(async move {
             ready.await;
             on_ready(&shown);
-            if let Err(error) = address.and_then(|address| copying.start(address)) {
+            if let Err(error) = address.and_then(|address| copying.start(address, own_token)) {
                 tracing::error!("cannot start to copy buckets to Kafka: {error}; correct this, and restart the node");
             }
         });
@@ -278,6 +296,7 @@ impl<'a> Server<'a> {
             http = self.settings.http,
             peer = self.settings.peer,
             data_dir = %self.config.data_dir.display(),
+            tls = self.security.has_tls(),
             engine = %self.engine,
             version = self.settings.version,
             "starting"
@@ -410,6 +429,7 @@ impl<'a> Server<'a> {
             listener: Rc::clone(&self.peer),
             clients: Rc::clone(&self.clients),
             gauges: Rc::clone(&self.gauges),
+            security: Arc::clone(&self.security),
             clock: self.clock,
         };
         // The node must refuse writes before the engine does. An engine that runs out of space has to be reopened, and until then reads

@@ -18,6 +18,7 @@ mod regions;
 mod released;
 mod restart;
 mod ring;
+mod security;
 mod sessions;
 mod siblings;
 mod stopped_nodes;

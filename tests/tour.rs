@@ -49,6 +49,11 @@ fn every_command_of_the_operations_guide_does_what_it_shows() {
 }
 
 #[test]
+fn every_command_of_the_security_guide_does_what_it_shows() {
+    run_document("docs/security.md", 15);
+}
+
+#[test]
 fn the_replication_modes_page_has_the_output_that_is_shown() {
     run_document("docs/replication-modes.md", 5);
 }
@@ -74,7 +79,11 @@ fn the_configuration_of_the_installation_guide_is_valid() {
 fn run_document(document: &str, least: usize) {
     let steps = steps(&fs::read_to_string(root().join(document)).unwrap());
     assert!(steps.len() > least, "{document} has only {} steps", steps.len());
-    let mut tour = Tour::begin();
+    let mut tour = Tour::begin(if steps[0].command.ends_with("--secure") {
+        Cluster::start_secure(NODES, &[])
+    } else {
+        Cluster::start(NODES)
+    });
     for step in &steps {
         let output = tour.take(&step.command);
         if let Err(missing) = matches(&step.shown, &output) {
@@ -189,7 +198,9 @@ const FOLDERS: [&str; 10] = [
 ];
 
 /// The commands whose options the documents may name. `config check` has the same options as `serve`.
-const COMMANDS: [&str; 16] = [
+const COMMANDS: [&str; 18] = [
+    "account add",
+    "cert cluster",
     "serve",
     "get",
     "put",
@@ -319,8 +330,7 @@ struct Tour {
 }
 
 impl Tour {
-    fn begin() -> Tour {
-        let cluster = Cluster::start(NODES);
+    fn begin(cluster: Cluster) -> Tour {
         let mut shell = Command::new("bash")
             .args(["--noprofile", "--norc"])
             .current_dir(root())
@@ -359,6 +369,7 @@ impl Tour {
             "$PWD/target/release",
             Path::new(BINARY).parent().unwrap().to_str().unwrap(),
         );
+        here = here.replace(".cluster/certs", self.cluster.path().join("certs").to_str().unwrap());
         for node in 0..NODES {
             here = here.replace(&documented_address(node), self.cluster.http(node));
         }
@@ -400,6 +411,8 @@ impl Tour {
                     self.cluster.restart(node);
                 }
             }
+            // The tour has begun with it.
+            Some(("up", "--secure")) => {}
             Some(("kill", number)) => {
                 let node = number.parse::<usize>().unwrap() - 1;
                 self.cluster.kill(node);

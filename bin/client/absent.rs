@@ -28,7 +28,7 @@ impl Absent {
         for member in members {
             if member.state == Liveness::Down {
                 absent.down.push(member.name);
-            } else if let Ok(client) = one_attempt(&member.http)
+            } else if let Ok(client) = one_attempt(client, &member.http)
                 && unconfirmed(&client).await > 0
             {
                 absent.unconfirmed.push(member.name);
@@ -50,9 +50,12 @@ impl Absent {
     }
 }
 
-/// A client that asks only this node, and only once.
-pub(crate) fn one_attempt(address: &str) -> Result<Client, annulus_client::Error> {
-    Client::builder().attempts(1).attempt_limit(PATIENCE).build([address])
+/// A client that asks only this node of a cluster, and only once.
+pub(crate) fn one_attempt(cluster: &Client, address: &str) -> Result<Client, annulus_client::Error> {
+    Client::builder()
+        .attempts(1)
+        .attempt_limit(PATIENCE)
+        .build_beside(cluster, address)
 }
 
 /// The number of partitions for which a node has not caught up with all other owners. 0 if it does not answer.

@@ -101,6 +101,11 @@ fn advice(error: &Error) -> Option<&'static str> {
         );
     }
     match (error.cause(), error.status()) {
+        (_, Some(401)) => {
+            Some("Use --certificate, --token-file or ANNULUS_TOKEN. docs/security.md shows how to get these.")
+        }
+        (_, Some(403)) if is("forbidden") => Some("An administrator can change the rights with `annulus account set`."),
+        (Cause::Unreachable(why), _) if why.contains("certificate") => None,
         (Cause::Unreachable(_), _) => Some(
             "Check that the node is running. --url or ANNULUS_URL selects other nodes; separate several with commas.",
         ),

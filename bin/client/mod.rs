@@ -1,13 +1,15 @@
-//! The client commands. They use only the public HTTP API, except for `annulus export --data-dir`.
+//! The client commands. They use only the public HTTP API, except for `annulus export --data-dir` and those that make certificates.
 //!
 //! Exit status: 0 for success, 1 for a failure (stderr says why and what to do), 2 for wrong arguments, 4 if `get` finds no
 //! value.
 
 mod absent;
+mod account;
 mod advise;
 mod archive;
 mod bench;
 mod bucket;
+mod cert;
 mod change;
 mod changes;
 mod connect;
@@ -74,6 +76,12 @@ pub(crate) enum Command {
     /// Show, declare or delete the settings of buckets
     #[command(subcommand)]
     Bucket(bucket::Bucket),
+    /// Show, create or remove accounts, whose tokens give programs the right to use some keys
+    #[command(subcommand)]
+    Account(account::Account),
+    /// Make, renew or revoke the certificates of nodes and administrators
+    #[command(subcommand)]
+    Cert(cert::Cert),
     /// Show the nodes of the cluster, and whether they are alive and ready
     ///
     /// MISSING is the number of writes that other nodes have and this node lacks. It should fall to 0 within seconds.
@@ -121,6 +129,8 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
         Command::Set(set) => set.run().await,
         Command::Map(map) => map.run().await,
         Command::Bucket(bucket) => bucket.run().await,
+        Command::Account(account) => account.run().await,
+        Command::Cert(cert) => cert.run().await,
         Command::Status(status) => status.run().await,
         Command::Regions(regions) => regions.run().await,
         Command::Repair(repair) => repair.run().await,

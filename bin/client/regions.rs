@@ -49,7 +49,7 @@ impl Regions {
 /// Asks the node that has described the cluster. If its address cannot be used from here, asks any node.
 pub(super) async fn seen_by(cluster: &Cluster, client: &Client) -> Result<Vec<Region>, Error> {
     let member = cluster.nodes.iter().find(|member| member.name == cluster.node);
-    if let Some(Ok(same)) = member.map(|member| absent::one_attempt(&member.http))
+    if let Some(Ok(same)) = member.map(|member| absent::one_attempt(client, &member.http))
         && let Ok(regions) = same.regions().await
     {
         return Ok(regions);

@@ -43,8 +43,9 @@ impl Line {
 
 impl Repair {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let Cluster { nodes, .. } = self.target.client()?.cluster().await?;
-        let mut lines = ask_all(&nodes, true).await;
+        let client = self.target.client()?;
+        let Cluster { nodes, .. } = client.cluster().await?;
+        let mut lines = ask_all(&client, &nodes, true).await;
         let mut shown = String::new();
         let deadline = self.within.map_or(self.deadline, Duration::from_secs);
         let began = Instant::now();
@@ -55,7 +56,7 @@ impl Repair {
                 shown = summary;
             }
             tokio::time::sleep(INTERVAL).await;
-            lines = ask_all(&nodes, false).await;
+            lines = ask_all(&client, &nodes, false).await;
             if lines.iter().all(Line::is_done) {
                 break;
             }
@@ -76,10 +77,10 @@ impl Repair {
     }
 }
 
-async fn ask_all(nodes: &[Member], repair: bool) -> Vec<Line> {
+async fn ask_all(cluster: &Client, nodes: &[Member], repair: bool) -> Vec<Line> {
     let mut lines = Vec::new();
     for member in nodes {
-        let said = ask(member, repair).await;
+        let said = ask(cluster, member, repair).await;
         let error = said.as_ref().err().map(ToString::to_string);
         lines.push(Line {
             node: member.name.clone(),
@@ -90,11 +91,11 @@ async fn ask_all(nodes: &[Member], repair: bool) -> Vec<Line> {
     lines
 }
 
-async fn ask(member: &Member, repair: bool) -> Result<Replication, Error> {
+async fn ask(cluster: &Client, member: &Member, repair: bool) -> Result<Replication, Error> {
     let client = Client::builder()
         .attempts(1)
         .attempt_limit(PATIENCE)
-        .build([&member.http])?;
+        .build_beside(cluster, &member.http)?;
     if repair {
         client.repair().await
     } else {

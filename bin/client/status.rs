@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_client::{Cluster, Liveness, Member, Readiness, Region, Replication, Ring, RingChangeStatus, Storage};
+use annulus_client::{
+    Client, Cluster, Liveness, Member, Readiness, Region, Replication, Ring, RingChangeStatus, Security, Storage,
+};
 use serde::Serialize;
 
 use super::{
@@ -49,6 +51,9 @@ struct Line {
     replication: Option<Replication>,
     /// Partitions for which this node has not caught up with all other owners since it restarted.
     partitions_unconfirmed: u64,
+    /// `None` if the node does not tell.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    security: Option<Security>,
 }
 
 impl Status {
@@ -80,7 +85,7 @@ impl Status {
         } = seen;
         let asked = nodes.into_iter().map(|member| {
             let has_data = has_data(&member);
-            tokio::spawn(ask(member, has_data))
+            tokio::spawn(ask(client.clone(), member, has_data))
         });
         let asked: Vec<_> = asked.collect();
         let mut nodes = Vec::new();
@@ -88,6 +93,7 @@ impl Status {
             nodes.push(line.await.map_err(|error| Failure::new(format!("status: {error}")))?);
         }
         warnings.extend(unconfirmed(&nodes));
+        warnings.extend(nodes.iter().flat_map(security_warnings));
         let report = Report {
             cluster,
             epoch,
@@ -113,12 +119,16 @@ impl Status {
     }
 }
 
-async fn ask(member: Member, has_data: bool) -> Line {
+async fn ask(cluster: Client, member: Member, has_data: bool) -> Line {
     // A node that does not answer in time is shown as not ready.
-    let client = absent::one_attempt(&member.http);
+    let client = absent::one_attempt(&cluster, &member.http);
     let partitions_unconfirmed = match &client {
         Ok(client) if member.state != Liveness::Down => absent::unconfirmed(client).await,
         _ => 0,
+    };
+    let security = match &client {
+        Ok(client) if member.state != Liveness::Down => client.security().await.ok(),
+        _ => None,
     };
     let (reason, replication) = match client {
         Err(_) => (Some("its address is invalid".to_owned()), None),
@@ -138,7 +148,14 @@ async fn ask(member: Member, has_data: bool) -> Line {
         reason,
         replication,
         partitions_unconfirmed,
+        security,
     }
+}
+
+/// What each node says about its protection.
+fn security_warnings(line: &Line) -> impl Iterator<Item = String> {
+    let warnings = line.security.iter().flat_map(|security| &security.warnings);
+    warnings.map(|warning| format!("{}: {warning}", line.member.name))
 }
 
 /// Warns of nodes that are alone in their region although other regions have several. The name of the region may have a typo.
@@ -243,6 +260,11 @@ impl Report {
         }
         if self.regions.is_empty() {
             self.print_nodes(|_| true)?;
+        }
+        let expiries = self.nodes.iter();
+        let expiries = expiries.filter_map(|line| Some((line.security.as_ref()?.expires.as_ref()?, &line.member.name)));
+        if let Some((expires, name)) = expiries.min() {
+            output::line(format!("\nthe first certificate expires at {expires}, that of {name}"))?;
         }
         // A node without data may have been removed and stopped. That is no trouble.
         let is_meant = |line: &&Line| line.has_data || line.member.state == Liveness::Alive;

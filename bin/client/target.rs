@@ -1,6 +1,6 @@
 //! Options that the client commands share: the nodes to ask, the quorum and the timeout.
 
-use std::{ffi::OsString, os::unix::ffi::OsStringExt as _, time::Duration};
+use std::{ffi::OsString, os::unix::ffi::OsStringExt as _, path::PathBuf, time::Duration};
 
 use annulus_client::{Builder, Client, Durability, Error, Options, Quorum};
 use clap::Args;
@@ -8,17 +8,25 @@ use clap::Args;
 /// Attempts of an interactive command. If nothing listens at the address, all of them fail within half a second.
 const INTERACTIVE_ATTEMPTS: u32 = 4;
 
+const CREDENTIALS: &str = "Credentials";
+
 /// The nodes to ask.
 #[derive(Args)]
 pub(crate) struct Nodes {
-    /// Address of a node; give several, separated by commas, to share the load and to survive the failure of one
-    #[arg(
-        long,
-        env = "ANNULUS_URL",
-        value_delimiter = ',',
-        default_value = "http://127.0.0.1:8101"
-    )]
+    /// Address of a node; give several, separated by commas, to share the load and to survive the failure of one. Without a scheme, it
+    /// is https if there is a certificate or an authority
+    #[arg(long, env = "ANNULUS_URL", value_delimiter = ',', default_value = "127.0.0.1:8101")]
     url: Vec<String>,
+    /// File with an administrator's key and certificate, such as certs/admin.pem [env: ANNULUS_CERTIFICATE]
+    #[arg(long, value_name = "FILE", help_heading = CREDENTIALS)]
+    certificate: Option<PathBuf>,
+    /// File with the token of an account [env: ANNULUS_TOKEN_FILE, or the token itself in ANNULUS_TOKEN]
+    #[arg(long, value_name = "FILE", help_heading = CREDENTIALS)]
+    token_file: Option<PathBuf>,
+    /// Trust the nodes that this authority has signed, such as certs/ca.pem [env: ANNULUS_AUTHORITY] [default: the one in --certificate, or else
+    /// those of the system]
+    #[arg(long, value_name = "FILE", help_heading = CREDENTIALS)]
+    authority: Option<PathBuf>,
 }
 
 #[derive(Args)]
@@ -47,7 +55,16 @@ impl Nodes {
         self.client_with(Client::builder().attempts(attempts))
     }
 
-    fn client_with(&self, builder: Builder) -> Result<Client, Error> {
+    fn client_with(&self, mut builder: Builder) -> Result<Client, Error> {
+        if let Some(path) = &self.certificate {
+            builder = builder.certificate(path);
+        }
+        if let Some(path) = &self.token_file {
+            builder = builder.token_file(path);
+        }
+        if let Some(path) = &self.authority {
+            builder = builder.authority(path);
+        }
         builder.build(&self.url)
     }
 }

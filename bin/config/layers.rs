@@ -155,6 +155,57 @@ mod tests {
         None
     }
 
+    /// The fuzz targets cannot use this program's modules. `CONFIG_TRIALS=1000000` tries more files.
+    #[test]
+    fn no_file_causes_a_panic() {
+        use rand::seq::IndexedRandom as _;
+        let parts = [
+            "",
+            "0",
+            "1",
+            "-",
+            ".",
+            "e",
+            "9999999999",
+            "18446744073709551615",
+            "ms",
+            "s",
+            "y",
+            "KiB",
+            "GB",
+            ":",
+            "[",
+            "]",
+            "::1",
+            ",",
+            "=",
+            "*",
+            "/",
+            "http://",
+            "a",
+            "ü",
+            " ",
+            "\\u0000",
+            "\"",
+            "\n",
+            "nan",
+        ];
+        let (options, rng) = (option_names(), &mut rand::rng());
+        for _ in 0..std::env::var("CONFIG_TRIALS").map_or(500, |trials| trials.parse().expect("a number")) {
+            let value: String = parts.sample(rng, rand::random_range(0..5)).copied().collect();
+            let (option, quote) = (
+                options.choose(rng).expect("options"),
+                if rand::random_bool(0.8) { "\"" } else { "" },
+            );
+            let file = format!("{option} = {quote}{value}{quote}");
+            let load = || {
+                let required = arguments(&["--name", "n1", "--data-dir", "d"]).options;
+                Config::try_from(parse_file("file", &file)?.or(required).or(defaults())).map(|config| config.to_toml())
+            };
+            assert!(std::panic::catch_unwind(load).is_ok(), "{file}");
+        }
+    }
+
     #[test]
     fn flags_override_the_environment_the_file_and_the_defaults() {
         let file = "replicas = 2\nmax-value-bytes = \"2MiB\"\ncache_bytes = 1000\nhttp = \"127.0.0.1:1\"";

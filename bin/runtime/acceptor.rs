@@ -1,8 +1,8 @@
 //! Accepts connections from peers, and reads their messages after a successful handshake.
 //!
-//! A connection without a handshake costs at most a socket, 4 KiB and five seconds.
+//! A connection without a handshake costs at most a socket, five seconds, and 4 KiB, or 200 KiB with TLS.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
@@ -19,8 +19,8 @@ use annulus_protocol::{
     PACKED_SINCE, Refused, Unpacker, negotiate,
 };
 use annulus_ring::NodeId;
-use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use annulus_security::{Actor, AuditEvent, HandshakeError as TlsError, Opened, Port, Presented, Stream};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -31,10 +31,10 @@ use super::delay_line::DelayLine;
 use super::files::Files;
 use super::inbox::Inbox;
 use super::links::{HANDSHAKE_TIMEOUT, Links, are_far, prepare};
+use super::outbox::send;
 use super::repeats::Repeats;
-
-/// Maximum number of connections that have not finished their handshake.
-const MAX_HANDSHAKES: usize = 256;
+use super::trust::{self, Untrusted};
+use super::waiting_room::{MAX_HANDSHAKES, Place, WaitingRoom};
 
 /// Pause after the system failed to accept a connection, for example because it has no free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -46,6 +46,12 @@ enum PeerError {
     Io(#[from] io::Error),
     #[error("no complete handshake within {HANDSHAKE_TIMEOUT:?}")]
     Silent,
+    #[error("closed a connection, because {MAX_HANDSHAKES} have not finished their handshake")]
+    Crowded,
+    #[error(transparent)]
+    Tls(TlsError),
+    #[error(transparent)]
+    Untrusted(#[from] Untrusted),
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
     #[error("handshake refused: {0}")]
@@ -61,7 +67,7 @@ pub(crate) struct Acceptor {
     inbox: Rc<Inbox>,
     links: Rc<Links>,
     node: Rc<dyn NodeView>,
-    handshakes: Cell<usize>,
+    waiting_room: WaitingRoom,
     /// Keeps open the connection on which each peer sends. Replacing an entry closes the peer's older connection. Sending [`Leaving`]
     /// makes the peer close it.
     keep_open: RefCell<BTreeMap<NodeId, oneshot::Sender<Leaving>>>,
@@ -96,7 +102,7 @@ impl Acceptor {
             inbox,
             links,
             node,
-            handshakes: Cell::new(0),
+            waiting_room: WaitingRoom::default(),
             keep_open: RefCell::default(),
             accepting: RefCell::default(),
             repeats: Repeats::default(),
@@ -138,20 +144,12 @@ impl Acceptor {
                         "refused a connection, because the last file descriptors are for the disk",
                     );
                 }
-                Ok((socket, address)) if self.handshakes.get() < MAX_HANDSHAKES => {
-                    self.handshakes.set(self.handshakes.get() + 1);
+                Ok((socket, address)) => {
+                    let place = self.waiting_room.enter(address.ip());
                     let mut tasks = self.tasks.borrow_mut();
                     // Remove the tasks that have ended; otherwise the set would grow for ever.
                     while tasks.try_join_next().is_some() {}
-                    tasks.spawn_local(Rc::clone(&self).serve(socket, address));
-                }
-                Ok((_, address)) => {
-                    self.warn(
-                        &address.to_string(),
-                        &format!(
-                            "refused a connection, because {MAX_HANDSHAKES} others have not finished their handshake"
-                        ),
-                    );
+                    tasks.spawn_local(Rc::clone(&self).serve(socket, address, place));
                 }
                 Err(error) => {
                     self.warn("unknown", &format!("cannot accept connections: {error}; trying again"));
@@ -161,29 +159,75 @@ impl Acceptor {
         }
     }
 
-    async fn serve(self: Rc<Self>, mut socket: TcpStream, address: SocketAddr) {
+    async fn serve(self: Rc<Self>, socket: TcpStream, address: SocketAddr, place: Place) {
         prepare(&socket);
-        let opened = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.greet(&mut socket)).await;
-        self.handshakes.set(self.handshakes.get() - 1);
-        let ended = match opened.unwrap_or(Err(PeerError::Silent)) {
-            Ok(Some(greeted)) => {
-                self.links.on_caller(greeted.hello.record.id(), address.ip());
-                self.run_connection(socket, greeted).await
-            }
-            Ok(None) => Ok(()),
-            Err(error) => Err(error),
-        };
-        match ended {
-            Ok(()) => {}
+        let mut presented = None;
+        let error = match self.open_and_run(socket, address, place, &mut presented).await {
+            Ok(()) => return,
             // Not worth a warning: the failure detector and the dialling side notice it too.
-            Err(PeerError::Io(error)) => tracing::debug!(%address, %error, "lost the connection of a peer"),
-            Err(error) => self.warn(&address.to_string(), &error.to_string()),
+            Err(PeerError::Io(error) | PeerError::Tls(TlsError::Io(error))) => {
+                return tracing::debug!(%address, %error, "lost the connection of a peer");
+            }
+            Err(error) => error,
+        };
+        self.warn(&address.to_string(), &error.to_string());
+        if matches!(
+            error,
+            PeerError::Tls(_) | PeerError::Untrusted(_) | PeerError::Refused(_)
+        ) {
+            self.links.security.audit().record(&AuditEvent::Refused {
+                actor: Actor::new(address, presented.as_ref()),
+                port: Port::Peers.as_str(),
+                request: None,
+                reason: error.to_string(),
+            });
+        }
+    }
+
+    /// Sets `presented` to the caller's certificate as soon as that is known.
+    async fn open_and_run(
+        &self,
+        socket: TcpStream,
+        address: SocketAddr,
+        place: Place,
+        presented: &mut Option<Presented>,
+    ) -> Result<(), PeerError> {
+        let security = &self.links.security;
+        let open = async {
+            let opened = security.accept(socket, Port::Peers, address.ip()).await;
+            let Opened {
+                mut stream,
+                presented: shown,
+            } = opened.map_err(PeerError::Tls)?;
+            *presented = shown;
+            let greeted = self.greet(&mut stream, presented.as_ref()).await?;
+            Ok(greeted.map(|greeted| (stream, greeted)))
+        };
+        let opened = tokio::select! {
+            opened = tokio::time::timeout(HANDSHAKE_TIMEOUT, open) => opened.unwrap_or(Err(PeerError::Silent)),
+            _ = place => Err(PeerError::Crowded),
+        };
+        let Some((stream, greeted)) = opened? else {
+            return Ok(());
+        };
+        self.links.on_caller(greeted.hello.record.id(), address.ip());
+        tokio::select! {
+            biased;
+            why = trust::until_distrusted(security, presented.as_ref()) => Err(why.into()),
+            ended = self.run_connection(stream, greeted) => ended,
         }
     }
 
     /// Reads the caller's hello and answers it. Returns `None` if it closed the connection, is this node itself, or looks for another node.
-    async fn greet(&self, socket: &mut TcpStream) -> Result<Option<Greeted>, PeerError> {
+    async fn greet(&self, socket: &mut Stream, presented: Option<&Presented>) -> Result<Option<Greeted>, PeerError> {
         let mut handshake = Handshake::new();
+        if let Err(why) = trust::check_certificate(&self.links.security, presented) {
+            // Unread bytes would make the system reset the connection, and the caller might not learn the reason.
+            if socket.read_buf(handshake.space()).await? == 0 && presented.is_none() {
+                return Ok(None);
+            }
+            return Err(turn_away(socket, why).await);
+        }
         let theirs = loop {
             match handshake.opening()? {
                 Some(Opening::Hello(theirs)) => break theirs,
@@ -194,6 +238,9 @@ impl Acceptor {
                 return Ok(None);
             }
         };
+        if let Err(why) = trust::check_name(presented, &theirs) {
+            return Err(turn_away(socket, why).await);
+        }
         // The dialler cannot delay its hello, because it does not know yet who answers. So this side delays both.
         let is_far = are_far(&self.node.answer(&theirs), &theirs);
         let latency = if is_far { self.links.latency() } else { Duration::ZERO };
@@ -239,7 +286,7 @@ impl Acceptor {
         }
     }
 
-    async fn run_connection(&self, socket: TcpStream, greeted: Greeted) -> Result<(), PeerError> {
+    async fn run_connection(&self, socket: Stream, greeted: Greeted) -> Result<(), PeerError> {
         let Greeted {
             hello,
             protocol,
@@ -253,7 +300,7 @@ impl Acceptor {
         let from = hello.record.id();
         let (keep_open, replaced) = oneshot::channel();
         self.inbox.push(Input::Accepted { hello });
-        let (reader, mut writer) = socket.into_split();
+        let (reader, mut writer) = tokio::io::split(socket);
         let mut reading = pin!(self.read_messages(reader, from, (frames, protocol), keep_open));
         tokio::select! {
             ended = &mut reading => return ended,
@@ -263,14 +310,18 @@ impl Acceptor {
             },
             never = self.send_heartbeats(from, &mut writer, distance.filter(|_| protocol >= HEARTBEATS_SINCE)) => match never {},
         }
-        // Closes one direction of the connection.
-        drop(writer);
-        reading.await
+        // Closes one direction of the connection. If that fails, so does reading.
+        tokio::join!(writer.shutdown(), reading).1
     }
 
     /// Sends this node's heartbeats to a peer in another region. Without a `distance`, there are none. Whoever reads from the connection
     /// notices when it fails.
-    async fn send_heartbeats(&self, to: NodeId, writer: &mut OwnedWriteHalf, distance: Option<Duration>) -> Infallible {
+    async fn send_heartbeats(
+        &self,
+        to: NodeId,
+        writer: &mut WriteHalf<Stream>,
+        distance: Option<Duration>,
+    ) -> Infallible {
         match distance {
             None => {}
             Some(Duration::ZERO) => beat(self.links.heartbeats(to), writer).await,
@@ -292,7 +343,7 @@ impl Acceptor {
     /// one.
     async fn read_messages(
         &self,
-        mut socket: OwnedReadHalf,
+        mut socket: ReadHalf<Stream>,
         from: NodeId,
         (mut frames, protocol): (Unpacker, u16),
         keep_open: oneshot::Sender<Leaving>,
@@ -333,17 +384,23 @@ async fn beat(mut heartbeats: watch::Receiver<Option<Heartbeat>>, mut socket: im
         if heartbeat.is_none_or(|heartbeat| heartbeat.append(&mut out).is_err()) {
             continue;
         }
-        if socket.write_all(&out).await.is_err() {
+        if send(&mut socket, &out).await.is_err() {
             return;
         }
     }
 }
 
-async fn answer(socket: &mut TcpStream, latency: Duration, opening: Opening) -> Result<(), PeerError> {
+async fn answer(socket: &mut Stream, latency: Duration, opening: Opening) -> Result<(), PeerError> {
     let mut out = Vec::new();
     opening.append(&mut out)?;
     if !latency.is_zero() {
         tokio::time::sleep(latency).await;
     }
-    Ok(socket.write_all(&out).await?)
+    Ok(send(socket, &out).await?)
+}
+
+/// Tells the caller why it is refused, and nothing about this node.
+async fn turn_away(socket: &mut Stream, why: Untrusted) -> PeerError {
+    let _ = answer(socket, Duration::ZERO, Opening::Refused(Refused::new(why.to_string()))).await;
+    why.into()
 }

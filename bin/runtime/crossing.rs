@@ -10,10 +10,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use annulus_protocol::{MAX_PART_BYTES, PACKED_SINCE, Packer};
-use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 
-use super::outbox::Outbox;
+use super::outbox::{Outbox, send};
 
 /// A link is full if a new message would wait for longer than this.
 const FULL: Duration = Duration::from_millis(250);
@@ -120,7 +120,7 @@ impl Crossing {
                 let sent = if is_packed { &packed } else { part };
                 let began = Instant::now();
                 self.writes_since.set(Some(began));
-                if let Err(error) = socket.write_all(sent).await {
+                if let Err(error) = send(&mut socket, sent).await {
                     return error;
                 }
                 self.on_written(part.len(), sent.len(), began);

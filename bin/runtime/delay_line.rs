@@ -7,9 +7,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::io::AsyncWrite;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
+
+use super::outbox::send;
 
 /// What is written into a delay line reaches the socket later.
 #[derive(Debug)]
@@ -56,7 +58,7 @@ impl DelayLine {
             let part = self.parts.borrow_mut().pop_front();
             self.blocked.take().into_iter().for_each(Waker::wake);
             let bytes = part.map_or_else(Vec::new, |part| part.bytes);
-            if let Err(error) = socket.write_all(&bytes).await {
+            if let Err(error) = send(&mut socket, &bytes).await {
                 return error;
             }
             self.bytes.set(self.bytes.get() - bytes.len());
@@ -95,7 +97,7 @@ impl AsyncWrite for &DelayLine {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use tokio::io::AsyncReadExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     const LATENCY: Duration = Duration::from_millis(100);
 

@@ -10,13 +10,16 @@ use annulus_membership::{Contact, Hello, HelloError};
 use annulus_node::Input;
 use annulus_protocol::{Handshake, HandshakeError, Opening, Refused, negotiate};
 use annulus_ring::NodeId;
+use annulus_security::{HandshakeError as TlsError, Opened, Port, Stream};
 use rand::RngExt;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
 use super::backoff::Backoff;
 use super::links::{Connection, HANDSHAKE_TIMEOUT, Links, are_far, prepare};
+use super::outbox::send;
+use super::trust::{self, Untrusted};
 
 /// How often a node without a cluster dials the addresses of `--join` again, although nodes answer there. The next answer may come from
 /// another node behind the same name.
@@ -29,7 +32,12 @@ const MAX_LOGGED: usize = 16;
 #[derive(Debug, thiserror::Error)]
 enum DialError {
     #[error("{0}")]
-    Io(#[from] io::Error),
+    Io(io::Error),
+    /// This never stops the node, because a new certificate file may help.
+    #[error(transparent)]
+    Tls(TlsError),
+    #[error(transparent)]
+    Untrusted(#[from] Untrusted),
     #[error("no answer within {HANDSHAKE_TIMEOUT:?}")]
     Silent,
     #[error("the host name has no address")]
@@ -51,6 +59,21 @@ enum DialError {
     Elsewhere { error: HelloError, answer: Box<Hello> },
 }
 
+impl From<TlsError> for DialError {
+    fn from(error: TlsError) -> DialError {
+        match error {
+            TlsError::Io(error) => DialError::Io(error),
+            error => DialError::Tls(error),
+        }
+    }
+}
+
+impl From<io::Error> for DialError {
+    fn from(error: io::Error) -> DialError {
+        TlsError::from(error).into()
+    }
+}
+
 impl DialError {
     fn is_refusal(&self) -> bool {
         matches!(self, DialError::Refused(_) | DialError::Unwanted(_))
@@ -61,7 +84,7 @@ impl DialError {
         match self {
             DialError::NoAddress | DialError::Myself { .. } => 0,
             DialError::Io(_) | DialError::Silent | DialError::Closed => 1,
-            DialError::Handshake(_) | DialError::Elsewhere { .. } => 2,
+            DialError::Tls(_) | DialError::Untrusted(_) | DialError::Handshake(_) | DialError::Elsewhere { .. } => 2,
             DialError::Refused(_) | DialError::Unwanted(_) => 3,
         }
     }
@@ -76,7 +99,12 @@ impl DialError {
             DialError::Io(_) | DialError::Silent | DialError::NoAddress | DialError::Closed => {
                 tracing::info!(to, address, "not connected yet: {self}; retrying");
             }
-            DialError::Handshake(_) | DialError::Refused(_) | DialError::Unwanted(_) | DialError::Elsewhere { .. } => {
+            DialError::Tls(_)
+            | DialError::Untrusted(_)
+            | DialError::Handshake(_)
+            | DialError::Refused(_)
+            | DialError::Unwanted(_)
+            | DialError::Elsewhere { .. } => {
                 tracing::warn!(to, address, "cannot connect: {self}; retrying");
             }
         }
@@ -186,12 +214,22 @@ async fn resolve(address: &str) -> Result<Vec<SocketAddr>, DialError> {
     Ok(found.map_err(|_| DialError::Silent)??.collect())
 }
 
+/// Connects with TLS if this node has a certificate. While the cluster switches, it connects again without if the peer has none.
+async fn connect(links: &Links, address: SocketAddr) -> Result<Opened, DialError> {
+    let plain = async || TcpStream::connect(address).await.inspect(prepare);
+    match links.security.dial(plain().await?).await {
+        Err(TlsError::NoTls) if links.security.is_open(Port::Peers) => Ok(plain().await?.into()),
+        opened => Ok(opened?),
+    }
+}
+
 async fn dial(links: &Links, contact: &Contact, address: SocketAddr) -> Result<Connection, DialError> {
-    let mut socket = TcpStream::connect(address).await?;
-    prepare(&socket);
+    let mut socket = connect(links, address).await?;
+    trust::check_certificate(&links.security, socket.presented.as_ref())?;
     // Made now, because it contains the time.
     let mine = links.node.call(contact).ok_or(DialError::Closed)?;
-    let hello = greet(&mut socket, &mine).await?;
+    let hello = greet(&mut socket.stream, &mine).await?;
+    trust::check_name(socket.presented.as_ref(), &hello)?;
     match links.node.check_answer(contact, &hello) {
         Ok(()) => {}
         Err(HelloError::Myself) => {
@@ -220,12 +258,12 @@ async fn dial(links: &Links, contact: &Contact, address: SocketAddr) -> Result<C
 }
 
 /// Exchanges hellos. The caller must check the peer's.
-async fn greet(socket: &mut TcpStream, mine: &Hello) -> Result<Hello, DialError> {
+async fn greet(socket: &mut Stream, mine: &Hello) -> Result<Hello, DialError> {
     let mut out = Vec::new();
     Opening::Hello(mine.clone())
         .append(&mut out)
         .map_err(HandshakeError::Frame)?;
-    socket.write_all(&out).await?;
+    send(socket, &out).await?;
     let mut handshake = Handshake::new();
     loop {
         match handshake.opening()? {

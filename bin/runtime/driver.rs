@@ -5,9 +5,11 @@
 use std::cell::RefCell;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_causality::Instant;
+use annulus_coordinator::Access;
 use annulus_membership::{Contact, Hello, HelloError};
 use annulus_node::{Effect, Figures, Input, Node, Severity};
 use annulus_storage::directory::{DataDirectory, DirectoryError};
@@ -79,6 +81,8 @@ pub(crate) struct Driver<'a> {
     pub(crate) reports: mpsc::UnboundedReceiver<Report>,
     pub(crate) directory: &'a RefCell<DataDirectory>,
     pub(crate) counters: &'a Counters,
+    /// The accounts and revocations that connections are checked against.
+    pub(crate) published: Arc<Access>,
     /// The newest batch for which a sync was requested.
     pub(crate) requested: u64,
     /// The newest batch that survives power loss.
@@ -150,6 +154,11 @@ impl Driver<'_> {
             node.on_deadline(now);
         }
         node.finish(now);
+        // Before the effects: once a revocation is confirmed, it applies.
+        if !Arc::ptr_eq(&self.published, node.access()) {
+            self.published = Arc::clone(node.access());
+            self.links.security.publish(&self.published);
+        }
         let effects = node.take_effects();
         let failure = node.failure().map(|reason| {
             if node.is_engine_damaged() {

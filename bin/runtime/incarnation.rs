@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_node::{Node, Settings};
+use annulus_security::Security;
 use annulus_storage::directory::{DataDirectory, DirectoryError};
 use annulus_storage::{Engine, EngineError, Replica};
 use rand::TryRng;
@@ -79,6 +80,7 @@ pub(crate) struct Incarnation<'a> {
     pub(crate) listener: Rc<TcpListener>,
     pub(crate) clients: Rc<Clients>,
     pub(crate) gauges: Rc<Gauges>,
+    pub(crate) security: Arc<Security>,
     pub(crate) clock: Clock,
 }
 
@@ -94,6 +96,8 @@ impl Incarnation<'_> {
     ) -> Result<Ended, OpenFailure> {
         let syncer = self.directory.borrow().place().guard(engine.syncer());
         let node = self.open(engine)?;
+        // Before any peer is accepted.
+        self.security.publish(node.access());
         let counters = &self.gauges.counters;
         let (syncer, reports) =
             SyncThread::start(syncer, Arc::clone(&counters.syncs)).map_err(|error| OpenFailure::System {
@@ -109,7 +113,12 @@ impl Incarnation<'_> {
             clock: self.clock,
         });
         let inbox = Rc::new(Inbox::default());
-        let links = Links::new(Rc::clone(&inbox), cell.clone(), self.regions.clone());
+        let links = Links::new(
+            Rc::clone(&inbox),
+            cell.clone(),
+            self.regions.clone(),
+            Arc::clone(&self.security),
+        );
         let acceptor = Acceptor::start(
             Rc::clone(&self.listener),
             Rc::clone(&inbox),
@@ -135,6 +144,7 @@ impl Incarnation<'_> {
             reports,
             directory: self.directory,
             counters,
+            published: Arc::default(),
             requested: 0,
             synced: 0,
         };

@@ -8,12 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_membership::{Contact, Hello};
 use annulus_node::Input;
 use annulus_protocol::{FrameReader, HEARTBEATS_SINCE, Heartbeat, MAX_HEARTBEAT_BYTES, Message, PeerRelay};
 use annulus_ring::NodeId;
+use annulus_security::{Opened, Security};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
@@ -25,6 +27,7 @@ use super::delay_line::DelayLine;
 use super::dialler::keep_dialling;
 use super::inbox::Inbox;
 use super::outbox::{MAX_OUTBOX_BYTES, Outbox, OutboxError};
+use super::trust::until_distrusted;
 
 /// How long a handshake may take, on either side.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -65,7 +68,7 @@ pub(crate) struct RegionLinks {
 
 /// A connection to a peer after the handshake, on which this node sends.
 pub(super) struct Connection {
-    pub(super) socket: TcpStream,
+    pub(super) socket: Opened,
     pub(super) address: SocketAddr,
     /// The peer's answer.
     pub(super) hello: Hello,
@@ -79,6 +82,7 @@ pub(crate) struct Links {
     regions: RegionLinks,
     pub(super) inbox: Rc<Inbox>,
     pub(super) node: Rc<dyn NodeView>,
+    pub(super) security: Arc<Security>,
     /// The contacts that are dialled.
     contacts: RefCell<BTreeSet<Contact>>,
     up: RefCell<BTreeMap<NodeId, Rc<Link>>>,
@@ -140,11 +144,17 @@ pub(super) fn are_far(one: &Hello, other: &Hello) -> bool {
 }
 
 impl Links {
-    pub(crate) fn new(inbox: Rc<Inbox>, node: Rc<dyn NodeView>, regions: RegionLinks) -> Rc<Links> {
+    pub(crate) fn new(
+        inbox: Rc<Inbox>,
+        node: Rc<dyn NodeView>,
+        regions: RegionLinks,
+        security: Arc<Security>,
+    ) -> Rc<Links> {
         Rc::new(Links {
             regions,
             inbox,
             node,
+            security,
             contacts: RefCell::default(),
             up: RefCell::default(),
             seen_at: RefCell::default(),
@@ -334,8 +344,8 @@ impl Links {
     }
 
     /// Sends messages until the link breaks, and returns the reason.
-    async fn send_until_broken(&self, peer: NodeId, link: &Link, mut socket: TcpStream) -> String {
-        let (reader, writer) = socket.split();
+    async fn send_until_broken(&self, peer: NodeId, link: &Link, socket: Opened) -> String {
+        let (reader, writer) = tokio::io::split(socket.stream);
         let closed = async {
             if link.crossing.is_some() && link.protocol >= HEARTBEATS_SINCE {
                 self.hear_heartbeats(peer, reader).await
@@ -344,8 +354,9 @@ impl Links {
             }
         };
         tokio::select! {
-            // First, because a peer that is stopping still answers what it was sent before it closed the connection.
             biased;
+            why = until_distrusted(&self.security, socket.presented.as_ref()) => why.to_string(),
+            // Before `closed`, because a peer that is stopping still answers what it was sent before it closed the connection.
             error = link.send_to(writer) => error.to_string(),
             reason = closed => reason,
             () = link.overflowed.notified() => {

@@ -24,6 +24,12 @@ pub(crate) enum OutboxError {
     Frame(#[from] FrameError),
 }
 
+/// Writes to a peer's socket. Without the flush, the end could stay in the buffer of TLS.
+pub(super) async fn send(socket: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+    socket.write_all(bytes).await?;
+    socket.flush().await
+}
+
 /// The sending half of a link.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
@@ -52,7 +58,7 @@ impl Outbox {
         let mut batch = Vec::new();
         loop {
             self.take(&mut batch).await;
-            if let Err(error) = socket.write_all(&batch).await {
+            if let Err(error) = send(&mut socket, &batch).await {
                 return error;
             }
             self.on_written(batch.len());

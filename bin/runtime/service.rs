@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use annulus_coordinator::{Failure, Outcome, Reply, Request};
 use annulus_node::{ClientId, Input};
+use annulus_security::Security;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::admission::{Admission, Admitted};
@@ -140,6 +141,8 @@ fn writes(request: &Request) -> bool {
         Request::DeclareBucket(..) | Request::DropBucket(_) | Request::PutConsumer(..) | Request::DeleteConsumer(_) => {
             true
         }
+        Request::Access(request) => request.writes(),
+        Request::Limited(limited) => writes(&limited.1),
         _ => false,
     }
 }
@@ -159,15 +162,17 @@ pub(crate) struct Service {
     admission: Admission,
     health: Arc<Health>,
     scrapes: mpsc::UnboundedSender<Scrape>,
+    security: Arc<Security>,
 }
 
 impl Service {
-    pub(crate) fn new(clients: &Clients, scrapes: mpsc::UnboundedSender<Scrape>) -> Service {
+    pub(crate) fn new(clients: &Clients, scrapes: mpsc::UnboundedSender<Scrape>, security: Arc<Security>) -> Service {
         Service {
             queue: Arc::clone(&clients.queue),
             admission: Admission::new(Instant::now()),
             health: Arc::default(),
             scrapes,
+            security,
         }
     }
 
@@ -244,6 +249,10 @@ impl annulus_http::Service for Service {
         let _ = self.scrapes.send(text);
         async move { rendered.await.unwrap_or_default() }
     }
+
+    fn security(&self) -> Arc<Security> {
+        Arc::clone(&self.security)
+    }
 }
 
 #[cfg(test)]
@@ -255,7 +264,7 @@ mod tests {
 
     fn start() -> (Clients, Service) {
         let clients = Clients::new("opening");
-        let service = Service::new(&clients, mpsc::unbounded_channel().0);
+        let service = Service::new(&clients, mpsc::unbounded_channel().0, Arc::default());
         (clients, service)
     }
 

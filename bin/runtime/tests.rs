@@ -163,7 +163,7 @@ impl Peer {
     async fn run(node: Fake, regions: RegionLinks) -> Peer {
         let node = Rc::new(node);
         let inbox = Rc::new(Inbox::default());
-        let links = Links::new(Rc::clone(&inbox), node.clone(), regions);
+        let links = Links::new(Rc::clone(&inbox), node.clone(), regions, std::sync::Arc::default());
         // The wildcard address, so that the tests can reach this peer at several loopback addresses.
         let listener = Rc::new(TcpListener::bind("0.0.0.0:0").await.unwrap());
         let port = listener.local_addr().unwrap().port();

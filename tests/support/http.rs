@@ -2,7 +2,12 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
+
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 #[derive(Debug)]
 pub(crate) struct Response {
@@ -41,22 +46,76 @@ impl Response {
 }
 
 pub(crate) struct Connection {
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Box<dyn Stream>>,
+}
+
+trait Stream: Read + Write + Send {
+    fn say_goodbye(&mut self) {}
+}
+
+impl Stream for TcpStream {}
+
+impl Stream for StreamOwned<ClientConnection, TcpStream> {
+    fn say_goodbye(&mut self) {
+        self.conn.send_close_notify();
+        self.flush().unwrap();
+    }
+}
+
+fn connect(address: &str) -> std::io::Result<TcpStream> {
+    let stream = TcpStream::connect(address)?;
+    stream.set_nodelay(true)?;
+    // Makes a test fail instead of hanging. No test depends on this time.
+    stream.set_read_timeout(Some(Duration::from_secs(60)))?;
+    Ok(stream)
 }
 
 impl Connection {
     pub(crate) fn open(address: &str) -> std::io::Result<Connection> {
-        let stream = TcpStream::connect(address)?;
-        stream.set_nodelay(true)?;
-        // Makes a test fail instead of hanging. No test depends on this time.
-        stream.set_read_timeout(Some(Duration::from_secs(60)))?;
-        Ok(Connection {
-            stream: BufReader::new(stream),
-        })
+        let stream = BufReader::new(Box::new(connect(address)?) as _);
+        Ok(Connection { stream })
+    }
+
+    /// With TLS, and perhaps a certificate. The handshake happens at the first use.
+    pub(crate) fn open_tls(address: &str, authority: &Path, certificate: Option<&Path>) -> std::io::Result<Connection> {
+        let certificates = |path| CertificateDer::pem_file_iter(path).unwrap().map(Result::unwrap);
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates(authority));
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let config = config.unwrap().with_root_certificates(roots);
+        let config = match certificate {
+            None => config.with_no_client_auth(),
+            Some(path) => {
+                let key = PrivateKeyDer::from_pem_file(path).unwrap();
+                config.with_client_auth_cert(certificates(path).collect(), key).unwrap()
+            }
+        };
+        let socket = connect(address)?;
+        let tls = ClientConnection::new(Arc::new(config), socket.peer_addr()?.ip().into()).unwrap();
+        let stream = BufReader::new(Box::new(StreamOwned::new(tls, socket)) as _);
+        Ok(Connection { stream })
     }
 
     pub(crate) fn send(&mut self, bytes: &[u8]) -> std::io::Result<()> {
-        self.stream.get_mut().write_all(bytes)
+        self.stream.get_mut().write_all(bytes)?;
+        self.stream.get_mut().flush()
+    }
+
+    /// The next bytes that arrive. A closed connection is an error.
+    pub(crate) fn receive(&mut self) -> std::io::Result<Vec<u8>> {
+        let bytes = self.stream.fill_buf()?.to_vec();
+        self.stream.consume(bytes.len());
+        if bytes.is_empty() {
+            Err(std::io::ErrorKind::UnexpectedEof.into())
+        } else {
+            Ok(bytes)
+        }
+    }
+
+    /// Closes the connection, with the closing message of TLS.
+    pub(crate) fn say_goodbye(mut self) {
+        self.stream.get_mut().say_goodbye();
     }
 
     pub(crate) fn request(
@@ -130,7 +189,10 @@ impl Connection {
         let mut rest = Vec::new();
         match self.stream.read_to_end(&mut rest) {
             Ok(_) => true,
-            Err(error) => error.kind() == std::io::ErrorKind::ConnectionReset,
+            Err(error) => matches!(
+                error.kind(),
+                std::io::ErrorKind::ConnectionReset | std::io::ErrorKind::UnexpectedEof
+            ),
         }
     }
 

@@ -59,6 +59,28 @@ impl Cluster {
         Cluster::found(directory, None, (count, count), flags).await_all()
     }
 
+    /// Like [`Cluster::start_with`], with certificates. Requests to it come from its administrator.
+    pub(crate) fn start_secure(count: usize, flags: &[&str]) -> Cluster {
+        let mut cluster = Cluster::prepare(tempfile::tempdir().unwrap(), None, (count, count), flags);
+        cluster.make_certificates();
+        (0..count).for_each(|index| cluster.give_certificate(index));
+        cluster.launch_all().await_all()
+    }
+
+    pub(crate) fn make_certificates(&self) {
+        let nodes = self
+            .processes
+            .iter()
+            .map(|process| format!(" {}={}", process.name, self.host));
+        crate::security::cert(&self.certificate(""), &format!("cluster{}", nodes.collect::<String>()));
+    }
+
+    /// Makes a node use its certificate from its next start on.
+    pub(crate) fn give_certificate(&mut self, index: usize) {
+        let file = self.certificate(&format!("n{}.pem", index + 1));
+        self.add_flag(index, "--certificate", file.to_str().unwrap());
+    }
+
     /// Starts a new cluster whose first node listens for peers at this address.
     pub(crate) fn start_at(first: &str, count: usize) -> Cluster {
         Cluster::found(tempfile::tempdir().unwrap(), Some(first), (count, count), &[]).await_all()
@@ -69,7 +91,21 @@ impl Cluster {
         Cluster::found(tempfile::tempdir().unwrap(), Some(address), (2, 1), &[])
     }
 
-    fn found(directory: TempDir, first: Option<&str>, (founders, started): (usize, usize), flags: &[&str]) -> Cluster {
+    fn found(directory: TempDir, first: Option<&str>, counts: (usize, usize), flags: &[&str]) -> Cluster {
+        Cluster::prepare(directory, first, counts, flags).launch_all()
+    }
+
+    fn launch_all(mut self) -> Cluster {
+        (0..self.count()).for_each(|index| self.launch(index));
+        self
+    }
+
+    fn prepare(
+        directory: TempDir,
+        first: Option<&str>,
+        (founders, started): (usize, usize),
+        flags: &[&str],
+    ) -> Cluster {
         // An address in 127.0.0.0/8 for this cluster only, so that no other process takes its free ports.
         let process = std::process::id();
         let number = CLUSTERS.fetch_add(1, Ordering::Relaxed);
@@ -128,7 +164,6 @@ impl Cluster {
             child: None,
             log,
         });
-        self.launch(index);
     }
 
     /// Starts one more node, which joins the cluster and owns nothing. Returns its index.
@@ -137,7 +172,7 @@ impl Cluster {
         let [peer, http] = [0, 1].map(|index| format!("{}:{}", self.host, ports[index]));
         self.add((&peer, &http), std::iter::empty());
         let index = self.processes.len() - 1;
-        self.await_ready(index);
+        self.restart(index);
         let name = self.processes[index].name.clone();
         for other in (0..index).filter(|&other| self.processes[other].child.is_some()) {
             eventually("all nodes know the new one", || {
@@ -151,6 +186,10 @@ impl Cluster {
 
     pub(crate) fn count(&self) -> usize {
         self.processes.len()
+    }
+
+    pub(crate) fn host(&self) -> &str {
+        &self.host
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -179,6 +218,13 @@ impl Cluster {
         self.processes[index]
             .arguments
             .extend([flag.to_owned(), value.to_owned()]);
+    }
+
+    /// Removes a flag for a node's next start.
+    pub(crate) fn remove_flag(&mut self, index: usize, flag: &str) {
+        let arguments = &mut self.processes[index].arguments;
+        let place = arguments.iter().position(|argument| argument == flag).unwrap();
+        arguments.drain(place..place + 2);
     }
 
     pub(crate) fn log(&self, index: usize) -> String {
@@ -254,7 +300,16 @@ impl Cluster {
     }
 
     pub(crate) fn connect(&self, index: usize) -> Connection {
-        Connection::open(&self.processes[index].http).unwrap()
+        self.try_connect(index).unwrap()
+    }
+
+    fn try_connect(&self, index: usize) -> std::io::Result<Connection> {
+        let Process { http, arguments, .. } = &self.processes[index];
+        if arguments.iter().any(|argument| argument == "--certificate") {
+            Connection::open_tls(http, &self.certificate("ca.pem"), Some(&self.certificate("admin.pem")))
+        } else {
+            Connection::open(http)
+        }
     }
 
     pub(crate) fn try_request(
@@ -265,7 +320,7 @@ impl Cluster {
         headers: &[(&str, &str)],
         body: &[u8],
     ) -> std::io::Result<Response> {
-        Connection::open(&self.processes[index].http)?.request(method, path, headers, body)
+        self.try_connect(index)?.request(method, path, headers, body)
     }
 
     pub(crate) fn request(

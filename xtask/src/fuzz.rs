@@ -4,8 +4,16 @@
 use std::path::Path;
 use std::process::Command;
 
-const SECONDS: &str = "-max_total_time=6";
-const TARGETS: [&str; 5] = ["message", "frame", "hello", "token", "ring"];
+const TARGETS: [&str; 8] = [
+    "message",
+    "frame",
+    "hello",
+    "token",
+    "ring",
+    "http",
+    "certificate",
+    "records",
+];
 /// What libFuzzer needs to see which code an input reaches.
 const FLAGS: &str = "--cfg fuzzing -C debug-assertions -C passes=sancov-module -C llvm-args=-sanitizer-coverage-level=4 \
     -C llvm-args=-sanitizer-coverage-inline-8bit-counters -C llvm-args=-sanitizer-coverage-pc-table \
@@ -13,7 +21,7 @@ const FLAGS: &str = "--cfg fuzzing -C debug-assertions -C passes=sancov-module -
 /// Named, so that cargo does not use the flags for build scripts.
 const PLATFORM: &str = "x86_64-unknown-linux-gnu";
 
-pub(crate) fn smoke(root: &Path) -> Result<(), String> {
+pub(crate) fn smoke(root: &Path, seconds: u32) -> Result<(), String> {
     let can_link = Command::new("c++")
         .arg("--version")
         .output()
@@ -58,7 +66,11 @@ pub(crate) fn smoke(root: &Path) -> Result<(), String> {
         let status = Command::new(built.join(PLATFORM).join("release").join(target))
             .arg(&corpus)
             .arg(root.join("fuzz/seeds").join(target))
-            .args([SECONDS, "-rss_limit_mb=2048", "-verbosity=0"])
+            .args([
+                &format!("-max_total_time={seconds}"),
+                "-rss_limit_mb=2048",
+                "-verbosity=0",
+            ])
             .arg(format!("-artifact_prefix={}/", artifacts.display()))
             .status()
             .map_err(|error| format!("cannot run the fuzz target {target}: {error}"))?;

@@ -1,5 +1,6 @@
 //! Project checks and tools. `cargo xtask ci` runs all checks, and each can also run alone.
 
+mod advisories;
 mod clients;
 mod fuzz;
 mod instructions;
@@ -17,6 +18,9 @@ use clap::{Parser, Subcommand};
 
 /// Writes of `kafka-smoke` in CI. It then takes about a minute.
 const KAFKA_WRITES: u32 = 3000;
+
+/// How long CI runs each fuzz target.
+const FUZZ_SECONDS: u32 = 6;
 
 /// Project checks and tools.
 #[derive(Parser)]
@@ -39,8 +43,14 @@ enum Task {
     Tidy,
     /// Check the licences and sources of all dependencies.
     Licences,
+    /// Check the dependencies for known vulnerabilities and yanked versions.
+    Advisories,
     /// Run each fuzz target for a few seconds. Without a C++ compiler, run the property tests on random bytes instead.
-    FuzzSmoke,
+    FuzzSmoke {
+        /// For each target.
+        #[arg(long, default_value_t = FUZZ_SECONDS)]
+        seconds: u32,
+    },
     /// Check and test the client libraries for Python and TypeScript.
     Clients,
     /// Send random requests to a node, and compare the answers with its OpenAPI description.
@@ -95,7 +105,8 @@ fn main() -> ExitCode {
         Task::Doc => doc(),
         Task::Tidy => tidy::check(&root()),
         Task::Licences => licences::check(&root()),
-        Task::FuzzSmoke => fuzz::smoke(&root()),
+        Task::Advisories => advisories::check(&root()),
+        Task::FuzzSmoke { seconds } => fuzz::smoke(&root(), seconds),
         Task::Clients => clients::check(&root()),
         Task::Api => clients::check_description(&root()),
         Task::KafkaSmoke { writes } => clients::check_kafka(&root(), writes),
@@ -116,13 +127,14 @@ fn main() -> ExitCode {
 /// Runs all checks, and prints how long each has taken.
 fn ci() -> Result<(), String> {
     type Check = fn() -> Result<(), String>;
-    let checks: [(&str, Check); 19] = [
+    let checks: [(&str, Check); 20] = [
         ("fmt", fmt),
         ("tidy", || tidy::check(&root())),
         ("clippy", clippy),
         ("doc", doc),
         ("licences", || licences::check(&root())),
-        ("fuzz-smoke", || fuzz::smoke(&root())),
+        ("advisories", || advisories::check(&root())),
+        ("fuzz-smoke", || fuzz::smoke(&root(), FUZZ_SECONDS)),
         ("api", || clients::check_description(&root())),
         ("clients", || clients::check(&root())),
         ("kafka-smoke", || clients::check_kafka(&root(), KAFKA_WRITES)),

@@ -6,7 +6,7 @@ use std::path::Path;
 use walkdir::WalkDir;
 
 /// The allowed dependencies of each crate within this workspace.
-const MAY_USE: [(&str, &[&str]); 17] = [
+const MAY_USE: [(&str, &[&str]); 18] = [
     ("consensus", &[]),
     ("mutants", &[]),
     ("metrics", &[]),
@@ -34,7 +34,8 @@ const MAY_USE: [(&str, &[&str]); 17] = [
             "mutants",
         ],
     ),
-    ("http", &["causality", "ring", "coordinator", "metrics"]),
+    ("security", &["ring", "coordinator", "metrics"]),
+    ("http", &["causality", "ring", "coordinator", "metrics", "security"]),
     ("client", &[]),
     ("connect", &["client"]),
     (

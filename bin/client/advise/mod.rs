@@ -131,8 +131,8 @@ fn to_regions(bucket: String, copies: Copies) -> RingChange {
 }
 
 /// Asks a node what its clients do, and how far away the other regions are.
-async fn ask(member: &Member) -> Result<(Traffic, Vec<Region>), Error> {
-    let node = absent::one_attempt(&member.http)?;
+async fn ask(client: &Client, member: &Member) -> Result<(Traffic, Vec<Region>), Error> {
+    let node = absent::one_attempt(client, &member.http)?;
     Ok((node.traffic().await?, node.regions().await?))
 }
 
@@ -148,8 +148,9 @@ impl Survey {
         let members = cluster.nodes.iter();
         let members = members.filter(|member| has_data(member) || member.state == Liveness::Alive);
         let asked = members.cloned().map(|member| {
+            let client = client.clone();
             tokio::spawn(async move {
-                let answer = ask(&member).await;
+                let answer = ask(&client, &member).await;
                 (member, answer)
             })
         });
@@ -261,7 +262,7 @@ impl Survey {
             advice.saved_bytes_per_day = Some(present.bytes as i64 - then.bytes as i64);
             // A node estimates the size from its own data, so one in a region with copies knows best.
             let near = copies.keys().find_map(|region| self.answering.get(region));
-            let near = near.and_then(|address| absent::one_attempt(address).ok());
+            let near = near.and_then(|address| absent::one_attempt(client, address).ok());
             let change = to_regions(advice.bucket.clone(), better.clone());
             match near.as_ref().unwrap_or(client).plan_ring(&change).await {
                 Ok(plan) => advice.moved_bytes = Some(plan.moves.bytes),

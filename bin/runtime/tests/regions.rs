@@ -69,6 +69,7 @@ fn gossip(sequence: u64) -> Message {
         is_epoch_confirmed: None,
         is_full: false,
         regions: None,
+        access_fingerprint: 0,
     }
 }
 

@@ -1,6 +1,6 @@
 //! The client's public API, with one method for each HTTP endpoint.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{
@@ -14,14 +14,14 @@ use crate::{
     admin::{Bucket, Buckets, Cluster, Location, Readiness, Replication, Ring},
     answer::{CONTEXT, META_PREFIX, SESSION},
     batch::{Answer, Operation},
+    builder::Builder,
     error::Error,
-    nodes::Nodes,
     options::{OnUnknown, Options, Page},
     path,
     problem::Problem,
     ring_change::{RingChange, RingChangeStatus, RingChanges, RingPlan},
     touch::lifetime,
-    transport::{Call, Kind, Reply, RetryPolicy, Transport},
+    transport::{Call, Kind, Reply, Transport},
     value::{Condition, Context, Head, Listing, Put, Read, Written},
 };
 
@@ -33,62 +33,14 @@ pub struct Client {
     session: Option<Arc<Mutex<HeaderValue>>>,
 }
 
-/// Configures the retries and time limits of a [`Client`].
-///
-/// ```
-/// # use std::time::Duration;
-/// use annulus_client::Client;
-/// let client = Client::builder().deadline(Duration::from_secs(5)).attempts(3).build(["127.0.0.1:8101"]);
-/// assert!(client.is_ok());
-/// ```
-#[derive(Clone, Debug)]
-pub struct Builder {
-    policy: RetryPolicy,
-}
-
-impl Builder {
-    /// Time limit for all attempts of a request together. [`Options::deadline`] overrides it. Default: 30 s.
-    #[must_use]
-    pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.policy.deadline = deadline;
-        self
-    }
-
-    /// Time limit for one attempt, including the time to connect. [`Options::timeout`] overrides it. Default: 5 s.
-    #[must_use]
-    pub fn attempt_limit(mut self, limit: Duration) -> Self {
-        self.policy.attempt = limit;
-        self
-    }
-
-    /// Maximum number of attempts for a request, at least 1. [`Options::attempts`] overrides it. Default: 8.
-    #[must_use]
-    pub fn attempts(mut self, attempts: u32) -> Self {
-        self.policy.attempts = attempts.max(1);
-        self
-    }
-
-    /// Pause before the next attempt after all nodes have failed. It doubles from `first` to `longest`. Default: 50 ms to 1 s.
-    #[must_use]
-    pub fn pause(mut self, first: Duration, longest: Duration) -> Self {
-        self.policy.pause = (first, longest);
-        self
-    }
-
-    /// Creates a client that spreads its requests over these nodes. A URL is `http://host:port` or `host:port`.
-    ///
-    /// # Errors
-    /// If the list is empty, or a URL is invalid.
-    pub fn build<T: AsRef<str>>(self, urls: impl IntoIterator<Item = T>) -> Result<Client, Error> {
-        let nodes = Nodes::parse(urls).map_err(|why| Error::invalid("client", why))?;
-        Ok(Client {
-            transport: Arc::new(Transport::new(nodes, self.policy)),
-            session: None,
-        })
-    }
-}
-
 impl Client {
+    pub(crate) fn over(transport: Transport) -> Client {
+        Client {
+            transport: Arc::new(transport),
+            session: None,
+        }
+    }
+
     /// Creates a client with default settings; see [`Builder::build`].
     ///
     /// # Errors
@@ -100,13 +52,7 @@ impl Client {
     /// Configures a client before it is created.
     #[must_use]
     pub fn builder() -> Builder {
-        let policy = RetryPolicy {
-            deadline: Duration::from_secs(30),
-            attempt: Duration::from_secs(5),
-            attempts: 8,
-            pause: (Duration::from_millis(50), Duration::from_secs(1)),
-        };
-        Builder { policy }
+        Builder::new()
     }
 
     /// Starts a session. In a session, a successful read includes all that the client has read or written before, through any

@@ -25,7 +25,8 @@
 //!
 //! To change a value that others change too, use [`Client::update`]. To see each change of a bucket, use [`Client::follow`].
 //!
-//! The client uses HTTP/1.1 without TLS over pooled connections. It runs on any tokio runtime, including the current-thread
+//! The client uses HTTP/1.1 over pooled connections, with TLS for `https` URLs; [`Builder`] has the credentials.
+//! It runs on any tokio runtime, including the current-thread
 //! one. It uses only the nodes that it was given, so pass the URLs of several ones.
 //!
 //! # Compared with the Python and TypeScript clients
@@ -38,13 +39,16 @@
 //! - A session does not remember contexts, and [`Change::Remove`] and [`Change::Unset`] do not look for one. Pass them.
 //! - [`Client::touch`] returns an error if the key is missing, or has siblings.
 
+mod accounts;
 mod admin;
 mod answer;
 mod batch;
+mod builder;
 mod change;
 mod changes;
 mod client;
 mod consumers;
+mod credentials;
 mod encoding;
 mod error;
 mod following;
@@ -63,14 +67,16 @@ mod turns;
 mod update;
 mod value;
 
+pub use accounts::{Account, AccountChange, AccountLimits, AccountSettings, May, Revocation, Right, Security};
 pub use admin::{
     Bucket, Buckets, Cluster, Conflicts, Liveness, Location, Member, PartitionLag, PeerLag, Readiness, Replication,
     Ring, Storage,
 };
 pub use batch::{Answer, Operation};
+pub use builder::Builder;
 pub use change::Change;
 pub use changes::{Event, Feed, FeedOptions, KeyEvent, KeyState, Part, Removal, Since, Until, Values, Version};
-pub use client::{Builder, Client};
+pub use client::Client;
 pub use consumers::Consumer;
 pub use encoding::JsonKey;
 pub use error::{Cause, Error};

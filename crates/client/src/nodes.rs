@@ -1,6 +1,7 @@
 //! Selects the node for each attempt. Healthy nodes take turns, and a node that failed recently is avoided.
 
 use std::{
+    net::IpAddr,
     sync::atomic::{AtomicU64, AtomicUsize, Ordering},
     time::{Duration, Instant},
 };
@@ -16,6 +17,9 @@ const HEALTHY: u64 = 0;
 
 pub(crate) struct Node {
     pub(crate) url: String,
+    scheme: Scheme,
+    /// Whether nobody else can read what is sent to it: it has TLS, or runs on this machine.
+    pub(crate) is_private: bool,
     authority: Authority,
     /// Prepended to every path. Empty, unless a proxy serves the node under a path prefix.
     prefix: String,
@@ -24,29 +28,32 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    fn parse(url: &str) -> Result<Self, String> {
+    fn parse(url: &str, usual: &Scheme) -> Result<Self, String> {
+        // The error must not repeat a secret.
+        if url.contains('?') {
+            return Err("a node's URL must have no query; a token is given apart from it".to_owned());
+        }
+        let url = &without_user(url);
         let bad = |why: &str| format!("invalid node URL {url:?}: {why}; use one like http://127.0.0.1:8101");
         let full = if url.contains("://") {
             url.to_owned()
         } else {
-            format!("http://{url}")
+            format!("{usual}://{url}")
         };
         let uri: Uri = full
             .trim_end_matches('/')
             .parse()
             .map_err(|error| bad(&format!("{error}")))?;
-        match uri.scheme_str() {
-            Some("http") => {}
-            Some("https") => return Err(bad("this client does not support https without a TLS proxy")),
-            _ => return Err(bad("the scheme must be http")),
-        }
-        if uri.query().is_some() {
-            return Err(bad("it must not have a query"));
-        }
+        let scheme = uri
+            .scheme()
+            .filter(|scheme| [Scheme::HTTP, Scheme::HTTPS].contains(scheme));
+        let scheme = scheme.ok_or_else(|| bad("the scheme must be http or https"))?.clone();
         let authority = uri.authority().ok_or_else(|| bad("it has no host"))?.clone();
         let prefix = uri.path().trim_end_matches('/').to_owned();
         Ok(Self {
-            url: format!("http://{authority}{prefix}"),
+            url: format!("{scheme}://{authority}{prefix}"),
+            is_private: scheme == Scheme::HTTPS || is_loopback(authority.host()),
+            scheme,
             authority,
             prefix,
             avoid_until: AtomicU64::new(HEALTHY),
@@ -56,11 +63,23 @@ impl Node {
     pub(crate) fn uri(&self, path: &str) -> Result<Uri, http::Error> {
         let path = PathAndQuery::try_from(format!("{}{path}", self.prefix))?;
         Uri::builder()
-            .scheme(Scheme::HTTP)
+            .scheme(self.scheme.clone())
             .authority(self.authority.clone())
             .path_and_query(path)
             .build()
     }
+}
+
+/// A user and a password are never sent, and must not appear in errors.
+fn without_user(url: &str) -> String {
+    let (scheme, rest) = url.split_at(url.find("://").map_or(0, |at| at + 3));
+    let authority = rest.split('/').next().unwrap_or(rest);
+    format!("{scheme}{}", &rest[authority.rfind('@').map_or(0, |at| at + 1)..])
+}
+
+fn is_loopback(host: &str) -> bool {
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
 }
 
 pub(crate) struct Nodes {
@@ -70,10 +89,10 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    pub(crate) fn parse<T: AsRef<str>>(urls: impl IntoIterator<Item = T>) -> Result<Self, String> {
+    pub(crate) fn parse<T: AsRef<str>>(urls: impl IntoIterator<Item = T>, usual: &Scheme) -> Result<Self, String> {
         let nodes = urls
             .into_iter()
-            .map(|url| Node::parse(url.as_ref()))
+            .map(|url| Node::parse(url.as_ref(), usual))
             .collect::<Result<Vec<_>, _>>()?;
         if nodes.is_empty() {
             return Err("a client needs the URL of at least one node".to_owned());
@@ -83,6 +102,12 @@ impl Nodes {
             turn: AtomicUsize::new(0),
             started: Instant::now(),
         })
+    }
+
+    /// `https` if any node has it.
+    pub(crate) fn scheme(&self) -> Scheme {
+        let has_tls = self.nodes.iter().any(|node| node.scheme == Scheme::HTTPS);
+        if has_tls { Scheme::HTTPS } else { Scheme::HTTP }
     }
 
     pub(crate) fn urls(&self) -> impl Iterator<Item = &str> {
@@ -160,7 +185,7 @@ mod tests {
     use super::*;
 
     fn three() -> Nodes {
-        Nodes::parse(["http://a:1", "b:2", "http://c:3/below/"]).expect("valid URLs")
+        Nodes::parse(["http://a:1", "b:2", "http://c:3/below/"], &Scheme::HTTP).expect("valid URLs")
     }
 
     #[test]
@@ -171,10 +196,34 @@ mod tests {
         );
         let uri = three().nodes[2].uri("/v1/kv/b/k?r=1").expect("a valid path");
         assert_eq!(uri.to_string(), "http://c:3/below/v1/kv/b/k?r=1");
-        for bad in ["", "https://a", "ftp://a", "http://", "http://a?x=1", "a b"] {
-            assert!(Nodes::parse([bad]).is_err(), "{bad:?}");
+        for bad in ["", "ftp://a", "http://", "http://a?x=1", "a b"] {
+            assert!(Nodes::parse([bad], &Scheme::HTTP).is_err(), "{bad:?}");
         }
-        assert!(Nodes::parse(Vec::<String>::new()).is_err());
+        assert!(Nodes::parse(Vec::<String>::new(), &Scheme::HTTP).is_err());
+    }
+
+    #[test]
+    fn tokens_travel_only_with_tls_or_within_this_machine() {
+        for (url, is_private) in [
+            ("https://a:1", true),
+            ("a:1", true),
+            ("http://a:1", false),
+            ("http://127.0.0.1.example:1", false),
+            ("http://127.0.0.2:1", true),
+            ("http://[::1]:1", true),
+            ("http://localhost", true),
+        ] {
+            let node = Node::parse(url, &Scheme::HTTPS).expect(url);
+            assert_eq!(node.is_private, is_private, "{url}");
+        }
+    }
+
+    #[test]
+    fn a_secret_in_a_url_is_not_repeated() {
+        for url in ["https://a:1?token=secret", "https://me:secret@a:1", "me:secret@a:1"] {
+            let shown = Node::parse(url, &Scheme::HTTP).map_or_else(|error| error, |node| node.url);
+            assert!(!shown.contains("secret"), "{shown}");
+        }
     }
 
     #[test]

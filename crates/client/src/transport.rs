@@ -1,11 +1,18 @@
 //! Sends requests and retries them where that is safe. Once an attempt may have written, the outcome stays unknown.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, Request, StatusCode, header::RETRY_AFTER};
+use http::{
+    HeaderMap, HeaderValue, Method, Request, StatusCode,
+    header::{AUTHORIZATION, RETRY_AFTER},
+};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
+use hyper_rustls::HttpsConnector;
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::{TokioExecutor, TokioTimer},
@@ -13,6 +20,7 @@ use hyper_util::{
 use rand::RngExt;
 
 use crate::{
+    credentials::{Credentials, failed_handshake},
     error::{Cause, Error},
     nodes::{Node, Nodes},
     owners::Owners,
@@ -91,14 +99,17 @@ pub(crate) struct Transport {
     pub(crate) owners: Owners,
     pub(crate) policy: RetryPolicy,
     pub(crate) update_turns: Turns,
-    http: Client<HttpConnector, Full<Bytes>>,
+    pub(crate) credentials: Arc<Credentials>,
+    http: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
 }
 
 impl Transport {
-    pub(crate) fn new(nodes: Nodes, policy: RetryPolicy) -> Self {
+    pub(crate) fn new(nodes: Nodes, policy: RetryPolicy, credentials: Arc<Credentials>) -> Self {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         connector.set_connect_timeout(Some(policy.attempt));
+        connector.enforce_http(false);
+        let connector = HttpsConnector::from((connector, Arc::clone(&credentials.tls)));
         let http = Client::builder(TokioExecutor::new())
             .pool_idle_timeout(IDLE)
             .pool_timer(TokioTimer::new())
@@ -108,6 +119,7 @@ impl Transport {
             owners: Owners::default(),
             policy,
             update_turns: Turns::default(),
+            credentials,
             http,
         }
     }
@@ -179,21 +191,37 @@ impl Transport {
             .unwrap_or(Err(Cause::TimedOut(limit)))
     }
 
+    /// Sends the request again if its token is refused, and the token's file has a new one.
     async fn send(&self, node: &Node, call: &Call) -> Result<Reply, Cause> {
+        let is_private = node.is_private || self.credentials.is_network_private;
+        let authorization = || self.credentials.authorization().filter(|_| is_private);
+        let first = authorization();
+        let reply = self.send_as(node, call, first.clone()).await?;
+        if reply.status == StatusCode::UNAUTHORIZED && self.credentials.renew(first.as_ref()) {
+            return Box::pin(self.send_as(node, call, authorization())).await;
+        }
+        Ok(reply)
+    }
+
+    async fn send_as(&self, node: &Node, call: &Call, authorization: Option<HeaderValue>) -> Result<Reply, Cause> {
         let mut request = Request::new(Full::new(call.body.clone()));
         *request.method_mut() = call.method.clone();
         *request.uri_mut() = node
             .uri(&call.path)
             .map_err(|error| Cause::Invalid(error.to_string()))?;
         *request.headers_mut() = call.headers.clone();
-        let response = self.http.request(request).await.map_err(|error| {
-            let why = innermost(&error);
-            if error.is_connect() {
-                Cause::Unreachable(why)
-            } else {
-                Cause::Lost(why)
-            }
-        })?;
+        request
+            .headers_mut()
+            .extend(authorization.map(|value| (AUTHORIZATION, value)));
+        let response = self
+            .http
+            .request(request)
+            .await
+            .map_err(|error| match failed_handshake(&error) {
+                Some(why) => Cause::Unreachable(why),
+                None if error.is_connect() => Cause::Unreachable(innermost(&error)),
+                None => Cause::Lost(innermost(&error)),
+            })?;
         let (parts, body) = response.into_parts();
         let (body, stream) = if call.kind == Kind::Stream && parts.status.is_success() {
             (Bytes::new(), Some(body))

@@ -78,6 +78,30 @@ pub enum Failure {
         /// The name.
         name: String,
     },
+    /// `404`: there is no account with this name.
+    #[error("there is no account {name}")]
+    NoSuchAccount {
+        /// The name.
+        name: String,
+    },
+    /// `409`: another change of the account was made at the same time, and has replaced this one.
+    #[error("account {name} was changed or removed at the same time, and that has replaced this change; read it again")]
+    AccountConflict {
+        /// The name.
+        name: String,
+    },
+    /// `401`: the client has no credentials, or they are not valid.
+    #[error("{detail}")]
+    Unauthenticated {
+        /// What is wrong with them.
+        detail: String,
+    },
+    /// `403`: the client lacks a right. This never depends on which keys exist.
+    #[error("this needs {needed}")]
+    Forbidden {
+        /// The right, such as `the right to read in bucket carts`.
+        needed: String,
+    },
     /// `409`: the declaration cannot be changed in this way, or removed, while the bucket holds keys.
     #[error("bucket {bucket} holds keys: {detail}")]
     BucketHoldsKeys {

@@ -3,6 +3,8 @@
 //! This crate decides which nodes to ask and when a request is complete. It has no I/O: the caller sends the messages
 //! and passes in the answers.
 
+mod access;
+mod account;
 mod changes;
 mod consumer;
 mod failure;
@@ -10,11 +12,17 @@ mod feed_position;
 mod quorum;
 mod read;
 mod request;
+mod rights;
 mod ring_change;
 mod session;
 mod traffic;
 mod write;
 
+pub use access::{Access, Revocation, Serial, SerialError, TokenHash};
+pub use account::{
+    AccessAnswer, AccessChanged, AccessRequest, AccountLimits, AccountName, AccountNameError, AccountSettings,
+    AccountView,
+};
 pub use changes::{
     ChangesPage, ChangesRequest, Event, KeyEvent, KeyState, MAX_CHANGES, Part, Removal, Rendered, Since, Values,
 };
@@ -29,6 +37,7 @@ pub use request::{
     Options, Page, PartitionLag, PeerLag, RegionView, ReplicationView, Reply, Request, RingView, Seen, StorageView,
     Written, is_forever,
 };
+pub use rights::{May, Right, Rights};
 pub use ring_change::{
     MemberSettings, MovesView, NodeMovesView, RingChangeSpec, RingChangeView, RingPlanView, WaitingView,
 };

@@ -13,9 +13,11 @@ use annulus_ring::{Bucket, Key, Placement, Regions};
 use bytes::Bytes;
 use serde::{Serialize, Serializer};
 
+use crate::account::{AccessAnswer, AccessRequest};
 use crate::changes::{ChangesPage, ChangesRequest};
 use crate::consumer::{ConsumerName, ConsumerSpec, ConsumerView};
 use crate::failure::Failure;
+use crate::rights::Rights;
 use crate::ring_change::{RingChangeSpec, RingChangeView, RingPlanView};
 use crate::session::Spread;
 use crate::traffic::TrafficView;
@@ -410,6 +412,10 @@ pub enum Request {
     CancelRingChange(String),
     /// `GET /ready`.
     Ready,
+    /// `/v1/accounts` and `/v1/revocations`.
+    Access(Box<AccessRequest>),
+    /// A change of a consumer by a client with these rights. Only the node knows which keys the consumer reads.
+    Limited(Box<(Rights, Request)>),
 }
 
 /// The result of a read.
@@ -671,6 +677,8 @@ pub enum Answer {
     RingChange(RingChangeView),
     /// All changes, latest first.
     RingChanges(Vec<RingChangeView>),
+    /// The answer to a [`Request::Access`].
+    Access(Box<AccessAnswer>),
     /// The node is ready to serve requests.
     Ready {
         /// What its operator should know.

@@ -72,6 +72,8 @@ pub(crate) enum Overdue {
     Request,
     /// The client did not read the response.
     Response,
+    /// The client has shown no credentials, and too many others have not either.
+    Stranger,
 }
 
 /// The state of one connection, shared by its socket, its requests and the sweep.
@@ -83,6 +85,12 @@ pub(crate) struct Activity {
     last_read: Cell<u32>,
     phase_bytes: Cell<u64>,
     blocked_since: Cell<Option<u32>>,
+    /// Bytes read that are not counted for an account yet.
+    received: Cell<u64>,
+    /// Likewise, bytes written.
+    sent: Cell<u64>,
+    /// When the connection was opened, as long as it must show credentials and has not.
+    stranger_since: Cell<Option<u32>>,
     read_ahead: Cell<bool>,
     cut_short: Cell<bool>,
     abandoned: Cell<bool>,
@@ -102,6 +110,9 @@ impl Activity {
             last_read: Cell::new(now),
             phase_bytes: Cell::new(0),
             blocked_since: Cell::new(None),
+            received: Cell::new(0),
+            sent: Cell::new(0),
+            stranger_since: Cell::new(None),
             read_ahead: Cell::new(false),
             cut_short: Cell::new(false),
             abandoned: Cell::new(false),
@@ -142,6 +153,28 @@ impl Activity {
         }
         self.last_read.set(self.clock.get());
         self.phase_bytes.set(self.phase_bytes.get() + bytes.len() as u64);
+        self.received.update(|count| count + bytes.len() as u64);
+    }
+
+    pub(crate) fn take_received(&self) -> u64 {
+        self.received.take()
+    }
+
+    pub(crate) fn take_sent(&self) -> u64 {
+        self.sent.take()
+    }
+
+    pub(crate) fn note_stranger(&self) {
+        self.stranger_since.set(Some(self.clock.get()));
+    }
+
+    pub(crate) fn note_known(&self) {
+        self.stranger_since.set(None);
+    }
+
+    /// For how many ticks the client has shown no credentials. `None` if it has, or need not.
+    pub(crate) fn stranger_for(&self) -> Option<u32> {
+        Some(self.clock.get().wrapping_sub(self.stranger_since.get()?))
     }
 
     pub(crate) fn note_write_blocked(&self) {
@@ -150,7 +183,8 @@ impl Activity {
         }
     }
 
-    pub(crate) fn note_write(&self) {
+    pub(crate) fn note_write(&self, bytes: usize) {
+        self.sent.update(|count| count + bytes as u64);
         self.blocked_since.set(None);
     }
 

@@ -11,10 +11,10 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use annulus_security::Stream;
 use bytes::{Buf as _, Bytes};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::TcpStream,
     time::Sleep,
 };
 
@@ -23,10 +23,10 @@ use crate::{
     problem::{HEADERS_TOO_LARGE, MALFORMED_REQUEST, Problem, URI_TOO_LONG},
 };
 
-/// A TCP stream that records its reads and writes in an [`Activity`].
+/// A stream that records its reads and writes in an [`Activity`].
 #[derive(Debug)]
 pub(crate) struct Socket {
-    stream: TcpStream,
+    stream: Stream,
     activity: Rc<Activity>,
     /// The response that replaces hyper's own when hyper cannot parse a head.
     refusal: Bytes,
@@ -35,7 +35,7 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
-    pub(crate) fn new(stream: TcpStream, activity: Rc<Activity>) -> Self {
+    pub(crate) fn new(stream: Stream, activity: Rc<Activity>) -> Self {
         Self {
             stream,
             activity,
@@ -60,9 +60,8 @@ impl Socket {
     }
 
     /// Whether the client has closed its side. Clients that have left must not take up connections. hyper does not notice it before it writes.
-    fn has_left(&self, cx: &mut Context<'_>) -> bool {
-        let read = self.stream.poll_peek(cx, &mut ReadBuf::new(&mut [0]));
-        matches!(read, Poll::Ready(Ok(0) | Err(_)))
+    fn has_left(&mut self, cx: &mut Context<'_>) -> bool {
+        self.stream.has_ended(cx)
     }
 
     /// Whether a write now is hyper's own error response. hyper writes one only while no request is in progress, and
@@ -85,6 +84,16 @@ impl Socket {
             self.refusal.advance(written);
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Flushes or shuts down. With TLS this writes, so a client that does not read can block it.
+    fn poll_sent(
+        &mut self,
+        cx: &mut Context<'_>,
+        send: impl FnOnce(Pin<&mut Stream>, &mut Context<'_>) -> Poll<io::Result<()>>,
+    ) -> Poll<io::Result<()>> {
+        let sent = send(Pin::new(&mut self.stream), cx);
+        note_write(&self.activity, sent.map_ok(|()| 0)).map_ok(drop)
     }
 
     /// Discards input until the client closes its side. The sweep closes the connection if this takes too long.
@@ -113,7 +122,7 @@ fn unparsed(status_line: &[u8], is_long_line: bool) -> Problem {
 fn note_write(activity: &Activity, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
     match &written {
         Poll::Pending => activity.note_write_blocked(),
-        Poll::Ready(_) => activity.note_write(),
+        Poll::Ready(written) => activity.note_write(*written.as_ref().unwrap_or(&0)),
     }
     written
 }
@@ -159,6 +168,7 @@ impl AsyncWrite for Socket {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_refusal(cx))?;
+        ready!(self.poll_sent(cx, AsyncWrite::poll_flush))?;
         self.activity.note_flushed();
         // hyper flushes whenever the connection's task runs.
         if self.activity.phase() == Phase::Waiting && self.has_left(cx) {
@@ -170,7 +180,7 @@ impl AsyncWrite for Socket {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.activity.phase() != Phase::Lingering {
             ready!(self.poll_refusal(cx))?;
-            ready!(Pin::new(&mut self.stream).poll_shutdown(cx))?;
+            ready!(self.poll_sent(cx, AsyncWrite::poll_shutdown))?;
             self.activity.enter(Phase::Lingering);
         }
         if self.activity.is_cut_short() {

@@ -80,7 +80,7 @@ impl Expiry {
 }
 
 /// Parses a time in the format of `Annulus-Expires`.
-fn time(text: &str) -> Result<u64, Problem> {
+pub(crate) fn time(text: &str) -> Result<u64, Problem> {
     let time = humantime::parse_rfc3339(text).ok();
     let since = time.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
     let format = "it must be a time such as `2027-01-31T18:00:00.000Z`, as in Annulus-Expires";

@@ -4,10 +4,11 @@
 //! that clients can take up. It makes no decisions about data: it turns an HTTP request into an
 //! [`annulus_coordinator::Request`], and the node's reply into a status, headers and a body.
 //!
-//! Each connection stays on one thread, and has no locks. With [`serve`] all of them are on the thread that calls it.
+//! Each connection stays on one thread. With [`serve`] all of them are on the thread that calls it.
 
 mod activity;
 mod body;
+mod caller;
 mod conditions;
 mod connection;
 mod expiry;
@@ -26,6 +27,7 @@ mod response;
 mod route;
 mod routes;
 mod server;
+mod shares;
 mod siblings;
 mod sites;
 mod state;

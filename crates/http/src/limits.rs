@@ -49,6 +49,11 @@ impl Limits {
     pub(crate) fn max_feeds(&self) -> usize {
         self.max_connections.div_ceil(2)
     }
+
+    /// Most connections of one thread that may stay open without having shown credentials.
+    pub(crate) fn max_strangers(&self) -> usize {
+        self.max_connections.min(self.files).div_ceil(8)
+    }
 }
 
 /// Usual size of a full page of changes, in bytes.

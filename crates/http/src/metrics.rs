@@ -20,12 +20,13 @@ pub(crate) enum Route {
     Batch,
     Buckets,
     Consumers,
+    Accounts,
     Cluster,
     Operations,
     None,
 }
 
-const ROUTES: [&str; 11] = [
+const ROUTES: [&str; 12] = [
     "read_key",
     "write_key",
     "delete_key",
@@ -34,14 +35,15 @@ const ROUTES: [&str; 11] = [
     "batch",
     "buckets",
     "consumers",
+    "accounts",
     "cluster",
     "operations",
     "none",
 ];
 
 /// The statuses with their own counters. All others are counted together as `other`.
-const STATUSES: [u16; 20] = [
-    200, 204, 300, 304, 400, 404, 405, 409, 410, 412, 413, 414, 415, 417, 429, 431, 500, 501, 503, 504,
+const STATUSES: [u16; 22] = [
+    200, 204, 300, 304, 400, 401, 403, 404, 405, 409, 410, 412, 413, 414, 415, 417, 429, 431, 500, 501, 503, 504,
 ];
 
 /// Upper bounds of the histogram buckets, in microseconds.
@@ -49,7 +51,7 @@ const BOUNDS: [u64; 13] = [
     250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 5_000_000,
 ];
 
-const OVERDUE: [&str; 3] = ["idle", "request", "response"];
+const OVERDUE: [&str; 4] = ["idle", "request", "response", "stranger"];
 
 #[derive(Debug, Default)]
 struct Histogram {

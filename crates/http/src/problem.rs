@@ -47,15 +47,21 @@ kinds! {
     INVALID_SESSION = "invalid-session", BAD_REQUEST, "The Annulus-Session cannot be used for this request";
     INVALID_FEED_TOKEN = "invalid-feed-token", BAD_REQUEST, "The token cannot be used for this feed";
     INVALID_JSON = "invalid-json", BAD_REQUEST, "The JSON is not valid";
+    TLS_REQUIRED = "tls-required", BAD_REQUEST, "The port needs TLS";
+    UNAUTHENTICATED = "unauthenticated", UNAUTHORIZED, "The request has no valid credentials";
+    FORBIDDEN = "forbidden", FORBIDDEN, "The client may not do this";
     CROSS_SITE = "cross-site", FORBIDDEN, "Pages of other sites cannot write";
     FOREIGN_HOST = "foreign-host", FORBIDDEN, "The node does not know this name";
     NO_SUCH_KEY = "no-such-key", NOT_FOUND, "The key holds no value";
     NO_SUCH_BUCKET = "no-such-bucket", NOT_FOUND, "The bucket is not declared";
     NO_SUCH_CONSUMER = "no-such-consumer", NOT_FOUND, "There is no such consumer";
+    NO_SUCH_ACCOUNT = "no-such-account", NOT_FOUND, "There is no such account";
     NO_SUCH_ROUTE = "no-such-route", NOT_FOUND, "Nothing is served at this path";
     METHOD_NOT_ALLOWED = "method-not-allowed", METHOD_NOT_ALLOWED, "The path does not support this method";
     NO_SUCH_RING_CHANGE = "no-such-ring-change", NOT_FOUND, "There is no such change of the ring";
     RING_CONFLICT = "ring-conflict", CONFLICT, "The ring cannot be changed now";
+    ACCOUNT_CONFLICT = "account-conflict", CONFLICT, "The account was changed at the same time";
+    CERTIFICATE_IN_USE = "certificate-in-use", CONFLICT, "A node cannot revoke its own certificate";
     FEED_TOKEN_TOO_OLD = "feed-token-too-old", GONE, "The changes after this token are no longer known";
     BUCKET_HOLDS_KEYS = "bucket-holds-keys", CONFLICT, "The bucket holds keys";
     WRONG_OPERATION = "wrong-operation", BAD_REQUEST, "The bucket does not support this operation";
@@ -72,6 +78,7 @@ kinds! {
     UNSUPPORTED_EXPECTATION = "unsupported-expectation", EXPECTATION_FAILED, "The expectation is not supported";
     HEADERS_TOO_LARGE = "headers-too-large", REQUEST_HEADER_FIELDS_TOO_LARGE, "The headers are too large";
     OVERLOADED = "overloaded", TOO_MANY_REQUESTS, "The node is overloaded";
+    ACCOUNT_LIMIT = "account-limit", TOO_MANY_REQUESTS, "The account has reached a limit";
     DAMAGED_RECORD = "damaged-record", INTERNAL_SERVER_ERROR, "A stored record is damaged";
     UNEXPECTED_ANSWER = "unexpected-answer", INTERNAL_SERVER_ERROR, "The node gave an unexpected answer";
     NOT_IMPLEMENTED = "not-implemented", NOT_IMPLEMENTED, "This is not implemented yet";
@@ -141,6 +148,10 @@ impl Problem {
             Outcome::Unknown => "unknown",
         };
         self.fact("outcome", outcome)
+    }
+
+    pub(crate) fn detail(&self) -> &str {
+        &self.detail
     }
 
     pub(crate) fn status(&self) -> StatusCode {
@@ -264,6 +275,13 @@ impl From<Failure> for Problem {
             }
             Failure::NoSuchBucket { bucket } => NO_SUCH_BUCKET.because(detail).fact("bucket", bucket),
             Failure::NoSuchConsumer { name } => NO_SUCH_CONSUMER.because(detail).fact("consumer", name),
+            Failure::NoSuchAccount { name } => NO_SUCH_ACCOUNT.because(detail).fact("account", name),
+            Failure::AccountConflict { name } => ACCOUNT_CONFLICT.because(detail).fact("account", name),
+            Failure::Unauthenticated { .. } => UNAUTHENTICATED.because(detail).outcome(Outcome::None).header(
+                header::WWW_AUTHENTICATE,
+                HeaderValue::from_static("Bearer realm=\"annulus\""),
+            ),
+            Failure::Forbidden { .. } => FORBIDDEN.because(detail).outcome(Outcome::None),
             Failure::BucketHoldsKeys { bucket, .. } => BUCKET_HOLDS_KEYS.because(detail).fact("bucket", bucket),
             Failure::NoSuchRingChange { id } => NO_SUCH_RING_CHANGE.because(detail).fact("id", id),
             Failure::RingConflict { .. } => RING_CONFLICT.because(detail),

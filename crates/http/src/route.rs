@@ -18,8 +18,8 @@ use crate::{
     request_head,
     response::{Body, CONTEXT, META_PREFIX, Response, SESSION},
     routes::{
-        batch, buckets, change, cluster, consumers, feed, kv, list, operations, regions, replication, ring_changes,
-        traffic,
+        accounts, batch, buckets, certificates, change, cluster, consumers, feed, kv, list, operations, regions,
+        replication, ring_changes, traffic,
     },
     state::{Connection, Service},
     target::{Target, Verb, not_allowed, refuse_dots},
@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// After a refusal, nothing more is read from the client for this time at most. It is shorter than the timeouts of most clients.
-const LONGEST_SILENCE: Duration = Duration::from_secs(2);
+pub(crate) const LONGEST_SILENCE: Duration = Duration::from_secs(2);
 
 /// Answers one request. Every error becomes a problem document.
 pub(crate) async fn answer<S: Service>(connection: Rc<Connection<S>>, request: http::Request<Incoming>) -> Response {
@@ -95,10 +95,19 @@ async fn check_and_dispatch<S: Service>(
     if let Some(response) = sites.answer_preflight(&head) {
         return (Route::None, Ok(response));
     }
-    let target = match Target::of(head.uri.path()) {
+    let target = Target::of(head.uri.path());
+    if connection.server.security.has_tls()
+        && let Err(problem) = Box::pin(check_caller(connection, &head, target.as_ref().ok())).await
+    {
+        discard(&head, body).await;
+        connection.keep_waiting();
+        return (Route::None, Err(problem));
+    }
+    let target = match target {
         Ok(target) => target,
         Err(problem) => return (Route::None, Err(problem)),
     };
+    connection.note_request((!target.is_about_data()).then_some(&head));
     if let Target::Operation(operation) = target {
         // These routes have no limit: operators need them most when the node is overloaded.
         return (
@@ -109,8 +118,7 @@ async fn check_and_dispatch<S: Service>(
     if let Err(problem) = check_own_headers(&head.headers) {
         return (Route::None, Err(problem));
     }
-    let service = &connection.server.service;
-    let entered = if target.is_about_data() && service.is_overloaded() {
+    let entered = if target.is_about_data() && connection.is_overloaded() {
         None
     } else {
         connection.server.gate.enter()
@@ -118,10 +126,8 @@ async fn check_and_dispatch<S: Service>(
     match entered {
         Some(entered) => dispatch(connection, target, head, body, entered).await,
         None => {
-            let pause = service.refuse();
-            if !head.headers.contains_key(header::EXPECT) {
-                body.discard_if_short().await;
-            }
+            let pause = connection.server.refuse();
+            discard(&head, body).await;
             connection.activity.pause(pause.min(LONGEST_SILENCE));
             let problem = OVERLOADED
                 .because("too many requests are in progress; nothing was done, so retry")
@@ -129,6 +135,29 @@ async fn check_and_dispatch<S: Service>(
                 .retry_after(pause);
             (Route::None, Err(problem))
         }
+    }
+}
+
+/// Refuses strangers before anything else is said about their request, and accounts beyond their limits.
+async fn check_caller<S: Service>(
+    connection: &Connection<S>,
+    head: &Parts,
+    target: Option<&Target>,
+) -> Result<(), Problem> {
+    if let Err(problem) = connection.caller.begin(head, &connection.server.security) {
+        connection.activity.cut_short();
+        return Err(connection.turn_away(head, problem).await);
+    }
+    if target.is_some_and(Target::is_public) {
+        return Ok(());
+    }
+    connection.admit(head).await
+}
+
+/// Keeps the connection of a refused request usable, if that is cheap. A client that waits for `100 Continue` has sent no body.
+async fn discard(head: &Parts, body: RequestBody) {
+    if !head.headers.contains_key(header::EXPECT) {
+        body.discard_if_short().await;
     }
 }
 
@@ -194,6 +223,17 @@ async fn dispatch<S: Service>(
             Box::pin(consumers::one(connection, name, verb, head, body)).await,
         ),
         (Target::Consumers, Verb::Get) => (Route::Consumers, Box::pin(consumers::all(connection, head)).await),
+        (Target::Account(name), verb @ (Verb::Get | Verb::Put | Verb::Post | Verb::Delete)) => (
+            Route::Accounts,
+            Box::pin(accounts::one(connection, name, verb, head, body)).await,
+        ),
+        (Target::Accounts, Verb::Get) => (Route::Accounts, Box::pin(accounts::all(connection, head)).await),
+        (Target::Revocation(serial), Verb::Put) => (
+            Route::Accounts,
+            Box::pin(certificates::revoke(connection, serial, head)).await,
+        ),
+        (Target::Revocations, Verb::Get) => (Route::Accounts, Box::pin(certificates::revoked(connection, head)).await),
+        (Target::Security, Verb::Get) => (Route::Cluster, certificates::own(connection, &head)),
         (Target::Cluster, Verb::Get) => (Route::Cluster, Box::pin(cluster::members(connection, head)).await),
         (Target::Ring, Verb::Get) => (Route::Cluster, Box::pin(cluster::ring(connection, head)).await),
         (Target::RingPath(rest), Verb::Get) => {

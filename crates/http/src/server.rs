@@ -4,6 +4,7 @@ use std::{
     convert::Infallible,
     future::poll_fn,
     io::{self, Write as _},
+    net::SocketAddr,
     num::NonZeroUsize,
     os::fd::AsRawFd as _,
     pin::pin,
@@ -14,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+use annulus_security::{HandshakeError, Port, Stream};
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use tokio::{
@@ -23,6 +25,7 @@ use tokio::{
 };
 
 use crate::{
+    activity::Phase,
     connection::Socket,
     gate::Connected,
     limits::{Limits, READ_BUFFER_BYTES},
@@ -79,12 +82,13 @@ pub async fn serve<S: Service>(
     limits: Limits,
     shutdown: impl Future<Output = ()>,
 ) {
-    let server = Rc::new(Server::new(service, Shared::new(limits)));
+    let shared = Shared::new(limits, service.security());
+    let server = Rc::new(Server::new(service, shared));
     let accept = async {
         accept(
             &listener,
             &server,
-            |stream, connected| open_connection(&server, stream, connected),
+            |stream, from, connected| open_connection(&server, stream, from, connected),
             shutdown,
         )
         .await;
@@ -104,7 +108,7 @@ pub async fn serve_on_threads<S: Service + Clone + Send>(
     threads: NonZeroUsize,
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<()> {
-    let shared = Shared::new(limits);
+    let shared = Shared::new(limits, service.security());
     let (mut streams, mut workers) = (Vec::new(), JoinSet::new());
     for _ in 0..threads.get() {
         let (give, given) = mpsc::unbounded_channel();
@@ -112,11 +116,11 @@ pub async fn serve_on_threads<S: Service + Clone + Send>(
         workers.spawn(start_worker(given, service.clone(), Arc::clone(&shared))?);
     }
     let mut turn = 0;
-    let deal = |stream: TcpStream, connected| {
+    let deal = |stream: TcpStream, from, connected| {
         turn = (turn + 1) % streams.len();
         // This fails only if the socket cannot be deregistered. Then the client sees the connection close.
         if let Ok(stream) = stream.into_std() {
-            let _ = streams[turn].send((stream, connected));
+            let _ = streams[turn].send((stream, from, connected));
         }
     };
     accept(&listener, &shared, deal, shutdown).await;
@@ -127,7 +131,7 @@ pub async fn serve_on_threads<S: Service + Clone + Send>(
 
 /// Starts a thread that serves the connections sent to it. The returned future resolves when the channel and all connections are closed.
 fn start_worker<S: Service + Send>(
-    mut given: mpsc::UnboundedReceiver<(std::net::TcpStream, Connected)>,
+    mut given: mpsc::UnboundedReceiver<(std::net::TcpStream, SocketAddr, Connected)>,
     service: S,
     shared: Arc<Shared>,
 ) -> io::Result<impl Future<Output = ()>> {
@@ -137,9 +141,9 @@ fn start_worker<S: Service + Send>(
         let server = Rc::new(Server::new(Rc::new(service), shared));
         LocalSet::new().block_on(&runtime, async {
             let receive = async {
-                while let Some((stream, connected)) = given.recv().await {
+                while let Some((stream, from, connected)) = given.recv().await {
                     if let Ok(stream) = TcpStream::from_std(stream) {
-                        open_connection(&server, stream, connected);
+                        open_connection(&server, stream, from, connected);
                     }
                 }
             };
@@ -168,7 +172,7 @@ async fn run_until_drained<S: Service>(server: &Server<S>, connections: impl Fut
 async fn accept(
     listener: &TcpListener,
     shared: &Shared,
-    mut give: impl FnMut(TcpStream, Connected),
+    mut give: impl FnMut(TcpStream, SocketAddr, Connected),
     shutdown: impl Future<Output = ()>,
 ) {
     let mut shutdown = pin!(shutdown);
@@ -179,12 +183,15 @@ async fn accept(
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, _)) => match admit(&stream, shared) {
-                Ok(connected) => give(stream, connected),
+            Ok((stream, from)) => match admit(&stream, shared) {
+                Ok(connected) => give(stream, from, connected),
                 Err(reason) => {
                     increment(&shared.metrics.refused);
                     warn(reason);
-                    refuse(stream);
+                    // An answer with TLS would need a handshake.
+                    if !shared.security.has_tls() {
+                        refuse(stream);
+                    }
                 }
             },
             Err(error) if concerns_one_connection(&error) => {}
@@ -237,16 +244,56 @@ fn concerns_one_connection(error: &io::Error) -> bool {
     )
 }
 
-fn open_connection<S: Service>(server: &Rc<Server<S>>, stream: TcpStream, connected: Connected) {
+fn open_connection<S: Service>(server: &Rc<Server<S>>, stream: TcpStream, from: SocketAddr, connected: Connected) {
     let number = increment(&server.metrics.accepted);
     // This fails only if the socket is already closed, and then the first read fails too.
     let _ = stream.set_nodelay(true);
-    tokio::task::spawn_local(run(server.open(number, connected), stream));
+    tokio::task::spawn_local(run(server.open(number, from, connected), stream));
+}
+
+/// Does the TLS handshake, if the client wants one. `None` if it fails, is overdue, or the node stops.
+async fn handshake<S: Service>(open: &Connection<S>, stream: TcpStream) -> Option<Stream> {
+    let (server, activity) = (&open.server, &open.activity);
+    let mut accept = pin!(async {
+        stream.readable().await?;
+        // It has as much time as the head of a request.
+        activity.enter(Phase::Head);
+        server
+            .security
+            .accept(stream, Port::Clients, open.caller.address().ip())
+            .await
+    });
+    let accepted = poll_fn(|cx| {
+        activity.keep_waker(cx.waker());
+        if activity.is_abandoned() || server.is_closing() {
+            return Poll::Ready(None);
+        }
+        accept.as_mut().poll(cx).map(Some)
+    });
+    match accepted.await? {
+        Ok(opened) => {
+            activity.enter(Phase::Idle);
+            Some(open.caller.on_opened(opened))
+        }
+        Err(HandshakeError::Io(_)) => None,
+        Err(error) => {
+            open.log_refusal(None, error.to_string());
+            None
+        }
+    }
 }
 
 /// Serves one connection until it ends, is overdue, or is drained.
 async fn run<S: Service>(open: Rc<Connection<S>>, stream: TcpStream) {
     let (server, activity) = (&open.server, &open.activity);
+    let stream = if server.security.has_tls() {
+        let Some(stream) = Box::pin(handshake(&open, stream)).await else {
+            return;
+        };
+        stream
+    } else {
+        Stream::Plain(stream)
+    };
     let io = TokioIo::new(Socket::new(stream, Rc::clone(activity)));
     let service = service_fn(|request| {
         let connection = Rc::clone(&open);

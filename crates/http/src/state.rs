@@ -1,11 +1,14 @@
 //! What connections share: limits, counts and metrics across all threads, and a table of open connections on each thread. Closes overdue
 //! connections.
 
+mod ask;
+
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     convert::Infallible,
     future::poll_fn,
+    net::SocketAddr,
     ops::Deref,
     pin::pin,
     rc::Rc,
@@ -15,13 +18,16 @@ use std::{
 };
 
 use annulus_coordinator::{Reply, Request};
+use annulus_security::{Port, Security};
 use tokio::sync::Notify;
 
 use crate::{
-    activity::{Activity, Pace, Phase},
+    activity::{Activity, Overdue, Pace, Phase},
+    caller::Caller,
     gate::{Connected, Gate},
     limits::Limits,
     metrics::Metrics,
+    shares::Shares,
 };
 
 /// How long clients can still use an idle connection after the node has begun to stop.
@@ -49,6 +55,11 @@ pub trait Service: 'static {
 
     /// Returns the node's metrics as Prometheus text. This crate appends its own.
     fn metrics(&self) -> impl Future<Output = String> + 'static;
+
+    /// Whom the node trusts. It is asked once. By default, everybody.
+    fn security(&self) -> Arc<Security> {
+        Arc::default()
+    }
 }
 
 /// What all threads that serve clients share.
@@ -57,11 +68,14 @@ pub(crate) struct Shared {
     pub(crate) limits: Limits,
     pub(crate) metrics: Metrics,
     pub(crate) gate: Arc<Gate>,
+    pub(crate) security: Arc<Security>,
+    pub(crate) shares: Shares,
 }
 
 /// State shared by all connections of one thread.
 pub(crate) struct Server<S> {
-    pub(crate) service: Rc<S>,
+    /// Private, so that routes must use [`Connection::ask`].
+    service: Rc<S>,
     shared: Arc<Shared>,
     pace: Pace,
     clock: Rc<Cell<u32>>,
@@ -76,16 +90,20 @@ pub(crate) struct Server<S> {
 pub(crate) struct Connection<S> {
     pub(crate) server: Rc<Server<S>>,
     pub(crate) activity: Rc<Activity>,
+    pub(crate) caller: Caller,
+    checks: ask::Checks,
     number: u64,
     _connected: Connected,
 }
 
 impl Shared {
-    pub(crate) fn new(limits: Limits) -> Arc<Self> {
+    pub(crate) fn new(limits: Limits, security: Arc<Security>) -> Arc<Self> {
         Arc::new(Self {
             metrics: Metrics::default(),
             gate: Gate::new(&limits),
             limits,
+            security,
+            shares: Shares::default(),
         })
     }
 }
@@ -117,13 +135,18 @@ impl<S: Service> Server<S> {
     }
 
     /// Adds a connection to the table. Each needs a number of its own.
-    pub(crate) fn open(self: &Rc<Self>, number: u64, connected: Connected) -> Rc<Connection<S>> {
+    pub(crate) fn open(self: &Rc<Self>, number: u64, from: SocketAddr, connected: Connected) -> Rc<Connection<S>> {
         let activity = Rc::new(Activity::new(Rc::clone(&self.clock)));
+        if !self.security.is_open(Port::Clients) {
+            activity.note_stranger();
+        }
         self.connections.borrow_mut().insert(number, Rc::clone(&activity));
         self.changed.notify_waiters();
         Rc::new(Connection {
             server: Rc::clone(self),
             activity,
+            caller: Caller::new(from, &self.security),
+            checks: ask::Checks::default(),
             number,
             _connected: connected,
         })
@@ -139,6 +162,16 @@ impl<S: Service> Server<S> {
         self.is_draining() || self.service.is_leaving()
     }
 
+    /// Counts a request that is refused because the node is overloaded, and returns the time after which its client should retry.
+    pub(crate) fn refuse(&self) -> Duration {
+        self.service.refuse()
+    }
+
+    /// Whether connections without a request are closed.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.closing.get()
+    }
+
     pub(crate) fn is_draining(&self) -> bool {
         self.draining.get()
     }
@@ -151,8 +184,18 @@ impl<S: Service> Server<S> {
             }
             tokio::time::sleep(self.pace.tick).await;
             self.clock.set(self.clock.get().wrapping_add(1));
-            for activity in self.connections.borrow().values() {
-                match activity.overdue(self.pace) {
+            let connections = self.connections.borrow();
+            let strangers = connections
+                .values()
+                .filter(|activity| activity.stranger_for().is_some());
+            let is_crowded = strangers.count() > self.limits.max_strangers();
+            for activity in connections.values() {
+                // A whole tick is enough for a handshake and a request.
+                let must_make_room = is_crowded && activity.stranger_for().is_some_and(|ticks| ticks > 1);
+                match activity
+                    .overdue(self.pace)
+                    .or(must_make_room.then_some(Overdue::Stranger))
+                {
                     Some(overdue) if !activity.is_abandoned() => {
                         self.metrics.closed_overdue(overdue);
                         activity.abandon();
@@ -209,6 +252,7 @@ impl<S: Service> Connection<S> {
 
 impl<S> Drop for Connection<S> {
     fn drop(&mut self) {
+        self.leave_seat();
         self.server.connections.borrow_mut().remove(&self.number);
         self.server.changed.notify_waiters();
     }

@@ -1,6 +1,6 @@
 //! Finds out what the method and path of a request refer to.
 
-use annulus_coordinator::ConsumerName;
+use annulus_coordinator::{AccountName, ConsumerName, Serial, SerialError};
 use annulus_ring::{Bucket, Key};
 use http::{HeaderValue, Method, header};
 
@@ -42,6 +42,11 @@ pub(crate) enum Target {
     Buckets,
     Consumer(ConsumerName),
     Consumers,
+    Account(AccountName),
+    Accounts,
+    Revocation(Serial),
+    Revocations,
+    Security,
     Cluster,
     Ring,
     /// The rest of a path below `/v1/ring/`.
@@ -66,6 +71,12 @@ impl Target {
         )
     }
 
+    /// Whether clients need no credentials for it.
+    pub(crate) fn is_public(&self) -> bool {
+        use Operation::{Dashboard, Health, OpenApi, Ready};
+        matches!(self, Target::Operation(Health | Ready | OpenApi | Dashboard))
+    }
+
     pub(crate) fn of(path: &str) -> Result<Target, Problem> {
         if let Some(rest) = path.strip_prefix("/v1/kv/") {
             return match rest.split_once('/') {
@@ -82,6 +93,15 @@ impl Target {
         if let Some(name) = path.strip_prefix("/v1/consumers/") {
             return Ok(Target::Consumer(consumer_name(name)?));
         }
+        if let Some(name) = path.strip_prefix("/v1/accounts/") {
+            let name = AccountName::parse(name).map_err(|error| invalid("account", &error.to_string()));
+            return name.map(Target::Account);
+        }
+        if let Some(serial) = path.strip_prefix("/v1/revocations/") {
+            let serial = serial.replace("%3A", ":").replace("%3a", ":").parse();
+            let serial = serial.map_err(|error: SerialError| invalid("serial", &error.to_string()));
+            return serial.map(Target::Revocation);
+        }
         if let Some(rest) = path.strip_prefix("/v1/ring/") {
             return Ok(Target::RingPath(rest.to_owned()));
         }
@@ -92,6 +112,9 @@ impl Target {
             "/v1/batch" => Ok(Target::Batch),
             "/v1/buckets" => Ok(Target::Buckets),
             "/v1/consumers" => Ok(Target::Consumers),
+            "/v1/accounts" => Ok(Target::Accounts),
+            "/v1/revocations" => Ok(Target::Revocations),
+            "/v1/security" => Ok(Target::Security),
             "/v1/cluster" => Ok(Target::Cluster),
             "/v1/cluster/plan" => Ok(Target::RingPlan),
             "/v1/cluster/changes" => Ok(Target::RingChanges),
@@ -106,7 +129,8 @@ impl Target {
 
     pub(crate) fn allowed(&self) -> &'static str {
         match self {
-            Target::Key(..) => "GET, HEAD, PUT, POST, DELETE",
+            Target::Key(..) | Target::Account(_) => "GET, HEAD, PUT, POST, DELETE",
+            Target::Revocation(_) => "PUT",
             Target::Bucket(_) | Target::Consumer(_) => "GET, HEAD, PUT, DELETE",
             Target::Batch | Target::Repair | Target::RingPlan => "POST",
             Target::RingChanges => "GET, HEAD, POST",
@@ -116,6 +140,9 @@ impl Target {
             | Target::RingPath(_)
             | Target::Buckets
             | Target::Consumers
+            | Target::Accounts
+            | Target::Revocations
+            | Target::Security
             | Target::Cluster
             | Target::Ring
             | Target::Regions
@@ -222,6 +249,11 @@ mod tests {
             Target::Buckets => "/v1/buckets",
             Target::Consumer(_) => "/v1/consumers/{consumer}",
             Target::Consumers => "/v1/consumers",
+            Target::Account(_) => "/v1/accounts/{account}",
+            Target::Accounts => "/v1/accounts",
+            Target::Revocation(_) => "/v1/revocations/{serial}",
+            Target::Revocations => "/v1/revocations",
+            Target::Security => "/v1/security",
             Target::Cluster => "/v1/cluster",
             Target::Ring => "/v1/ring",
             Target::RingPath(_) => "/v1/ring/{bucket}/{key}",
@@ -249,6 +281,8 @@ mod tests {
                 .replace("{bucket}", "b")
                 .replace("{key}", "k")
                 .replace("{consumer}", "c")
+                .replace("{account}", "a")
+                .replace("{serial}", "1")
                 .replace("{id}", "1");
             let Ok(target) = Target::of(&example) else {
                 panic!("{template} is described, but does not exist");
@@ -266,7 +300,7 @@ mod tests {
             );
         }
         // All targets but the dashboard, which is not implemented yet.
-        assert_eq!(paths.len(), 22);
+        assert_eq!(paths.len(), 27);
     }
 
     #[test]

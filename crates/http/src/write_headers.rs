@@ -6,7 +6,7 @@
 //! | `Content-Range` | refused: the body is only a part of the value |
 //! | `Content-Encoding` | refused: readers could not decode the value |
 //! | `Content-Length` | required in HTTP/1.0, where a body without it looks empty |
-//! | `If-Match`, `If-None-Match`, `If-Unmodified-Since` | honoured by `PUT`, `DELETE` and `op=touch` of a key ([`crate::conditions`]), refused elsewhere |
+//! | `If-Match`, `If-None-Match`, `If-Unmodified-Since` | honoured by `PUT`, `DELETE` and `op=touch` of a key ([`crate::conditions`]), the first two also by `PUT` of an account; refused elsewhere |
 //! | `Expect`, `Transfer-Encoding` | checked for all requests in [`crate::request_head`] |
 //!
 //! `Range`, `If-Range` and `If-Modified-Since` have no meaning for a write (RFC 9110 §13.1.3, §14.2), so they are ignored.
@@ -32,7 +32,12 @@ pub(crate) fn check(head: &Parts, target: &Target) -> Result<(), Problem> {
         return Ok(());
     }
     let is_touch = head.method == Method::POST && parameters::asks_for(head.uri.query(), "touch");
-    if !matches!(target, Target::Key(..)) || (head.method == Method::POST && !is_touch) {
+    let has_conditions = match target {
+        Target::Key(..) => head.method != Method::POST || is_touch,
+        Target::Account(_) => head.method == Method::PUT,
+        _ => false,
+    };
+    if !has_conditions {
         refuse_conditions(head)?;
     }
     if matches!(head.method, Method::PUT | Method::POST) {
@@ -70,7 +75,9 @@ fn refuse_conditions(head: &Parts) -> Result<(), Problem> {
     let conditions = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE];
     match conditions.iter().find(|name| head.headers.contains_key(*name)) {
         Some(name) => {
-            let detail = format!("{name}: only PUT, DELETE and op=touch of a key support conditions; nothing was done");
+            let detail = format!(
+                "{name}: only PUT, DELETE and op=touch of a key, and PUT of an account, support conditions; nothing was done"
+            );
             Err(INVALID_HEADER.because(detail).fact("header", name.as_str()))
         }
         None => Ok(()),

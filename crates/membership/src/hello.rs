@@ -172,6 +172,12 @@ pub enum HelloError {
         /// This node's oldest and newest version.
         ours: (u16, u16),
     },
+    /// The hello has a number that no node can have reached.
+    #[error("the hello of {name} has a number that no node can have reached")]
+    Implausible {
+        /// The peer.
+        name: NodeName,
+    },
     /// The table of members is full.
     #[error("{name} cannot join: a cluster has at most {} members", crate::MAX_MEMBERS)]
     TooMany {

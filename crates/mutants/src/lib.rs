@@ -119,11 +119,13 @@ pub enum Mutant {
     CrossesForEachOwner,
     /// After a restart, a node counts from then how long another region has been away.
     RestartForgetsLag,
+    /// An edit of an account's rights restores a token that was replaced at the same time.
+    EditRestoresToken,
 }
 
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Mutant; 56] = [
+    pub const ALL: [Mutant; 57] = [
         Mutant::AcknowledgeBeforeSync,
         Mutant::FailedSyncIgnored,
         Mutant::HintCountsForRead,
@@ -180,6 +182,7 @@ impl Mutant {
         Mutant::HintsForAfar,
         Mutant::CrossesForEachOwner,
         Mutant::RestartForgetsLag,
+        Mutant::EditRestoresToken,
     ];
 }
 

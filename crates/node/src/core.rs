@@ -5,7 +5,9 @@
 //!
 //! [`Node::follow_up`]: crate::Node
 
+pub(crate) mod access;
 pub(crate) mod admission;
+mod ceiling;
 mod cluster;
 pub(crate) mod cluster_time;
 pub(crate) mod confirmation;
@@ -39,6 +41,7 @@ use annulus_storage::{Engine, EngineError};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use crate::core::access::AccessRecords;
 use crate::core::cluster_time::ClusterTime;
 use crate::core::confirmation::Confirmation;
 use crate::core::durable::Durable;
@@ -96,6 +99,7 @@ pub(crate) struct Core {
     /// See [`Core::hear_declarations`].
     pub(crate) knows_declarations: bool,
     pub(crate) consumers: Registry<ConsumerRecord>,
+    pub(crate) access: AccessRecords,
     pub(crate) clock: HybridClock,
     pub(crate) cluster_time: ClusterTime,
     pub(crate) silence: Silence,
@@ -191,6 +195,7 @@ impl Core {
             buckets: memory.buckets,
             knows_declarations: settles_at.is_none(),
             consumers: memory.consumers,
+            access: AccessRecords::decoded(memory.access),
             clock,
             cluster_time: ClusterTime::starting(now),
             silence: Silence::default(),
@@ -238,6 +243,7 @@ impl Core {
         core.note_ring();
         core.advertise();
         core.settle();
+        core.show_access();
         Ok(core)
     }
 

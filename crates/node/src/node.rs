@@ -1,9 +1,10 @@
 //! Dispatches each input, completed sync and timer to the part of the node that handles it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::Place;
+use annulus_coordinator::{Access, Place};
 use annulus_membership::{Action, Contact, Hello, HelloError, MemberRecord, WallClock};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Message, Refusal};
@@ -146,6 +147,7 @@ impl Node {
     pub fn finish(&mut self, now: Now) {
         let Node { core, .. } = self;
         core.set_time(now);
+        core.show_access();
         let staged = core.replica.staged_bytes();
         if core.failed.is_some() || (staged == 0 && !core.durable.has_work()) {
             return;
@@ -301,6 +303,7 @@ impl Node {
     /// # Errors
     /// See [`Membership::check_call`](annulus_membership::Membership::check_call).
     pub fn check_call(&self, call: &Hello) -> Result<(), HelloError> {
+        self.core.check_numbers_of(call)?;
         match self.core.membership.check_call(call) {
             Err(HelloError::ForAnother { .. }) if planted(Mutant::AddressTrusted) => Ok(()),
             checked => checked,
@@ -312,6 +315,7 @@ impl Node {
     /// # Errors
     /// The reason for closing the connection, as a sentence for an operator.
     pub fn check_answer(&self, contact: &Contact, answer: &Hello) -> Result<(), HelloError> {
+        self.core.check_numbers_of(answer)?;
         match self.core.membership.check_answer(contact, answer) {
             Err(HelloError::AnotherAnswers { .. }) if planted(Mutant::AddressTrusted) => Ok(()),
             checked => checked,
@@ -348,6 +352,11 @@ impl Node {
         self.core.topology()
     }
 
+    /// Who may use this node, as of the last [`Node::finish`]. The `Arc` is a new one only after a change.
+    pub fn access(&self) -> &Arc<Access> {
+        self.core.access.shown()
+    }
+
     /// Sizes that must stay bounded.
     pub fn usage(&self) -> Usage {
         crate::metrics::usage(self)
@@ -374,7 +383,7 @@ impl Node {
             ..
         } = self;
         core.late.retain(|peer| *peer != from);
-        if !core.is_epoch_confirmed() && epoch::exchanges_dots(&message) {
+        if !core.is_plausible(from, &message) || (!core.is_epoch_confirmed() && epoch::exchanges_dots(&message)) {
             return;
         }
         match message {
@@ -386,6 +395,7 @@ impl Node {
                 is_epoch_confirmed,
                 is_full,
                 regions,
+                access_fingerprint,
             } => {
                 let heard = HeardEpoch {
                     epoch: gossip.advertised.epoch,
@@ -398,6 +408,7 @@ impl Node {
                 core.silence.on_peer(from, silent);
                 core.room.on_peer(from, is_full);
                 core.region_lags.on_report(core.now.monotonic, from, regions);
+                core.compare_access(from, access_fingerprint);
                 self.on_gossip(from, gossip);
                 self.core.compare_consumers(from, consumers_fingerprint);
             }
@@ -417,6 +428,8 @@ impl Node {
                 core.merge_consumers([record]);
                 core.durable.after_sync(Completion::PeerDeclare { peer: from, request });
             }
+            Message::Access(records) => core.merge_access(records),
+            Message::DeclareAccess { request, record } => core.on_declare_access(from, request, *record),
             Message::Declared { request } => requests.on_declared(core, request, from, Stored::Yes),
             Message::Write(write) => core.on_peer_write(from, write),
             Message::Relay(relay) => core.on_relay(from, relay),

@@ -97,6 +97,7 @@ impl Node {
                     is_epoch_confirmed: Some(self.core.is_epoch_confirmed()),
                     is_full: self.core.is_full(),
                     regions: self.core.region_report_for(to),
+                    access_fingerprint: self.core.access.fingerprint(),
                 };
                 self.core.send(to, message);
             }
@@ -283,7 +284,7 @@ impl Core {
         let (Some(id), Some(key)) = (self.membership.cluster(), self.membership.key()) else {
             return;
         };
-        if self.epoch() < topology.epoch() {
+        if self.epoch() < topology.epoch() && topology.epoch() <= self.ceiling() {
             self.adopt((id, key), topology);
         }
     }

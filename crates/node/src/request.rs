@@ -1,5 +1,6 @@
 //! Requests from clients and peers: those in progress, and what the node remembers of finished ones.
 
+pub(crate) mod access;
 pub(crate) mod attempts;
 pub(crate) mod bucket;
 pub(crate) mod change;

@@ -3,6 +3,7 @@
 //! Each type lists its fields once, with `wire_struct!` or `wire_enum!`. The macros generate the encoder and the decoder, so
 //! the two always agree. Decoded byte strings are slices of the frame, not copies.
 
+mod access;
 mod ballot;
 mod catch_up;
 mod changes;
@@ -75,7 +76,7 @@ impl Message {
 }
 
 value::wire_enum!(Message {
-    1 => Gossip { wall_millis, gossip, silent, consumers_fingerprint, is_epoch_confirmed since 10, is_full since 10, regions since 10 },
+    1 => Gossip { wall_millis, gossip, silent, consumers_fingerprint, is_epoch_confirmed since 10, is_full since 10, regions since 10, access_fingerprint since 10 },
     2 => Topology(topology),
     3 => Buckets(records),
     4 => Declare { request, record },
@@ -112,6 +113,8 @@ value::wire_enum!(Message {
     35 => ClocksWanted(partitions),
     36 => Hold { request, bucket },
     37 => Release { bucket },
+    38 => Access(records),
+    39 => DeclareAccess { request, record },
 });
 
 value::wire_struct!(RegionReport {

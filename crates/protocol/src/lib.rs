@@ -11,6 +11,7 @@
 //!
 //! [`Hello`]: annulus_membership::Hello
 
+mod access;
 mod catch_up;
 mod changes;
 mod closing;
@@ -23,6 +24,7 @@ mod packed;
 mod peer;
 mod regions;
 
+pub use access::{ACCESS_SINCE, AccessRecord, Account, AccountRecord, Edit};
 pub use catch_up::{Caught, CaughtObject, CaughtPart, ClockRange, PartitionClock, SUB_RANGES, StreamWant, Want};
 pub use changes::{Pull, PullFrom, Pulled};
 pub use closing::{ClosingStep, PartitionDots};

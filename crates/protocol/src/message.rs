@@ -9,6 +9,7 @@ use annulus_membership::{Gossip, Witnessed};
 use annulus_ring::{Bucket, Key, NodeId, PartitionId, Placement};
 use bytes::Bytes;
 
+use crate::access::AccessRecord;
 use crate::catch_up::{Caught, ClockRange, PartitionClock, Want};
 use crate::changes::{Pull, Pulled};
 use crate::closing::ClosingStep;
@@ -190,6 +191,8 @@ pub enum Message {
         is_full: bool,
         /// How far other regions are behind. A receiver in another region hears only about its own. `None` if there is only one region.
         regions: Option<RegionReport>,
+        /// The fingerprint of the sender's accounts and revoked certificates.
+        access_fingerprint: u64,
     },
     /// The sender's topology, encoded by [`annulus_ring::Topology::encode`]. Answers a node with an older one.
     Topology(Bytes),
@@ -286,6 +289,15 @@ pub enum Message {
         request: u64,
         /// The consumer.
         record: ConsumerRecord,
+    },
+    /// Accounts and revoked certificates that the receiver may lack.
+    Access(Vec<AccessRecord>),
+    /// Asks a node to store a change of an account, or a revocation. The answer is [`Message::Declared`].
+    DeclareAccess {
+        /// The request number.
+        request: u64,
+        /// The record after the change.
+        record: Box<AccessRecord>,
     },
     /// Asks for the undeclared buckets that the receiver has keys of.
     ListBuckets {

@@ -88,6 +88,7 @@ fn scope(mutant: Mutant) -> Scope {
             &["cycles", "own-keys"],
             Some(3),
         ),
+        Mutant::EditRestoresToken => (&["administrators"], &["registers"], Some(3)),
         Mutant::ForgottenIgnored => (&["isolate", "no-catch-up"], &["sessions"], Some(3)),
         Mutant::DeletesOnlyKnown => (&["isolate", "no-catch-up"], &["own-keys"], Some(3)),
         Mutant::ClosedUnheard => (

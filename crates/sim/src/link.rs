@@ -78,6 +78,8 @@ impl Link {
             | Message::Declared { .. }
             | Message::Hold { .. }
             | Message::Release { .. }
+            | Message::Access(_)
+            | Message::DeclareAccess { .. }
             | Message::Write(_)
             | Message::Relay(_)
             | Message::Relayed { .. }

@@ -13,7 +13,7 @@ use rand::{RngExt, SeedableRng};
 use crate::asks::{get_alone, get_from, plain_write};
 use crate::clients::{Clients, read_value};
 use crate::faults::{self, Dice};
-use crate::oracles::{Violation, clocks, expired, owners, typed};
+use crate::oracles::{Violation, access, clocks, expired, owners, typed};
 use crate::plan::{LostNode, Plan};
 use crate::queue::{MICROSECOND, MILLISECOND, Nanos, SECOND};
 use crate::readers::{self, Readers};
@@ -356,6 +356,7 @@ impl Run<'_> {
         let owned = self.owned_keys();
         self.check_eventually("expired versions go", |world| expired::check(world, &owned))?;
         self.check_eventually("owners agree", |world| owners::compare(world, &owned))?;
+        self.check_eventually(access::PROMISE, access::check)?;
         self.report.converged_in = self.world.now - begin;
         Ok(())
     }

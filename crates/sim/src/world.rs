@@ -491,6 +491,7 @@ impl World {
         let effects = state.take_effects();
         self.interpret(node, effects);
         self.follow_topology(node);
+        crate::oracles::access::follow(self, node);
         self.after(node);
     }
 
@@ -618,12 +619,13 @@ impl World {
         true
     }
 
-    /// Sends an operator's request. Nobody waits for the answer.
-    pub(crate) fn operate(&mut self, node: usize, request: Request) {
+    /// Sends an operator's request, and returns its number. Nobody waits for the answer.
+    pub(crate) fn operate(&mut self, node: usize, request: Request) -> u64 {
         self.operations += 1;
         self.trace
             .note(self.now, || format!("an operator asks n{}: {request:?}", node + 1));
         self.ask(OPERATOR_NUMBERS + self.operations, node, request);
+        OPERATOR_NUMBERS + self.operations
     }
 
     fn on_reply(&mut self, node: usize, id: ClientId, reply: Reply) {
@@ -634,6 +636,7 @@ impl World {
         match place {
             Some(place) => {
                 self.waiting.swap_remove(place);
+                self.watch.revocations.on_reply(id.0, &reply);
                 self.trace.replied(self.now, node, id.0, &reply);
                 self.answers.push(Answered {
                     client: id.0,

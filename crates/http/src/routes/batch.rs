@@ -131,7 +131,7 @@ impl<S: Service> Batch<S> {
     /// Starts operations while there are lines and the window has room. While the node is overloaded, only one is in progress.
     fn fill(&mut self, cx: &mut Context<'_>) {
         while !self.ended && self.window.len() < BATCH_WINDOW {
-            if !self.window.is_empty() && self.connection.server.service.is_overloaded() {
+            if !self.window.is_empty() && self.connection.is_overloaded() {
                 return;
             }
             match self.lines.poll_next(cx) {

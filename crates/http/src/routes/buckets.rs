@@ -13,13 +13,11 @@ use super::unexpected;
 use crate::{
     body::RequestBody,
     headers::unreadable_content_type,
-    limits::MAX_DECLARATION_BYTES,
     parameters::{self, invalid},
     problem::{Handled, INVALID_JSON, Problem, UNKNOWN_PARAMETER},
     response::{self, Body},
     state::{Connection, Service},
     target::Verb,
-    text,
 };
 
 /// The members of a declaration.
@@ -28,7 +26,7 @@ const MEMBERS: &str = "n, regions, home, r, w, sloppy, durability, conflicts, tt
 /// `GET /v1/buckets`.
 pub(crate) async fn all<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
     parameters::none(head.uri.query())?;
-    match connection.server.service.call(Request::ListBuckets).await? {
+    match connection.ask(Request::ListBuckets).await? {
         Answer::Buckets(BucketsView { buckets, is_complete }) => {
             #[derive(Serialize)]
             struct Buckets<'b> {
@@ -57,14 +55,13 @@ pub(crate) async fn one<S: Service>(
     let request = match verb {
         Verb::Put => {
             accept_json(&head.headers)?;
-            let (body, _held) = body.read(MAX_DECLARATION_BYTES, &connection.server.gate).await?;
-            let spec = parse(&bucket, &body)?;
+            let spec = parse(&bucket, &connection.read_document(body).await?)?;
             Request::DeclareBucket(bucket, spec)
         }
         Verb::Delete => Request::DropBucket(bucket),
         _ => Request::GetBucket(bucket),
     };
-    match connection.server.service.call(request).await.map_err(explain)? {
+    match connection.ask(request).await.map_err(explain)? {
         Answer::Bucket(view) => Ok(response::json(StatusCode::OK, &BucketJson::new(&view))),
         Answer::Dropped => Ok(response::new(StatusCode::NO_CONTENT, Body::empty())),
         _ => Err(unexpected()),
@@ -115,7 +112,7 @@ fn not_json(text: &str) -> Problem {
 }
 
 fn parse(bucket: &Bucket, body: &[u8]) -> Result<BucketSpec, Problem> {
-    let members: Map<String, Value> = serde_json::from_slice(text::json(body)?)
+    let members: Map<String, Value> = serde_json::from_slice(body)
         .map_err(|error| INVALID_JSON.because(format!("the body must be a JSON object: {error}")))?;
     let mut spec = BucketSpec::default();
     for (name, value) in &members {

@@ -17,7 +17,7 @@ use crate::{
 /// `GET /v1/cluster`.
 pub(crate) async fn members<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
     parameters::none(head.uri.query())?;
-    match connection.server.service.call(Request::Cluster).await? {
+    match connection.ask(Request::Cluster).await? {
         Answer::Cluster(view) => Ok(response::json(StatusCode::OK, &view)),
         _ => Err(unexpected()),
     }
@@ -26,7 +26,7 @@ pub(crate) async fn members<S: Service>(connection: &Rc<Connection<S>>, head: Pa
 /// `GET /v1/ring`.
 pub(crate) async fn ring<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
     parameters::none(head.uri.query())?;
-    match connection.server.service.call(Request::Ring).await? {
+    match connection.ask(Request::Ring).await? {
         Answer::Ring(view) => Ok(response::json(StatusCode::OK, &view)),
         _ => Err(unexpected()),
     }
@@ -37,7 +37,7 @@ pub(crate) async fn locate<S: Service>(connection: &Rc<Connection<S>>, path: Str
     let (bucket, key) = path.split_once('/').ok_or_else(target::no_such_route)?;
     let (bucket, key) = (target::bucket(bucket)?, target::key(key)?);
     parameters::none(head.uri.query())?;
-    match connection.server.service.call(Request::Locate(bucket, key)).await? {
+    match connection.ask(Request::Locate(bucket, key)).await? {
         Answer::Located(view) => Ok(response::json(StatusCode::OK, &view)),
         _ => Err(unexpected()),
     }

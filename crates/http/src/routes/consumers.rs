@@ -5,6 +5,7 @@ use std::rc::Rc;
 use annulus_coordinator::{Answer, ConsumerName, ConsumerSpec, ConsumerView, Request};
 use annulus_ring::Bucket;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
 use http::{StatusCode, request::Parts};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::Value;
@@ -12,19 +13,17 @@ use serde_json::Value;
 use super::{buckets::accept_json, feed, unexpected};
 use crate::{
     body::RequestBody,
-    limits::MAX_DECLARATION_BYTES,
     parameters::{self, invalid},
     problem::{Handled, INVALID_BUCKET, INVALID_JSON, Problem, json_bytes},
     response::{self, Body},
     state::{Connection, Service},
     target::Verb,
-    text,
 };
 
 /// `GET /v1/consumers`.
 pub(crate) async fn all<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
     parameters::none(head.uri.query())?;
-    match connection.server.service.call(Request::ListConsumers).await? {
+    match connection.ask(Request::ListConsumers).await? {
         Answer::Consumers(views) => {
             #[derive(Serialize)]
             struct Consumers<'v> {
@@ -49,14 +48,13 @@ pub(crate) async fn one<S: Service>(
     let request = match verb {
         Verb::Put => {
             accept_json(&head.headers)?;
-            let (body, _held) = body.read(MAX_DECLARATION_BYTES, &connection.server.gate).await?;
-            let spec = parse(&name, &body)?;
+            let spec = parse(&name, &connection.read_document(body).await?)?;
             Request::PutConsumer(name, spec)
         }
         Verb::Delete => Request::DeleteConsumer(name),
         _ => Request::GetConsumer(name),
     };
-    match connection.server.service.call(request).await? {
+    match connection.ask(request).await? {
         Answer::Consumer(view) => Ok(response::json(StatusCode::OK, &ConsumerJson::new(&view))),
         Answer::Dropped => Ok(response::new(StatusCode::NO_CONTENT, Body::empty())),
         _ => Err(unexpected()),
@@ -82,28 +80,40 @@ struct Given {
 /// See [`json_bytes`].
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Prefix {
+pub(super) enum Prefix {
     Text(String),
     Bytes { base64: String },
 }
 
+impl Default for Prefix {
+    fn default() -> Prefix {
+        Prefix::Text(String::new())
+    }
+}
+
+impl Prefix {
+    pub(super) fn into_bytes(self) -> Result<Bytes, Problem> {
+        match self {
+            Prefix::Text(text) => Ok(text.into()),
+            Prefix::Bytes { base64 } => STANDARD
+                .decode(base64)
+                .map(Bytes::from)
+                .map_err(|error| invalid("prefix", &format!("it is not valid base64: {error}"))),
+        }
+    }
+}
+
 fn parse(name: &ConsumerName, body: &[u8]) -> Result<ConsumerSpec, Problem> {
-    let given: Given = serde_json::from_slice(text::json(body)?)
+    let given: Given = serde_json::from_slice(body)
         .map_err(|error| INVALID_JSON.because(format!("the body must describe a consumer: {error}")))?;
     if given.consumer.is_some_and(|given| given != name.as_str()) {
         return Err(invalid("consumer", "it must be the consumer in the path"));
     }
     let bucket = Bucket::parse(&given.bucket)
         .map_err(|error| INVALID_BUCKET.because(error.to_string()).fact("bucket", given.bucket))?;
-    let prefix = given.prefix.map(|prefix| match prefix {
-        Prefix::Text(text) => Ok(text.into_bytes()),
-        Prefix::Bytes { base64 } => STANDARD
-            .decode(base64)
-            .map_err(|error| invalid("prefix", &format!("it is not valid base64: {error}"))),
-    });
     Ok(ConsumerSpec {
         bucket,
-        prefix: prefix.transpose()?.map(Into::into),
+        prefix: given.prefix.map(Prefix::into_bytes).transpose()?,
         part: given.part.map(|part| feed::parse_part(&part)).transpose()?,
         token: given.token,
     })

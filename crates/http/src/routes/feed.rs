@@ -54,7 +54,7 @@ pub(crate) async fn read<S: Service>(
     let server = &connection.server;
     let is_named = consumer.is_some();
     if let Some(name) = consumer {
-        consumer::resolve(server, name, &mut request).await?;
+        consumer::resolve(connection, name, &mut request).await?;
     }
     let feeding = match mode {
         Mode::Page => None,
@@ -62,7 +62,7 @@ pub(crate) async fn read<S: Service>(
     };
     let mut memory = page_memory(server)?;
     // The first page never waits. So an error can still set the HTTP status, and a stream with `since=now` begins with a token.
-    let mut page = match server.service.call(Request::Changes(request.clone())).await {
+    let mut page = match connection.ask(Request::Changes(request.clone())).await {
         Err(Failure::FeedTokenTooOld { .. }) if is_named => return Err(consumer::too_old()),
         reply => expect_page(reply)?,
     };
@@ -87,7 +87,7 @@ pub(crate) async fn read<S: Service>(
             // Without an event, a client takes the page for the last one.
             while page.events.is_empty() && page.has_more {
                 request.since = Since::Token(page.token.clone());
-                page = expect_page(server.service.call(Request::Changes(request.clone())).await)?;
+                page = expect_page(connection.ask(Request::Changes(request.clone())).await)?;
             }
             whole(server, &request, &page, (format, start), memory)
         }
@@ -153,7 +153,7 @@ pub(super) fn expect_page(reply: Reply) -> Result<Arc<ChangesPage>, Problem> {
 
 /// Continues after `page` until there is an event, or `timeout` is over, or the node begins to stop.
 async fn first_change<S: Service>(
-    connection: &Connection<S>,
+    connection: &Rc<Connection<S>>,
     request: &mut ChangesRequest,
     mut page: Arc<ChangesPage>,
     timeout: Duration,
@@ -164,7 +164,7 @@ async fn first_change<S: Service>(
         request.since = Since::Token(page.token.clone());
         let left = deadline.saturating_duration_since(Instant::now());
         request.wait = left.min(LONGEST_WAIT);
-        let reply = connection.server.service.call(Request::Changes(request.clone()));
+        let reply = connection.ask(Request::Changes(request.clone()));
         let Some(reply) = connection.wait_for(reply).await else {
             break;
         };

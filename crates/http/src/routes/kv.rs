@@ -94,7 +94,7 @@ pub(super) async fn ask<S: Service>(
         Operation::Write { condition, .. } => condition.clone(),
         _ => None,
     };
-    let reply = connection.server.service.call(session.with(request)).await;
+    let reply = connection.ask(session.with(request)).await;
     reply.map_err(|failure| match (failure, condition) {
         (Failure::ConditionFailed { etag, region }, Some(condition)) => {
             conditions::failed(&condition, etag).in_region(region.as_deref())

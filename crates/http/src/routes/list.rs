@@ -23,7 +23,7 @@ pub(crate) async fn page<S: Service>(connection: &Rc<Connection<S>>, bucket: Buc
     let request = parse(bucket, head.uri.query())?;
     headers::refuse_session(&head.headers)?;
     drop(head);
-    match connection.server.service.call(Request::List(request)).await? {
+    match connection.ask(Request::List(request)).await? {
         Answer::Page(page) => Ok(response::json(StatusCode::OK, &PageJson::from(&page))),
         _ => Err(unexpected()),
     }

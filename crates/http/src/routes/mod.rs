@@ -1,7 +1,9 @@
 //! The routes. Each one turns an HTTP request into a request to the node, and the node's answer into a response.
 
+pub(crate) mod accounts;
 pub(crate) mod batch;
 pub(crate) mod buckets;
+pub(crate) mod certificates;
 pub(crate) mod change;
 pub(crate) mod cluster;
 pub(crate) mod consumers;

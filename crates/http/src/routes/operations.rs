@@ -2,14 +2,14 @@
 
 use std::rc::Rc;
 
-use annulus_coordinator::{Answer, Request};
+use annulus_coordinator::Answer;
 use http::{HeaderValue, StatusCode, header, request::Parts};
 use serde_json::json;
 
 use super::unexpected;
 use crate::{
     parameters,
-    problem::{Handled, NOT_IMPLEMENTED},
+    problem::{Handled, NOT_IMPLEMENTED, NOT_READY},
     response::{self, Body},
     state::{Connection, Service},
     target::{Operation, Verb, not_allowed},
@@ -25,15 +25,8 @@ pub(crate) async fn handle<S: Service>(connection: &Rc<Connection<S>>, operation
     parameters::none(head.uri.query())?;
     match operation {
         Operation::Health => Ok(response::json(StatusCode::OK, &json!({ "status": "alive" }))),
-        Operation::Ready => match connection.server.service.call(Request::Ready).await? {
-            Answer::Ready { warning: None } => Ok(response::json(StatusCode::OK, &json!({ "status": "ready" }))),
-            Answer::Ready { warning: Some(warning) } => {
-                let ready = json!({ "status": "ready", "warning": warning });
-                Ok(response::json(StatusCode::OK, &ready))
-            }
-            _ => Err(unexpected()),
-        },
-        Operation::Metrics => Ok(metrics(connection).await),
+        Operation::Ready => ready(connection).await,
+        Operation::Metrics => metrics(connection).await,
         Operation::OpenApi => {
             let mut response = response::new(StatusCode::OK, Body::full(OPENAPI));
             let content_type = HeaderValue::from_static("application/json");
@@ -44,15 +37,32 @@ pub(crate) async fn handle<S: Service>(connection: &Rc<Connection<S>>, operation
     }
 }
 
-async fn metrics<S: Service>(connection: &Rc<Connection<S>>) -> response::Response {
+/// Strangers learn only the status.
+async fn ready<S: Service>(connection: &Connection<S>) -> Handled {
+    let is_known = connection.identify().is_ok();
+    let ready = match connection.readiness().await {
+        Ok(Answer::Ready { warning: Some(warning) }) if is_known => json!({ "status": "ready", "warning": warning }),
+        Ok(Answer::Ready { .. }) => json!({ "status": "ready" }),
+        Ok(_) => return Err(unexpected()),
+        Err(failure) if is_known => return Err(failure.into()),
+        Err(_) => {
+            return Err(NOT_READY.because("this node does not serve; the reason is told only to clients that it knows"));
+        }
+    };
+    Ok(response::json(StatusCode::OK, &ready))
+}
+
+async fn metrics<S: Service>(connection: &Connection<S>) -> Handled {
     let server = &connection.server;
-    let mut text = server.service.metrics().await;
+    let mut text = connection.metrics().await?;
     if !text.is_empty() && !text.ends_with('\n') {
         text.push('\n');
     }
     text.push_str(&server.metrics.render(&server.gate));
+    text.push_str(&server.security.metrics());
+    text.push_str(&server.shares.render());
     let mut response = response::new(StatusCode::OK, Body::full(text));
     let content_type = HeaderValue::from_static("text/plain; version=0.0.4");
     response.headers_mut().insert(header::CONTENT_TYPE, content_type);
-    response
+    Ok(response)
 }

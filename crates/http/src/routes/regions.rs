@@ -51,7 +51,7 @@ impl From<RegionView> for Region {
 
 pub(crate) async fn all<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
     parameters::none(head.uri.query())?;
-    match connection.server.service.call(Request::Regions).await? {
+    match connection.ask(Request::Regions).await? {
         Answer::Regions(views) => {
             let regions = views.into_iter().map(Region::from).collect();
             Ok(response::json(StatusCode::OK, &Regions { regions }))

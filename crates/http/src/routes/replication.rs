@@ -16,7 +16,7 @@ use crate::{
 /// `GET /v1/replication`, and `POST /v1/repair`, which answers with the same.
 pub(crate) async fn ask<S: Service>(connection: &Rc<Connection<S>>, request: Request, head: Parts) -> Handled {
     parameters::none(head.uri.query())?;
-    match connection.server.service.call(request).await? {
+    match connection.ask(request).await? {
         Answer::Replication(view) => Ok(response::json(StatusCode::OK, &view)),
         _ => Err(unexpected()),
     }

@@ -10,13 +10,11 @@ use serde_json::{Map, Value};
 use super::{buckets::accept_json, unexpected};
 use crate::{
     body::RequestBody,
-    limits::MAX_DECLARATION_BYTES,
     parameters,
     problem::{Handled, INVALID_JSON, Problem, UNKNOWN_PARAMETER},
     response,
     state::{Connection, Service},
     target::Verb,
-    text,
 };
 
 /// The members of a change.
@@ -68,7 +66,7 @@ async fn answer<S: Service>(connection: &Rc<Connection<S>>, request: Request, st
     struct Changes {
         changes: Vec<RingChangeView>,
     }
-    match connection.server.service.call(request).await? {
+    match connection.ask(request).await? {
         Answer::RingPlan(view) => Ok(response::json(status, &view)),
         Answer::RingChange(view) => Ok(response::json(status, &view)),
         Answer::RingChanges(changes) => Ok(response::json(status, &Changes { changes })),
@@ -83,8 +81,7 @@ async fn read<S: Service>(
 ) -> Result<RingChangeSpec, Problem> {
     parameters::none(head.uri.query())?;
     accept_json(&head.headers)?;
-    let (body, _held) = body.read(MAX_DECLARATION_BYTES, &connection.server.gate).await?;
-    let members: Map<String, Value> = serde_json::from_slice(text::json(&body)?)
+    let members: Map<String, Value> = serde_json::from_slice(&connection.read_document(body).await?)
         .map_err(|error| INVALID_JSON.because(format!("the body must be a JSON object: {error}")))?;
     if let Some(name) = members.keys().find(|name| !MEMBERS.contains(&name.as_str())) {
         let detail = format!(

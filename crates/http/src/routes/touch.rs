@@ -101,7 +101,7 @@ fn refused(header: &'static str, why: &str) -> Problem {
 
 /// Counters, sets and maps have no single value to write again. Without this, the answer would depend on whether the key exists.
 async fn refuse_typed<S: Service>(connection: &Rc<Connection<S>>, bucket: &Bucket) -> Result<(), Problem> {
-    match connection.server.service.call(Request::GetBucket(bucket.clone())).await {
+    match connection.ask(Request::GetBucket(bucket.clone())).await {
         Ok(Answer::Bucket(view)) if view.config.conflicts.is_typed() => Err(WRONG_OPERATION
             .because(format!(
                 "the keys of bucket {bucket} are counters, sets or maps, and op=touch is only for values"

@@ -50,7 +50,7 @@ impl From<TrafficView> for Report {
 
 pub(crate) async fn all<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
     parameters::none(head.uri.query())?;
-    match connection.server.service.call(Request::Traffic).await? {
+    match connection.ask(Request::Traffic).await? {
         Answer::Traffic(view) => Ok(response::json(StatusCode::OK, &Report::from(view))),
         _ => Err(unexpected()),
     }

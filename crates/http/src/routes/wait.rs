@@ -56,7 +56,7 @@ pub(super) async fn until_changed<S: Service>(
         limit: MAX_CHANGES,
         wait: Duration::ZERO,
     };
-    let page = expect_page(server.service.call(Request::Changes(request.clone())).await)?;
+    let page = expect_page(connection.ask(Request::Changes(request.clone())).await)?;
     request.since = Since::Token(page.token.clone());
     // The value may have changed before the token.
     let mut response = answer().await?;
@@ -68,7 +68,7 @@ pub(super) async fn until_changed<S: Service>(
             break;
         }
         request.wait = left.min(if has_changed { READ_AGAIN } else { LONGEST_WAIT });
-        let reply = server.service.call(Request::Changes(request.clone()));
+        let reply = connection.ask(Request::Changes(request.clone()));
         let Some(reply) = connection.wait_for(reply).await else {
             break;
         };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use annulus_causality::{Reader, TokenKey, put_varint};
 use annulus_membership::{ClusterId, Known, MemberRecord, Secret, Vote, Witnessed};
-use annulus_protocol::{BucketRecord, ConsumerRecord};
+use annulus_protocol::{AccessRecord, BucketRecord, ConsumerRecord};
 use annulus_ring::{NodeId, Topology};
 use annulus_storage::{EngineError, LayoutError};
 use bytes::Bytes;
@@ -24,6 +24,7 @@ const DECLARED_LOST: &str = "declared-lost";
 const MEMBERS: &str = "members";
 const BUCKETS: &str = "buckets";
 const CONSUMERS: &str = "consumers";
+const ACCESS: &str = "access";
 const WITNESS: &str = "witness";
 const LAST_BATCHES: &str = "lives";
 const HISTORY_FROM: &str = "history-from";
@@ -94,6 +95,7 @@ pub(crate) struct Memory {
     pub(crate) votes: Votes,
     pub(crate) buckets: Registry<BucketRecord>,
     pub(crate) consumers: Registry<ConsumerRecord>,
+    pub(crate) access: Vec<AccessRecord>,
     pub(crate) witness: BTreeMap<NodeId, Witnessed>,
     /// The last batch of each earlier incarnation in this directory.
     pub(crate) last_batches: BTreeMap<u64, u64>,
@@ -125,10 +127,7 @@ impl Memory {
             .map(|bytes| read(VOTES, bytes, Votes::decode))
             .transpose()?
             .unwrap_or_default();
-        let members = get(MEMBERS)?
-            .map(|bytes| read(MEMBERS, bytes, decode_members))
-            .transpose()?
-            .unwrap_or_default();
+        let members = read_all(replica, MEMBERS, MemberRecord::decode)?;
         memory.known = get(CLUSTER)?.map(|bytes| decode_cluster(&bytes, members)).transpose()?;
         memory.witness = get(WITNESS)?
             .map(|bytes| read(WITNESS, bytes, decode_witness))
@@ -144,20 +143,13 @@ impl Memory {
         if let Some(bytes) = get(GAP_SINCE)?.filter(|bytes| !bytes.is_empty()) {
             memory.gap_since_ms = Some(u64::from_be_bytes(array(GAP_SINCE, &bytes)?));
         }
-        for record in get(BUCKETS)?
-            .map(|bytes| read(BUCKETS, bytes, decode_buckets))
-            .transpose()?
-            .unwrap_or_default()
-        {
+        for record in read_all(replica, BUCKETS, BucketRecord::decode)? {
             memory.buckets.merge(record);
         }
-        for record in get(CONSUMERS)?
-            .map(|bytes| read(CONSUMERS, bytes, decode_consumers))
-            .transpose()?
-            .unwrap_or_default()
-        {
+        for record in read_all(replica, CONSUMERS, ConsumerRecord::decode)? {
             memory.consumers.merge(record);
         }
+        memory.access = read_all(replica, ACCESS, AccessRecord::decode)?;
         Ok(memory)
     }
 }
@@ -224,6 +216,10 @@ pub(crate) fn put_consumers(replica: &mut Replica, records: &[ConsumerRecord]) {
     );
 }
 
+pub(crate) fn put_access(replica: &mut Replica, encoded: &[u8]) {
+    replica.put_meta(ACCESS, encoded);
+}
+
 pub(crate) fn put_witness(replica: &mut Replica, peers: &BTreeMap<NodeId, Witnessed>) {
     let bytes = encoded(|out| {
         for (peer, said) in peers {
@@ -269,12 +265,15 @@ fn read<T>(
     })
 }
 
-fn decode_members(reader: &mut Reader) -> Result<Vec<MemberRecord>, annulus_causality::DecodeError> {
-    let mut members = Vec::new();
-    while !reader.is_empty() {
-        members.push(MemberRecord::decode(reader)?);
-    }
-    Ok(members)
+/// Reads a record that is a list. A missing one is empty.
+fn read_all<T>(
+    replica: &Replica,
+    name: &'static str,
+    decode: impl Fn(&mut Reader) -> Result<T, annulus_causality::DecodeError>,
+) -> Result<Vec<T>, OpenError> {
+    read(name, replica.get_meta(name)?.unwrap_or_default(), |reader| {
+        std::iter::from_fn(|| (!reader.is_empty()).then(|| decode(reader))).collect()
+    })
 }
 
 fn decode_witness(reader: &mut Reader) -> Result<BTreeMap<NodeId, Witnessed>, annulus_causality::DecodeError> {
@@ -293,22 +292,6 @@ fn decode_last_batches(reader: &mut Reader) -> Result<BTreeMap<u64, u64>, annulu
         last_batches.insert(reader.varint("incarnation")?, reader.varint("batch")?);
     }
     Ok(last_batches)
-}
-
-fn decode_buckets(reader: &mut Reader) -> Result<Vec<BucketRecord>, annulus_causality::DecodeError> {
-    let mut records = Vec::new();
-    while !reader.is_empty() {
-        records.push(BucketRecord::decode(reader)?);
-    }
-    Ok(records)
-}
-
-fn decode_consumers(reader: &mut Reader) -> Result<Vec<ConsumerRecord>, annulus_causality::DecodeError> {
-    let mut records = Vec::new();
-    while !reader.is_empty() {
-        records.push(ConsumerRecord::decode(reader)?);
-    }
-    Ok(records)
 }
 
 fn decode_cluster(bytes: &[u8], members: Vec<MemberRecord>) -> Result<Known, OpenError> {

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use crate::core::Core;
 use crate::core::durable::Completion;
 use crate::request::Requests;
+use crate::request::access::AccessChange;
 use crate::request::registry::{Record, Registry};
 use crate::request::task::{Requester, Task, TaskId, Work};
 
@@ -112,6 +113,7 @@ impl Registry<BucketRecord> {
 pub(crate) enum Declaration {
     Bucket(BucketRecord),
     Consumer(ConsumerRecord),
+    Access(AccessChange),
 }
 
 #[derive(Debug)]
@@ -130,8 +132,11 @@ enum Stage {
     CheckingForKeys { owners: Level },
     /// The bucket is empty. These nodes have not promised yet that it stays so.
     HoldingWrites { waiting: BTreeSet<NodeId> },
-    /// The record was sent to all nodes. `waiting` have not answered yet, and `stored` counts those that have stored it.
-    Replicating { waiting: BTreeSet<NodeId>, stored: usize },
+    /// The record was sent to all nodes. `waiting` have not answered yet, and `stored` have stored it.
+    Replicating {
+        waiting: BTreeSet<NodeId>,
+        stored: BTreeSet<NodeId>,
+    },
 }
 
 impl Declaration {
@@ -139,6 +144,10 @@ impl Declaration {
         match self.clone() {
             Declaration::Bucket(record) => Message::Declare { request, record },
             Declaration::Consumer(record) => Message::DeclareConsumer { request, record },
+            Declaration::Access(change) => Message::DeclareAccess {
+                request,
+                record: Box::new(change.record),
+            },
         }
     }
 }
@@ -148,7 +157,7 @@ impl Work {
         match self {
             Work::Declare(work) => match &work.declaration {
                 Declaration::Bucket(record) => Some(record),
-                Declaration::Consumer(_) => None,
+                Declaration::Consumer(_) | Declaration::Access(_) => None,
             },
             _ => None,
         }
@@ -375,10 +384,14 @@ impl Requests {
             core.send(to, declaration.message(id));
         }
         waiting.insert(core.me);
-        work.stage = Stage::Replicating { waiting, stored: 0 };
+        work.stage = Stage::Replicating {
+            waiting,
+            stored: BTreeSet::new(),
+        };
         match declaration {
             Declaration::Bucket(record) => core.merge_buckets([record]),
             Declaration::Consumer(record) => core.merge_consumers([record]),
+            Declaration::Access(change) => core.merge_access([change.record]),
         }
         core.durable.after_sync(Completion::Declare(id));
         let deadline = task.deadline;
@@ -404,8 +417,9 @@ impl Requests {
             }
             Stage::CheckingForKeys { .. } => return self.tasks.keep(id, task, deadline),
         };
-        let is_first = waiting.remove(&from);
-        *stored += usize::from(is_first && is_stored == Stored::Yes);
+        if waiting.remove(&from) && is_stored == Stored::Yes {
+            stored.insert(from);
+        }
         // Wait for all reachable nodes, not just a majority. So the client's next request finds the declaration at any node.
         if !waiting.is_empty() {
             return self.tasks.keep(id, task, deadline);
@@ -529,7 +543,7 @@ impl Core {
         })
     }
 
-    /// Notes whether this node has the same declarations as a member.
+    /// Notes whether this node has the same declarations and accounts as a member.
     ///
     /// **The rule.** Declarations decide the terms of a request: where a key is stored (`n`), what conflicts with what, how many owners must
     /// answer, when a value expires. So a node decides them for others only once it has heard of the present declarations:
@@ -546,6 +560,7 @@ impl Core {
         let is_heard = |peer: &NodeId| {
             let theirs = self.membership.advertised_by(*peer);
             theirs.is_some_and(|theirs| theirs.buckets_fingerprint == ours || theirs.buckets_fingerprint == 0)
+                && self.access.has_all_of(*peer)
         };
         let members = self.topology().map(Topology::members).unwrap_or_default();
         let asked = if members.iter().any(|member| *member != self.me) {
@@ -591,25 +606,31 @@ impl Core {
     }
 
     fn declare_reply(&self, work: &DeclareWork) -> Reply {
-        if let Stage::Replicating { stored, .. } = work.stage
-            && stored < work.required
-        {
-            let count = |number: usize| u8::try_from(number).unwrap_or(u8::MAX);
-            return Err(Failure::QuorumUnreachable {
-                required: count(work.required),
-                answered: count(stored),
-                n: count(self.member_count()),
-                outcome: Outcome::Unknown,
-            });
+        let Stage::Replicating { stored, .. } = &work.stage else {
+            return Err(self.too_few_members(work.required, 0, Outcome::None));
+        };
+        if stored.len() < work.required {
+            return Err(self.too_few_members(work.required, stored.len(), Outcome::Unknown));
         }
-        let stored = match &work.declaration {
+        let view = match &work.declaration {
             Declaration::Bucket(record) => {
                 let config = record.config.clone();
                 config.map(|config| Answer::Bucket(self.bucket_view(record.bucket.clone(), config, true)))
             }
             Declaration::Consumer(record) => self.consumer_view(record).map(Answer::Consumer),
+            Declaration::Access(change) => return self.access_reply(change, stored),
         };
-        Ok(stored.unwrap_or(Answer::Dropped))
+        Ok(view.unwrap_or(Answer::Dropped))
+    }
+
+    pub(crate) fn too_few_members(&self, required: usize, answered: usize, outcome: Outcome) -> Failure {
+        let count = |number: usize| u8::try_from(number).unwrap_or(u8::MAX);
+        Failure::QuorumUnreachable {
+            required: count(required),
+            answered: count(answered),
+            n: count(self.member_count()),
+            outcome,
+        }
     }
 
     pub(crate) fn bucket_view(&self, bucket: Bucket, config: BucketConfig, is_declared: bool) -> BucketView {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use annulus_coordinator::{Answer, Consumer, ConsumerName, ConsumerSpec, ConsumerView, Failure, Part, Place, Reply};
+use annulus_coordinator::{
+    Answer, Consumer, ConsumerName, ConsumerSpec, ConsumerView, Failure, Part, Place, Reply, Request, Rights,
+};
 use annulus_protocol::{ConsumerRecord, Message};
 use annulus_ring::NodeId;
 
@@ -86,6 +88,23 @@ impl Requests {
 }
 
 impl Core {
+    /// A client may change a consumer only if it may read the consumer's keys, both before and after the change.
+    pub(crate) fn check_consumer_rights(&self, rights: &Rights, request: &Request) -> Result<(), Failure> {
+        self.readiness()?;
+        let (name, spec) = match request {
+            Request::PutConsumer(name, spec) => (name, Some(spec)),
+            Request::DeleteConsumer(name) => (name, None),
+            _ => return rights.need_admin(),
+        };
+        if let Some(known) = self.consumers.consumer(name) {
+            rights.need_consumer(known)?;
+        }
+        match spec {
+            Some(spec) => rights.need_consumer(&self.new_consumer(name, spec.clone())?),
+            None => Ok(()),
+        }
+    }
+
     /// Checks what a client wants to store, and fills in the defaults.
     fn new_consumer(&self, name: &ConsumerName, spec: ConsumerSpec) -> Result<Consumer, Failure> {
         let known = self.consumers.consumer(name);

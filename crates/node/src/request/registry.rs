@@ -116,7 +116,11 @@ fn fingerprint(record: &impl Record) -> u64 {
 impl Core {
     /// A version for a new record of a name whose present record is `known`.
     pub(crate) fn next_version<R: Record>(&mut self, known: Option<&R>) -> u64 {
-        let known = known.map_or(0, |record| record.version().0);
+        self.version_after(known.map_or(0, |record| record.version().0))
+    }
+
+    /// The present time as a version, unless `known` is as great.
+    pub(crate) fn version_after(&mut self, known: u64) -> u64 {
         let stamp = self.clock.now(self.now.wall_millis);
         ((stamp.millis << 16) | u64::from(stamp.logical)).max(known + 1)
     }

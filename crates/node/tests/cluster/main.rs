@@ -1,6 +1,7 @@
 //! Tests clusters of real nodes in one thread, with crashes, pauses and cut links.
 #![allow(clippy::unwrap_used)]
 
+mod accounts;
 mod clocks;
 mod closing;
 mod consumers;
@@ -10,6 +11,7 @@ mod epochs;
 mod expiry;
 mod failures;
 mod feeds;
+mod forged;
 mod full_disks;
 mod handoff;
 mod identity;

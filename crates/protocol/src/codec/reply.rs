@@ -131,6 +131,10 @@ wire_enum!(Failure {
     21 => NoSuchConsumer { name },
     22 => FeedUnavailable { detail },
     23 => RegionUnreachable { region, required, answered, outcome },
+    24 => NoSuchAccount { name },
+    25 => AccountConflict { name },
+    26 => Forbidden { needed },
+    27 => Unauthenticated { detail },
 });
 
 /// The name of a request parameter. No other message field is a static string.

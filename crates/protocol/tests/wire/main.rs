@@ -1,6 +1,7 @@
 //! Tests of encodings, frames and the handshake, with valid and with damaged input.
 #![allow(clippy::unwrap_used)]
 
+mod access;
 mod changes;
 mod frames;
 mod golden;

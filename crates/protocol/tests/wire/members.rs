@@ -53,9 +53,19 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
             any::<Option<bool>>(),
             any::<bool>(),
             option::of(region_report()),
+            any::<u64>(),
         )
             .prop_map(
-                |(wall_millis, gossip, silent, consumers_fingerprint, is_epoch_confirmed, is_full, regions)| {
+                |(
+                    wall_millis,
+                    gossip,
+                    silent,
+                    consumers_fingerprint,
+                    is_epoch_confirmed,
+                    is_full,
+                    regions,
+                    access_fingerprint,
+                )| {
                     Message::Gossip {
                         wall_millis,
                         gossip,
@@ -64,9 +74,11 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
                         is_epoch_confirmed,
                         is_full,
                         regions,
+                        access_fingerprint,
                     }
                 }
             ),
+        crate::access::message(),
         bytes(64).prop_map(Message::Topology),
         vec(record(), 0..4).prop_map(Message::Buckets),
         (number(), record()).prop_map(|(request, record)| Message::Declare { request, record }),

@@ -235,6 +235,7 @@ pub(crate) fn messages() -> Vec<Message> {
             consumers_fingerprint: 0x3344,
             is_epoch_confirmed: Some(true),
             is_full: true,
+            access_fingerprint: 0x5566,
             regions: Some(RegionReport {
                 is_recovering: true,
                 unheard: vec![NodeId(8)],
@@ -363,6 +364,7 @@ pub(crate) fn messages() -> Vec<Message> {
         },
         Message::Release { bucket: bucket() },
     ]);
+    messages.extend(crate::access::samples());
     messages
 }
 

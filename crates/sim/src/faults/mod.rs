@@ -1,5 +1,6 @@
 //! The kinds of faults, one per file.
 
+mod administrators;
 mod astray;
 mod bit_rot;
 mod blackout;
@@ -108,7 +109,8 @@ pub(crate) trait Fault: Sync {
     fn end(&self, _world: &mut World, _dice: Dice) {}
 }
 
-pub(crate) const ALL: [&dyn Fault; 43] = [
+pub(crate) const ALL: [&dyn Fault; 44] = [
+    &administrators::Administrators,
     &astray::Astray,
     &bit_rot::BitRot,
     &blackout::Blackout,

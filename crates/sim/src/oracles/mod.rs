@@ -1,5 +1,6 @@
 //! Oracles check the promises: some check every message and step, the others check the stored data at the end of the run.
 
+pub(crate) mod access;
 pub(crate) mod bounds;
 pub(crate) mod clocks;
 pub(crate) mod dots;
@@ -32,6 +33,7 @@ pub(crate) struct Watch {
     pub(crate) epochs: epochs::Epochs,
     pub(crate) crossings: regions::Crossings,
     pub(crate) noted_hints: hints::Noted,
+    pub(crate) revocations: access::Revocations,
     steps: u64,
 }
 
@@ -55,6 +57,7 @@ impl Watch {
             epochs: epochs::Epochs::default(),
             crossings: regions::Crossings::default(),
             noted_hints: hints::Noted::default(),
+            revocations: access::Revocations::default(),
             steps: 0,
         }
     }

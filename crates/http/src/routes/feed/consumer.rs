@@ -1,12 +1,14 @@
 //! Begins a feed where a named consumer has stored its position.
 
+use std::rc::Rc;
+
 use annulus_coordinator::{Answer, ChangesRequest, ConsumerName, Request, Since};
 
 use crate::{
     parameters::invalid,
     problem::{FEED_TOKEN_TOO_OLD, Problem},
     routes::unexpected,
-    state::{Server, Service},
+    state::{Connection, Service},
 };
 
 /// The nodes no longer know all changes since the consumer's position.
@@ -19,12 +21,12 @@ pub(super) fn too_old() -> Problem {
 
 /// Completes a request that names its consumer. `since` is [`Since::Now`] unless the client has a later position.
 pub(super) async fn resolve<S: Service>(
-    server: &Server<S>,
+    connection: &Rc<Connection<S>>,
     name: ConsumerName,
     request: &mut ChangesRequest,
 ) -> Result<(), Problem> {
     let detail = format!("its bucket is not {}", request.bucket.as_str());
-    let consumer = match server.service.call(Request::GetConsumer(name)).await? {
+    let consumer = match connection.ask(Request::GetConsumer(name)).await? {
         Answer::Consumer(view) if view.consumer.bucket == request.bucket => view.consumer,
         Answer::Consumer(_) => return Err(invalid("consumer", &detail)),
         _ => return Err(unexpected()),

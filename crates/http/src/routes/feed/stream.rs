@@ -127,7 +127,7 @@ impl<S: Service> Stream<S> {
 
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<(Reply, PageMemory)> {
         let next = self.next.get_or_insert_with(|| {
-            let service = Rc::clone(&self.connection.server.service);
+            let connection = Rc::clone(&self.connection);
             let request = Request::Changes(self.request.clone());
             let (gate, has_more) = (Arc::clone(&self.connection.server.gate), self.has_more);
             Box::pin(async move {
@@ -137,10 +137,10 @@ impl<S: Service> Stream<S> {
                     gate.later_page()
                 };
                 // Other clients are told to come back later. It costs less to keep this one waiting than to refuse it.
-                if service.is_overloaded() {
-                    tokio::time::sleep(service.refuse()).await;
+                if connection.is_overloaded() {
+                    tokio::time::sleep(connection.server.refuse()).await;
                 }
-                (service.call(request).await, memory)
+                (connection.ask(request).await, memory)
             })
         });
         let reply = next.as_mut().poll(cx);

@@ -97,9 +97,10 @@ impl<W: Watch> World<W> {
 
     /// Delivers the next message on this link, or on any, unless [`Watch::loses`] it. Returns whether there was one.
     pub(crate) fn deliver(&mut self, link: Option<Link>) -> bool {
-        let Some(flight) = self.next_place(link).and_then(|place| self.wire.remove(place)) else {
+        let Some(mut flight) = self.next_place(link).and_then(|place| self.wire.remove(place)) else {
             return false;
         };
+        self.watch.forges(&mut flight);
         if !self.watch.loses(&flight) {
             let Flight {
                 link: (from, to),

@@ -44,6 +44,9 @@ pub(crate) trait Watch: Default {
 
     /// Whether a message is lost instead of delivered.
     fn loses(&mut self, flight: &Flight) -> bool;
+
+    /// May change a message before it is delivered.
+    fn forges(&mut self, _: &mut Flight) {}
 }
 
 /// All processes, and the links between them.

@@ -1,0 +1,54 @@
+//! Sets up whom a node trusts, from its configuration.
+
+use std::net::SocketAddr;
+
+use annulus_security::{AllowPlain, Audit, Port, Security};
+use clap::ValueEnum;
+use serde::Serialize;
+
+use crate::config::{Config, ConfigError};
+
+/// Whom a node with a certificate still serves without one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Plain {
+    /// Nobody
+    None,
+    /// Clients
+    Clients,
+    /// Other nodes
+    Peers,
+    /// Clients and other nodes
+    All,
+}
+
+/// Reads and checks the certificate, if the node has one.
+pub(crate) fn load(config: &Config) -> Result<Security, ConfigError> {
+    let Some(path) = &config.certificate else {
+        return Ok(Security::default());
+    };
+    let allow_plain = AllowPlain {
+        clients: matches!(config.allow_plain, Plain::Clients | Plain::All),
+        peers: matches!(config.allow_plain, Plain::Peers | Plain::All),
+    };
+    Security::with_certificate(path, &config.name, allow_plain)
+        .map_err(|why| ConfigError::new("certificate", &format!("cannot use {}: {why}", path.display())))
+}
+
+/// For a node that listens for clients and for peers at these addresses.
+pub(crate) fn start(config: &Config, listening: [(Port, SocketAddr); 2]) -> Result<Security, ConfigError> {
+    let exposed = listening
+        .into_iter()
+        .filter(|(_, address)| !address.ip().to_canonical().is_loopback());
+    let exposed = exposed.map(|(port, address)| (port, address.to_string())).collect();
+    let security = load(config)?.listening(exposed, config.http_address().host());
+    if config.certificate.is_none() && config.audit_log.is_none() {
+        return Ok(security);
+    }
+    let file = config.audit_log.as_deref();
+    let audit = Audit::new(config.name.as_str(), file).map_err(|error| {
+        let path = file.unwrap_or("stderr".as_ref()).display();
+        ConfigError::new("audit-log", &format!("cannot open {path}: {error}"))
+    })?;
+    Ok(security.with_audit(audit))
+}

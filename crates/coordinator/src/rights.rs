@@ -1,0 +1,187 @@
+//! Decides what a client may ask, and what it may see of the answer.
+//!
+//! [`Rights::permit`] and [`Rights::show`] name every request and every answer, so a new one does not compile until somebody has decided who
+//! may use it. A refusal depends only on the request and the rights, never on which keys exist.
+
+use annulus_ring::Bucket;
+use bytes::Bytes;
+
+use crate::consumer::Consumer;
+use crate::failure::Failure;
+use crate::request::{Answer, Reply, Request};
+
+/// What a right allows. Writing includes reading.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum May {
+    /// Read keys, list them, and follow their changes.
+    Read,
+    /// Also write and delete them.
+    Write,
+}
+
+impl May {
+    /// `read` or `write`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            May::Read => "read",
+            May::Write => "write",
+        }
+    }
+}
+
+/// The right to use some keys.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Right {
+    /// Their bucket. `None` for all buckets.
+    pub bucket: Option<Bucket>,
+    /// They begin with these bytes. May be empty.
+    pub prefix: Bytes,
+    /// What is allowed.
+    pub may: May,
+}
+
+/// All that a client may do.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Rights {
+    /// Which keys it may use.
+    pub keys: Vec<Right>,
+    /// Whether it may see metrics and the state of the cluster.
+    pub is_monitor: bool,
+    /// Whether it may do everything.
+    pub is_admin: bool,
+}
+
+impl Rights {
+    /// The request to give to the node, if these rights allow it.
+    ///
+    /// # Errors
+    /// [`Failure::Forbidden`] names the right that is missing.
+    pub fn permit(&self, request: Request) -> Result<Request, Failure> {
+        match &request {
+            Request::Key(request) | Request::InSession { request, .. } => {
+                let writes = request.operation.writes();
+                let may = if writes { May::Write } else { May::Read };
+                self.need_key(may, &request.bucket, request.key.as_bytes())
+            }
+            Request::Locate(bucket, key) => self.need_key(May::Read, bucket, key.as_bytes()),
+            Request::List(request) => self.need_prefix(&request.bucket, &request.prefix),
+            Request::Changes(request) => self.need_prefix(&request.bucket, &request.prefix),
+            Request::GetBucket(bucket) => need(self.sees(bucket), || format!("a right in bucket {bucket}")),
+            Request::PutConsumer(..) | Request::DeleteConsumer(_) if !self.is_admin => {
+                return Ok(Request::Limited(Box::new((self.clone(), request))));
+            }
+            // `show` leaves out what the client may not see.
+            Request::ListBuckets | Request::ListConsumers | Request::GetConsumer(_) => Ok(()),
+            // Client libraries need these to find the owners of keys.
+            Request::Cluster | Request::Ring | Request::Regions | Request::Ready => Ok(()),
+            Request::Replication | Request::Traffic | Request::RingChanges | Request::RingChange(_) => {
+                self.need_monitor()
+            }
+            Request::PutConsumer(..)
+            | Request::DeleteConsumer(_)
+            | Request::DeclareBucket(..)
+            | Request::DropBucket(_)
+            | Request::Repair
+            | Request::PlanRing(_)
+            | Request::ChangeRing(_)
+            | Request::CancelRingChange(_)
+            | Request::Access(_)
+            | Request::Limited(_) => self.need_admin(),
+        }?;
+        Ok(request)
+    }
+
+    /// What the client may see of the answer to a request that [`Rights::permit`] has allowed.
+    pub fn show(&self, mut answer: Answer) -> Reply {
+        match &mut answer {
+            Answer::Buckets(all) => all.buckets.retain(|view| self.sees(&view.bucket)),
+            Answer::Consumers(all) => all.retain(|view| self.is_monitor || self.need_consumer(&view.consumer).is_ok()),
+            Answer::Consumer(view) if !self.is_monitor => self.need_consumer(&view.consumer)?,
+            Answer::Consumer(_)
+            | Answer::Found(_)
+            | Answer::Written(_)
+            | Answer::InSession { .. }
+            | Answer::Page(_)
+            | Answer::Changes(_)
+            | Answer::Bucket(_)
+            | Answer::Dropped
+            | Answer::Cluster(_)
+            | Answer::Ring(_)
+            | Answer::Located(_)
+            | Answer::Replication(_)
+            | Answer::Regions(_)
+            | Answer::Traffic(_)
+            | Answer::RingPlan(_)
+            | Answer::RingChange(_)
+            | Answer::RingChanges(_)
+            | Answer::Access(_)
+            | Answer::Ready { .. } => {}
+        }
+        Ok(answer)
+    }
+
+    /// A consumer belongs to all who may read its keys. The refusal does not say which these are.
+    ///
+    /// # Errors
+    /// [`Failure::Forbidden`].
+    pub fn need_consumer(&self, consumer: &Consumer) -> Result<(), Failure> {
+        need(self.allows(May::Read, &consumer.bucket, &consumer.prefix), || {
+            "the right to read all keys of the consumer".to_owned()
+        })
+    }
+
+    /// For metrics and the state of the cluster.
+    ///
+    /// # Errors
+    /// [`Failure::Forbidden`].
+    pub fn need_monitor(&self) -> Result<(), Failure> {
+        need(self.is_monitor || self.is_admin, || {
+            "the right to monitor the cluster".to_owned()
+        })
+    }
+
+    /// For changes of the cluster, its buckets and its accounts.
+    ///
+    /// # Errors
+    /// [`Failure::Forbidden`].
+    pub fn need_admin(&self) -> Result<(), Failure> {
+        need(self.is_admin, || "the rights of an administrator".to_owned())
+    }
+
+    fn need_key(&self, may: May, bucket: &Bucket, key: &[u8]) -> Result<(), Failure> {
+        need(self.allows(may, bucket, key), || {
+            format!("the right to {} this key of bucket {bucket}", may.as_str())
+        })
+    }
+
+    fn need_prefix(&self, bucket: &Bucket, prefix: &[u8]) -> Result<(), Failure> {
+        need(self.allows(May::Read, bucket, prefix), || match prefix {
+            [] => format!("the right to read all keys of bucket {bucket}, or a `prefix` that a right covers"),
+            _ => format!("the right to read all keys with this prefix in bucket {bucket}"),
+        })
+    }
+
+    /// Whether one right covers all keys that begin with `start`.
+    fn allows(&self, may: May, bucket: &Bucket, start: &[u8]) -> bool {
+        let covers = |right: &Right| right.may >= may && start.starts_with(&right.prefix);
+        self.is_admin || self.in_bucket(bucket).any(covers)
+    }
+
+    /// Whether the client may know of the bucket and its declaration.
+    fn sees(&self, bucket: &Bucket) -> bool {
+        self.is_admin || self.is_monitor || self.in_bucket(bucket).next().is_some()
+    }
+
+    fn in_bucket(&self, bucket: &Bucket) -> impl Iterator<Item = &Right> {
+        let applies = move |right: &&Right| right.bucket.as_ref().is_none_or(|own| own == bucket);
+        self.keys.iter().filter(applies)
+    }
+}
+
+fn need(is_allowed: bool, needed: impl FnOnce() -> String) -> Result<(), Failure> {
+    if is_allowed {
+        Ok(())
+    } else {
+        Err(Failure::Forbidden { needed: needed() })
+    }
+}

@@ -1,0 +1,257 @@
+//! Accounts as JSON. The answer to a GET is also a valid PUT.
+//!
+//! Tokens are made here, and shown once. The node gets only their hashes.
+
+use std::{num::NonZeroU64, rc::Rc};
+
+use annulus_coordinator::{
+    AccessAnswer, AccessChanged, AccessRequest, AccountLimits, AccountName, AccountSettings, AccountView, Answer,
+    Failure, May, Request, Right, Rights,
+};
+use annulus_ring::{Bucket, MAX_KEY_BYTES};
+use annulus_security::Token;
+use http::{HeaderName, HeaderValue, StatusCode, header, request::Parts};
+use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde_json::Value;
+
+use super::{buckets::accept_json, consumers::Prefix, unexpected};
+use crate::{
+    body::RequestBody,
+    conditions::{self, WriteCondition},
+    expiry,
+    parameters::{self, invalid},
+    problem::{CONDITION_FAILED, Handled, INVALID_BUCKET, INVALID_HEADER, INVALID_JSON, Problem, json_bytes},
+    response::{self, Body, Response},
+    state::{Connection, Service},
+    target::Verb,
+};
+
+/// Names the members that have not confirmed a change.
+const UNREACHED: HeaderName = HeaderName::from_static("annulus-unreached");
+
+/// Stands for all buckets in a right.
+const ALL_BUCKETS: &str = "*";
+
+/// `GET /v1/accounts`.
+pub(crate) async fn all<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
+    #[derive(Serialize)]
+    struct Accounts<'v> {
+        accounts: Vec<AccountJson<'v>>,
+    }
+    parameters::none(head.uri.query())?;
+    let AccessAnswer::Accounts(views) = ask(connection, AccessRequest::List).await? else {
+        return Err(unexpected());
+    };
+    let accounts = views.iter().map(|view| AccountJson::new(view, None)).collect();
+    Ok(response::json(StatusCode::OK, &Accounts { accounts }))
+}
+
+/// `PUT`, `POST`, `GET` and `DELETE /v1/accounts/{name}`.
+pub(crate) async fn one<S: Service>(
+    connection: &Rc<Connection<S>>,
+    name: AccountName,
+    verb: Verb,
+    head: Parts,
+    body: RequestBody,
+) -> Handled {
+    if verb == Verb::Post {
+        let [op] = parameters::parse(head.uri.query(), ["op"])?;
+        if op.as_deref() != Some(b"token") {
+            return Err(invalid(
+                "op",
+                "POST to an account needs `op=token`, which gives it a new token",
+            ));
+        }
+    } else {
+        parameters::none(head.uri.query())?;
+    }
+    let token = Token::random();
+    let request = match verb {
+        Verb::Put => {
+            accept_json(&head.headers)?;
+            let WriteCondition::Node(condition) = conditions::of_write(&head.headers)? else {
+                let detail = "if-unmodified-since: an account has no date; use If-Match";
+                return Err(INVALID_HEADER.because(detail).fact("header", "if-unmodified-since"));
+            };
+            AccessRequest::Put {
+                settings: parse(&name, &connection.read_document(body).await?)?,
+                name,
+                token: token.hash(),
+                condition,
+            }
+        }
+        Verb::Post => AccessRequest::ReplaceToken(name, token.hash()),
+        Verb::Delete => AccessRequest::Remove(name),
+        _ => AccessRequest::Get(name),
+    };
+    match ask(connection, request).await? {
+        AccessAnswer::Account(view) => Ok(respond(&view, None)),
+        AccessAnswer::Changed(change) => Ok(changed(&change, Some(&token))),
+        _ => Err(unexpected()),
+    }
+}
+
+pub(super) async fn ask<S: Service>(
+    connection: &Rc<Connection<S>>,
+    request: AccessRequest,
+) -> Result<AccessAnswer, Problem> {
+    match connection.ask(Request::Access(Box::new(request))).await {
+        Ok(Answer::Access(answer)) => Ok(*answer),
+        Ok(_) => Err(unexpected()),
+        Err(Failure::ConditionFailed { etag: None, .. }) => Err(CONDITION_FAILED.because("the account does not exist")),
+        Err(Failure::ConditionFailed { etag: Some(etag), .. }) => Err(CONDITION_FAILED
+            .because("the account exists already, or somebody has changed it; nothing was changed")
+            .header(header::ETAG, response::etag(etag))),
+        Err(failure) => Err(failure.into()),
+    }
+}
+
+/// The response to a change. It has `offered` if that has become the account's token.
+pub(super) fn changed(change: &AccessChanged, offered: Option<&Token>) -> Response {
+    let mut response = match &change.account {
+        Some((view, hash)) => respond(view, offered.filter(|token| token.hash() == *hash)),
+        None => response::new(StatusCode::NO_CONTENT, Body::empty()),
+    };
+    if let Ok(names) = HeaderValue::try_from(change.unreached.join(", "))
+        && !names.is_empty()
+    {
+        response.headers_mut().insert(UNREACHED, names);
+    }
+    response
+}
+
+fn respond(view: &AccountView, token: Option<&Token>) -> Response {
+    let mut response = response::json(StatusCode::OK, &AccountJson::new(view, token));
+    response.headers_mut().extend([
+        (header::ETAG, response::etag(view.etag)),
+        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
+    ]);
+    response
+}
+
+/// The body of a PUT. A member that is `null` counts as absent.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Given {
+    account: Option<String>,
+    rights: Option<Vec<GivenRight>>,
+    admin: Option<bool>,
+    monitor: Option<bool>,
+    limits: Option<LimitsJson>,
+    expires: Option<String>,
+    // GET returns this, so PUT must accept it.
+    #[serde(rename = "expired")]
+    _expired: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GivenRight {
+    bucket: String,
+    #[serde(default)]
+    prefix: Prefix,
+    may: String,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct LimitsJson {
+    requests: Option<NonZeroU64>,
+    bytes: Option<NonZeroU64>,
+    connections: Option<NonZeroU64>,
+}
+
+fn parse(name: &AccountName, body: &[u8]) -> Result<AccountSettings, Problem> {
+    // serde would also take a list for the members, in their order.
+    if body.trim_ascii_start().starts_with(b"[") {
+        return Err(INVALID_JSON.because("the body must be a JSON object that describes an account"));
+    }
+    let given: Given = serde_json::from_slice(body)
+        .map_err(|error| INVALID_JSON.because(format!("the body must describe an account: {error}")))?;
+    if given.account.is_some_and(|given| given != name.as_str()) {
+        return Err(invalid("account", "it must be the account in the path"));
+    }
+    let (keys, limits) = (given.rights.into_iter().flatten(), given.limits.unwrap_or_default());
+    Ok(AccountSettings {
+        rights: Rights {
+            keys: keys.map(parse_right).collect::<Result<_, _>>()?,
+            is_monitor: given.monitor.unwrap_or(false),
+            is_admin: given.admin.unwrap_or(false),
+        },
+        limits: AccountLimits {
+            requests: limits.requests,
+            bytes: limits.bytes,
+            connections: limits.connections,
+        },
+        expires: given.expires.as_deref().map(expiry::time).transpose()?,
+    })
+}
+
+fn parse_right(given: GivenRight) -> Result<Right, Problem> {
+    let bucket = (given.bucket != ALL_BUCKETS).then(|| Bucket::parse(&given.bucket));
+    let bucket = bucket.transpose().map_err(|error| {
+        let detail = format!("{error}; a right names one bucket, or `*` for all");
+        INVALID_BUCKET.because(detail).fact("bucket", given.bucket)
+    })?;
+    let prefix = given.prefix.into_bytes()?;
+    if prefix.len() > MAX_KEY_BYTES {
+        return Err(invalid(
+            "prefix",
+            &format!("no key has more than {MAX_KEY_BYTES} bytes"),
+        ));
+    }
+    let may = [May::Read, May::Write]
+        .into_iter()
+        .find(|may| may.as_str() == given.may);
+    let may = may.ok_or_else(|| invalid("may", "it must be `read` or `write`, which includes reading"))?;
+    Ok(Right { bucket, prefix, may })
+}
+
+#[derive(Serialize)]
+struct AccountJson<'v> {
+    account: &'v str,
+    rights: Vec<RightJson<'v>>,
+    admin: bool,
+    monitor: bool,
+    limits: LimitsJson,
+    expires: Option<String>,
+    expired: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<&'v str>,
+}
+
+#[derive(Serialize)]
+struct RightJson<'v> {
+    bucket: &'v str,
+    prefix: Value,
+    may: &'static str,
+}
+
+impl<'v> AccountJson<'v> {
+    fn new(view: &'v AccountView, token: Option<&'v Token>) -> Self {
+        let AccountSettings {
+            rights,
+            limits,
+            expires,
+        } = &view.settings;
+        let right = |right: &'v Right| RightJson {
+            bucket: right.bucket.as_ref().map_or(ALL_BUCKETS, Bucket::as_str),
+            prefix: json_bytes(&right.prefix),
+            may: right.may.as_str(),
+        };
+        Self {
+            account: view.name.as_str(),
+            rights: rights.keys.iter().map(right).collect(),
+            admin: rights.is_admin,
+            monitor: rights.is_monitor,
+            limits: LimitsJson {
+                requests: limits.requests,
+                bytes: limits.bytes,
+                connections: limits.connections,
+            },
+            expires: expires.map(response::time),
+            expired: view.is_expired,
+            token: token.map(Token::reveal),
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! Counts how much of this node each account uses, and limits it.
+
+use std::{
+    collections::BTreeMap,
+    num::NonZeroU64,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use annulus_coordinator::{AccountLimits, AccountName};
+use annulus_metrics::Text;
+
+/// The use of all accounts that have sent a request to this node.
+#[derive(Debug, Default)]
+pub(crate) struct Shares {
+    accounts: Mutex<BTreeMap<AccountName, Arc<Share>>>,
+    /// Requests of accounts that the node is working on.
+    working: AtomicU64,
+    /// Accounts that have such requests.
+    busy: AtomicU64,
+}
+
+/// The use of one account.
+#[derive(Debug)]
+pub(crate) struct Share {
+    name: AccountName,
+    connections: AtomicU64,
+    working: AtomicU64,
+    requests: AtomicU64,
+    bytes: AtomicU64,
+    limited: AtomicU64,
+    debts: Mutex<Debts>,
+}
+
+/// What an account has used, less what its limits have allowed since. It may owe as much as they allow in one second.
+#[derive(Debug)]
+struct Debts {
+    at: Instant,
+    requests: f64,
+    bytes: f64,
+}
+
+/// A limit that an account has reached, and how long it must wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Reached {
+    pub(crate) what: &'static str,
+    pub(crate) limit: NonZeroU64,
+    pub(crate) wait: Duration,
+}
+
+/// Counts a connection for an account, until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Seat(pub(crate) Arc<Share>);
+
+/// Counts a request that the node is working on, until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Working<'a>(&'a Shares, &'a Share);
+
+impl Shares {
+    /// Counts a connection, unless the account has too many.
+    pub(crate) fn seat(&self, name: &AccountName, limits: AccountLimits) -> Result<Seat, Reached> {
+        let mut accounts = lock(&self.accounts);
+        let share = accounts.entry(name.clone()).or_insert_with(|| Share::new(name));
+        let seat = Seat(Arc::clone(share));
+        seat.0.connections.fetch_add(1, Relaxed);
+        seat.check(limits).map(|()| seat)
+    }
+
+    pub(crate) fn begin<'a>(&'a self, share: &'a Share) -> Working<'a> {
+        self.working.fetch_add(1, Relaxed);
+        if share.working.fetch_add(1, Relaxed) == 0 {
+            self.busy.fetch_add(1, Relaxed);
+        }
+        Working(self, share)
+    }
+
+    /// Whether the account has fewer requests in progress than its equal part. An overloaded node refuses only the others.
+    pub(crate) fn is_modest(&self, share: &Share) -> bool {
+        let parts = self.busy.load(Relaxed).saturating_add(1);
+        share.working.load(Relaxed).saturating_mul(parts) < self.working.load(Relaxed)
+    }
+
+    pub(crate) fn render(&self) -> String {
+        let accounts = lock(&self.accounts);
+        let mut text = Text::default();
+        type Count = fn(&Share) -> &AtomicU64;
+        let counters: [(&str, &str, Count); 3] = [
+            ("account_requests_total", "Requests of an account.", |share| {
+                &share.requests
+            }),
+            (
+                "account_bytes_total",
+                "Bytes received from and sent to an account.",
+                |share| &share.bytes,
+            ),
+            (
+                "account_limited_total",
+                "Requests that the limits of an account have refused or delayed.",
+                |share| &share.limited,
+            ),
+        ];
+        for (name, help, count) in counters {
+            let mut samples = text.counter(name, help);
+            for (account, share) in &*accounts {
+                samples.labelled(&[("account", account.as_str())], count(share).load(Relaxed));
+            }
+        }
+        let mut samples = text.gauge("account_connections", "Open connections of an account.");
+        for (account, share) in &*accounts {
+            samples.labelled(&[("account", account.as_str())], share.connections.load(Relaxed));
+        }
+        text.finish()
+    }
+}
+
+impl Share {
+    fn new(name: &AccountName) -> Arc<Share> {
+        Arc::new(Share {
+            name: name.clone(),
+            connections: AtomicU64::new(0),
+            working: AtomicU64::new(0),
+            requests: AtomicU64::new(0),
+            bytes: AtomicU64::new(0),
+            limited: AtomicU64::new(0),
+            debts: Mutex::new(Debts {
+                at: Instant::now(),
+                requests: 0.0,
+                bytes: 0.0,
+            }),
+        })
+    }
+
+    /// Counts bytes after they were transferred. Only later requests wait for them.
+    pub(crate) fn add_bytes(&self, bytes: u64) {
+        self.bytes.fetch_add(bytes, Relaxed);
+        lock(&self.debts).bytes += bytes as f64;
+    }
+
+    /// Counts a request, unless the account must wait.
+    pub(crate) fn take_request(&self, limits: AccountLimits, now: Instant) -> Result<(), Reached> {
+        let taken = lock(&self.debts).take_request(limits, now);
+        let count = if taken.is_ok() { &self.requests } else { &self.limited };
+        count.fetch_add(1, Relaxed);
+        taken
+    }
+}
+
+impl Debts {
+    fn take_request(&mut self, limits: AccountLimits, now: Instant) -> Result<(), Reached> {
+        let seconds = now.saturating_duration_since(self.at).as_secs_f64();
+        self.at = self.at.max(now);
+        let pay = |debt: &mut f64, limit: Option<NonZeroU64>, more: f64, what| {
+            *debt = limit.map_or(0.0, |limit| (*debt - seconds * limit.get() as f64).max(0.0));
+            let limit = limit?;
+            let too_much = (*debt + more) / limit.get() as f64 - 1.0;
+            let wait = Duration::try_from_secs_f64(too_much)
+                .ok()
+                .filter(|wait| !wait.is_zero())?;
+            Some(Reached { what, limit, wait })
+        };
+        let requests = pay(&mut self.requests, limits.requests, 1.0, "requests per second");
+        let bytes = pay(&mut self.bytes, limits.bytes, 0.0, "bytes per second");
+        if let Some(reached) = requests.into_iter().chain(bytes).max_by_key(|reached| reached.wait) {
+            return Err(reached);
+        }
+        self.requests += 1.0;
+        Ok(())
+    }
+}
+
+impl Seat {
+    pub(crate) fn is_of(&self, name: &AccountName) -> bool {
+        self.0.name == *name
+    }
+
+    /// Fails if the account has too many connections. Its limit may have been lowered.
+    pub(crate) fn check(&self, limits: AccountLimits) -> Result<(), Reached> {
+        match limits.connections {
+            Some(limit) if self.0.connections.load(Relaxed) > limit.get() => {
+                self.0.limited.fetch_add(1, Relaxed);
+                Err(Reached {
+                    what: "connections",
+                    limit,
+                    wait: Duration::from_secs(1),
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        self.0.connections.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Drop for Working<'_> {
+    fn drop(&mut self) {
+        self.0.working.fetch_sub(1, Relaxed);
+        if self.1.working.fetch_sub(1, Relaxed) == 1 {
+            self.0.busy.fetch_sub(1, Relaxed);
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn name(text: &str) -> AccountName {
+        AccountName::parse(text).expect("a valid name")
+    }
+
+    proptest! {
+        #[test]
+        fn an_account_gets_its_rate_and_one_second_more(rate in 1..500u64, pauses in prop::collection::vec(0..20u64, 1..2000)) {
+            let limits = AccountLimits { requests: NonZeroU64::new(rate), ..AccountLimits::default() };
+            let (share, began) = (Share::new(&name("a")), Instant::now());
+            let (mut millis, mut taken) = (0, 0);
+            for pause in pauses {
+                millis += pause;
+                match share.take_request(limits, began + Duration::from_millis(millis)) {
+                    Ok(()) => taken += 1,
+                    Err(reached) => prop_assert!(taken >= rate && reached.wait <= Duration::from_secs(1)),
+                }
+                prop_assert!(taken * 1000 <= rate * (millis + 1000));
+            }
+        }
+    }
+
+    #[test]
+    fn a_higher_limit_shortens_the_wait_for_bytes_that_were_sent() {
+        let limit = |bytes| AccountLimits {
+            bytes: NonZeroU64::new(bytes),
+            ..AccountLimits::default()
+        };
+        let (share, now) = (Share::new(&name("a")), Instant::now());
+        assert_eq!(share.take_request(limit(1), now), Ok(()));
+        share.add_bytes(1001);
+        let wait = |bytes| {
+            share
+                .take_request(limit(bytes), now)
+                .map_err(|reached| reached.wait.as_secs())
+        };
+        assert_eq!((wait(1), wait(100), wait(1001)), (Err(1000), Err(9), Ok(())));
+    }
+
+    #[test]
+    fn only_accounts_with_less_than_their_part_are_modest() {
+        let shares = Shares::default();
+        let (greedy, modest) = (Share::new(&name("greedy")), Share::new(&name("modest")));
+        let many: Vec<_> = (0..300).map(|_| shares.begin(&greedy)).collect();
+        assert!(!shares.is_modest(&greedy) && shares.is_modest(&modest));
+        let few: Vec<_> = (0..20).map(|_| shares.begin(&modest)).collect();
+        assert!(!shares.is_modest(&greedy) && shares.is_modest(&modest));
+        drop(many);
+        assert!(shares.is_modest(&greedy) && !shares.is_modest(&modest));
+        drop(few);
+    }
+}

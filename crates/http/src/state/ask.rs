@@ -1,0 +1,325 @@
+//! The only way from a route to the node. It checks the client's rights and limits each time: also for each line of a batch, and for each
+//! page of a feed.
+
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use annulus_coordinator::{AccountView, Failure, Outcome, Reply, Request};
+use annulus_security::{Actor, Audit, AuditEvent, Port};
+use bytes::Bytes;
+use http::request::Parts;
+use serde_json::Value;
+
+use super::{Connection, Service};
+use crate::{
+    body::RequestBody,
+    caller::Identity,
+    limits::MAX_DECLARATION_BYTES,
+    problem::{ACCOUNT_LIMIT, Problem},
+    route::LONGEST_SILENCE,
+    shares::{Reached, Seat, Share},
+    text,
+};
+
+/// A client whose credentials are refused again on the same connection waits this long for the answer. So it cannot keep the node busy.
+const REFUSAL_DELAY: Duration = Duration::from_millis(100);
+
+/// A batch or feed that waits for its account's limits looks at them again after this time. They may have been raised.
+const LONGEST_WAIT: Duration = Duration::from_millis(500);
+
+/// The audit log shows at most this much of a path.
+const SHOWN_BYTES: usize = 200;
+
+/// What the checks remember about one connection.
+#[derive(Debug, Default)]
+pub(super) struct Checks {
+    /// The account that the connection counts for.
+    seat: RefCell<Option<Seat>>,
+    /// Whether the next call is the first of its request, which was counted when it arrived.
+    is_counted: Cell<bool>,
+    was_refused: Cell<bool>,
+    /// How long to read nothing from a client that has reached a limit.
+    silence: Cell<Option<Duration>>,
+    /// For the audit log: the method and path of the present request, unless it is about keys.
+    line: RefCell<Option<String>>,
+    /// For the audit log: its body.
+    document: RefCell<Option<Bytes>>,
+}
+
+impl<S: Service> Connection<S> {
+    /// Refuses a request without valid credentials, or beyond the limits of its account.
+    pub(crate) async fn admit(&self, head: &Parts) -> Result<(), Problem> {
+        let identity = match self.identify() {
+            Ok(identity) => identity,
+            Err(failure) => return Err(self.turn_away(head, failure.into()).await),
+        };
+        self.activity.note_known();
+        let Some(account) = identity.account() else {
+            self.leave_seat();
+            return Ok(());
+        };
+        let share = self.take_seat(account).inspect_err(|_| self.activity.cut_short());
+        let taken = share.and_then(|share| self.take_request(&share, account));
+        self.checks.is_counted.set(taken.is_ok());
+        taken.map_err(|Reached { what, limit, wait }| {
+            self.checks.silence.set(Some(wait.min(LONGEST_SILENCE)));
+            let name = &account.name;
+            ACCOUNT_LIMIT
+                .because(format!(
+                    "account {name} may have {limit} {what} at each node; nothing was done"
+                ))
+                .fact("limit", limit.get())
+                .fact("outcome", "none")
+                .retry_after(wait)
+        })
+    }
+
+    /// Reads nothing more from a client that [`Connection::admit`] has told to wait. Call this after the body of its request.
+    pub(crate) fn keep_waiting(&self) {
+        if let Some(silence) = self.checks.silence.take() {
+            // If a refused request counted, it could be the reason to refuse each later attempt.
+            self.activity.take_received();
+            self.activity.pause(silence);
+        }
+    }
+
+    /// Logs that a request was refused for its credentials.
+    pub(crate) async fn turn_away(&self, head: &Parts, problem: Problem) -> Problem {
+        if !problem.is_likely_to_pass() {
+            self.log_refusal(Some(line(head)), problem.detail().to_owned());
+            if self.checks.was_refused.replace(true) {
+                tokio::time::sleep(REFUSAL_DELAY).await;
+            }
+        }
+        problem
+    }
+
+    pub(crate) fn identify(&self) -> Result<Identity, Failure> {
+        self.caller.identify(&self.server.security)
+    }
+
+    /// Notes a request that is not about keys, for the audit log.
+    pub(crate) fn note_request(&self, head: Option<&Parts>) {
+        self.checks.line.replace(head.map(line));
+        self.checks.document.take();
+    }
+
+    /// Reads the JSON body of a request that is not about keys, and notes it for the audit log.
+    pub(crate) async fn read_document(&self, body: RequestBody) -> Result<Bytes, Problem> {
+        let (body, _held) = body.read(MAX_DECLARATION_BYTES, &self.server.gate).await?;
+        let document = body.slice_ref(text::json(&body)?);
+        self.checks.document.replace(Some(document.clone()));
+        Ok(document)
+    }
+
+    /// Whether the node has too much to do, and this client is among those that cause it.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        let is_modest = |seat: &Seat| self.server.shares.is_modest(&seat.0);
+        self.server.service.is_overloaded() && !self.checks.seat.borrow().as_ref().is_some_and(is_modest)
+    }
+
+    /// Passes a request to the node, if the client may send it.
+    pub(crate) fn ask(self: &Rc<Self>, request: Request) -> impl Future<Output = Reply> + 'static {
+        // Boxed, so that nodes without accounts do not pay for the size of the checks.
+        let way = if self.caller.is_anybody() && !changes_cluster(&request) {
+            Ok(self.server.service.call(request))
+        } else {
+            Err(Box::pin(Rc::clone(self).check_and_ask(request)))
+        };
+        async move {
+            match way {
+                Ok(direct) => direct.await,
+                Err(checked) => checked.await,
+            }
+        }
+    }
+
+    async fn check_and_ask(self: Rc<Self>, request: Request) -> Reply {
+        let reply = self.ask_within_rights(request).await;
+        if let Err(failure @ (Failure::Forbidden { .. } | Failure::Unauthenticated { .. })) = &reply {
+            self.log_refusal(self.checks.line.borrow().clone(), failure.to_string());
+        }
+        reply
+    }
+
+    async fn ask_within_rights(&self, request: Request) -> Reply {
+        let identity = self.wait_for_limits().await?;
+        let (rights, service) = (identity.rights(), &self.server.service);
+        let answer = match rights.permit(request)? {
+            Request::Changes(request) if !request.wait.is_zero() => {
+                let may_go_on = || {
+                    self.identify()?
+                        .rights()
+                        .permit(Request::Changes(request.clone()))
+                        .map(drop)
+                };
+                tokio::select! {
+                    biased;
+                    refusal = self.server.security.until_refused(may_go_on) => Err(refusal),
+                    reply = service.call(Request::Changes(request.clone())) => reply,
+                }
+            }
+            request if changes_cluster(&request) => {
+                let mut change = self.begin_change();
+                let reply = service.call(request).await;
+                change.reply = Some(reply.as_ref().map(drop).map_err(Failure::clone));
+                reply
+            }
+            request => {
+                let share = self.share();
+                let _working = share.as_ref().map(|share| self.server.shares.begin(share));
+                service.call(request).await
+            }
+        };
+        rights.show(answer?)
+    }
+
+    /// A batch or feed cannot be refused as a whole any more, so it is slowed down.
+    async fn wait_for_limits(&self) -> Result<Identity, Failure> {
+        loop {
+            let identity = self.identify()?;
+            let (Some(account), Some(share)) = (identity.account(), self.share()) else {
+                return Ok(identity);
+            };
+            share.add_bytes(self.activity.take_received());
+            if self.checks.is_counted.take() {
+                return Ok(identity);
+            }
+            match self.take_request(&share, account) {
+                Ok(()) => return Ok(identity),
+                Err(reached) => tokio::time::sleep(reached.wait.min(LONGEST_WAIT)).await,
+            }
+        }
+    }
+
+    /// Whether the node is ready. Everybody may ask.
+    pub(crate) async fn readiness(&self) -> Reply {
+        self.server.service.call(Request::Ready).await
+    }
+
+    /// Fails unless the client may see metrics and the state of this node.
+    pub(crate) fn need_monitor(&self) -> Result<(), Failure> {
+        let checked = self.identify()?.rights().need_monitor();
+        checked.inspect_err(|failure| self.log_refusal(self.checks.line.borrow().clone(), failure.to_string()))
+    }
+
+    /// The metrics of the node, if the client may see them.
+    pub(crate) async fn metrics(&self) -> Result<String, Failure> {
+        self.need_monitor()?;
+        Ok(self.server.service.metrics().await)
+    }
+
+    fn take_seat(&self, account: &AccountView) -> Result<Arc<Share>, Reached> {
+        let limits = account.settings.limits;
+        let seat = match self.checks.seat.take() {
+            Some(seat) if seat.is_of(&account.name) => seat.check(limits).map(|()| seat)?,
+            other => {
+                self.checks.seat.replace(other);
+                self.leave_seat();
+                self.server.shares.seat(&account.name, limits)?
+            }
+        };
+        Ok(Arc::clone(&self.checks.seat.borrow_mut().insert(seat).0))
+    }
+
+    fn share(&self) -> Option<Arc<Share>> {
+        self.checks.seat.borrow().as_ref().map(|seat| Arc::clone(&seat.0))
+    }
+
+    /// What has arrived of a request counts only later, or one that is larger than the limit of a second would never be accepted.
+    fn take_request(&self, share: &Share, account: &AccountView) -> Result<(), Reached> {
+        share.add_bytes(self.activity.take_sent());
+        share.take_request(account.settings.limits, Instant::now())
+    }
+
+    pub(crate) fn log_refusal(&self, request: Option<String>, reason: String) {
+        let security = &self.server.security;
+        security.audit().record(&AuditEvent::Refused {
+            actor: self.caller.actor(security),
+            port: Port::Clients.as_str(),
+            request,
+            reason,
+        });
+    }
+
+    fn begin_change(&self) -> Change<'_> {
+        let (security, document) = (&self.server.security, self.checks.document.take());
+        Change {
+            audit: security.audit(),
+            actor: self.caller.actor(security),
+            request: self.checks.line.borrow().clone().unwrap_or_default(),
+            body: document
+                .and_then(|body| serde_json::from_slice(&body).ok())
+                .unwrap_or_default(),
+            reply: None,
+        }
+    }
+}
+
+impl<S> Connection<S> {
+    /// Counts the last bytes of the connection for its account.
+    pub(super) fn leave_seat(&self) {
+        if let Some(seat) = self.checks.seat.take() {
+            seat.0
+                .add_bytes(self.activity.take_received() + self.activity.take_sent());
+        }
+    }
+}
+
+/// A change of the cluster. It is logged when this is dropped, so a client cannot avoid the log by closing its connection.
+struct Change<'a> {
+    audit: &'a Audit,
+    actor: Actor,
+    request: String,
+    body: Value,
+    reply: Option<Result<(), Failure>>,
+}
+
+impl Drop for Change<'_> {
+    fn drop(&mut self) {
+        let outcome = match &self.reply {
+            Some(Ok(())) => "done",
+            Some(Err(failure)) if failure.outcome() == Outcome::None => "none",
+            Some(Err(_)) | None => "unknown",
+        };
+        self.audit.record(&AuditEvent::Change {
+            actor: self.actor.clone(),
+            request: std::mem::take(&mut self.request),
+            body: self.body.take(),
+            outcome,
+            error: self
+                .reply
+                .take()
+                .and_then(Result::err)
+                .map(|failure| failure.to_string()),
+        });
+    }
+}
+
+/// Whether the request belongs in the audit log.
+fn changes_cluster(request: &Request) -> bool {
+    match request {
+        Request::Access(request) => request.writes(),
+        Request::DeclareBucket(..) | Request::DropBucket(_) | Request::ChangeRing(_) | Request::CancelRingChange(_) => {
+            true
+        }
+        _ => false,
+    }
+}
+
+/// The method, and the first three parts of the path. A key or a token may follow after them, or in the query.
+fn line(head: &Parts) -> String {
+    let path = head.uri.path();
+    let parts = if path.starts_with("/v1/cluster/") { 4 } else { 3 };
+    let end = path.match_indices('/').nth(parts).map_or(path.len(), |(at, _)| at);
+    let mut line = format!("{} {}", head.method, &path[..end]);
+    let secret = line
+        .find(annulus_security::Token::PREFIX)
+        .filter(|at| line.len() - at >= annulus_security::Token::BYTES);
+    line.truncate(line.floor_char_boundary(secret.unwrap_or(SHOWN_BYTES).min(SHOWN_BYTES)));
+    line
+}

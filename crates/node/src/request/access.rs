@@ -1,0 +1,256 @@
+//! Administrators' requests about accounts and certificates. A change goes to all nodes at once, like a bucket's declaration.
+
+use std::collections::BTreeSet;
+
+use annulus_coordinator::{
+    AccessAnswer, AccessChanged, AccessRequest, AccountName, AccountSettings, AccountView, Answer, Condition, Failure,
+    Outcome, Reply, Revocation, Serial, TokenHash,
+};
+use annulus_protocol::{ACCESS_SINCE, AccessRecord, Account, AccountRecord, Edit, Message};
+use annulus_ring::{NodeId, Topology};
+use rand::RngExt;
+
+use crate::core::Core;
+use crate::core::access::account_view;
+use crate::core::durable::Completion;
+use crate::request::Requests;
+use crate::request::bucket::Declaration;
+use crate::request::task::Requester;
+
+/// No account is added or grows while all records together are larger than this. Every node keeps them in memory, and stores all with each
+/// change. An account with one right takes about 130 bytes, and a removed one 30.
+const MAX_BYTES: usize = 4 << 20;
+
+/// Most revoked certificates. They have a limit of their own, so that accounts cannot prevent a revocation.
+const MAX_REVOKED: usize = 16_384;
+
+/// A change of an account, or a revocation.
+#[derive(Clone, Debug)]
+pub(crate) struct AccessChange {
+    /// The record after the change.
+    pub(crate) record: AccessRecord,
+    /// What the change has written. `None` if it ends something.
+    edit: Option<Edit>,
+}
+
+impl Requests {
+    pub(crate) fn on_access(&mut self, core: &mut Core, requester: Requester, request: AccessRequest) {
+        // An overloaded node still takes these: revoking an account may be what ends the overload.
+        if let Err(failure) = core.readiness() {
+            return self.reply(core, requester, Err(failure));
+        }
+        let change = match request {
+            AccessRequest::Put {
+                name,
+                settings,
+                token,
+                condition,
+            } => core.put_account(name, settings, token, condition.as_ref()),
+            AccessRequest::ReplaceToken(name, token) => core.replace_token(&name, token),
+            AccessRequest::Remove(name) => core.remove_account(&name),
+            AccessRequest::Revoke(serial) => core.revoke(serial),
+            AccessRequest::Get(name) => {
+                let view = core.view_of_account(&name).ok_or_else(|| no_such_account(&name));
+                return self.reply(core, requester, view.map(AccessAnswer::Account).map(answer));
+            }
+            AccessRequest::List => {
+                let names = core.access.accounts().map(|record| &record.name);
+                let views = names.filter_map(|name| core.view_of_account(name)).collect();
+                return self.reply(core, requester, Ok(answer(AccessAnswer::Accounts(views))));
+            }
+            AccessRequest::Revocations => {
+                let all = AccessAnswer::Revocations(core.access.revocations().collect());
+                return self.reply(core, requester, Ok(answer(all)));
+            }
+        };
+        match core.check_all_know_accounts().and(change) {
+            Ok(change) => {
+                core.tell_nodes_outside_the_ring(&change.record);
+                self.declare(core, requester, Declaration::Access(change));
+            }
+            Err(failure) => self.reply(core, requester, Err(failure)),
+        }
+    }
+}
+
+impl Core {
+    fn put_account(
+        &mut self,
+        name: AccountName,
+        settings: AccountSettings,
+        token: TokenHash,
+        condition: Option<&Condition>,
+    ) -> Result<AccessChange, Failure> {
+        let etag = self.view_of_account(&name).map(|view| view.etag);
+        let holds = match condition {
+            None => true,
+            Some(Condition::Absent) => etag.is_none(),
+            Some(Condition::Exists) => etag.is_some(),
+            Some(Condition::Match(etags)) => etag.is_some_and(|etag| etags.contains(&etag)),
+        };
+        if !holds {
+            return Err(Failure::ConditionFailed { etag, region: None });
+        }
+        self.check_majority_is_reachable()?;
+        let known = self.access.account(&name).cloned();
+        let edit = self.edit_of(known.as_ref());
+        let (created, token) = match &known {
+            Some(AccountRecord {
+                created,
+                account: Some(account),
+                ..
+            }) => (*created, account.token),
+            _ => (edit, (edit, token)),
+        };
+        let settings = (edit, settings);
+        let record = AccessRecord::Account(AccountRecord {
+            name,
+            created,
+            account: Some(Account { settings, token }),
+        });
+        let before = known.map_or(0, |known| size(&AccessRecord::Account(known)));
+        if size(&record) > before && self.access.bytes() - before + size(&record) > MAX_BYTES {
+            let detail = format!(
+                "all accounts together may have {MAX_BYTES} bytes; remove accounts or rights that are not needed"
+            );
+            return Err(Failure::LimitReached { detail });
+        }
+        let edit = Some(edit);
+        Ok(AccessChange { record, edit })
+    }
+
+    fn replace_token(&mut self, name: &AccountName, token: TokenHash) -> Result<AccessChange, Failure> {
+        let mut record = self.existing_account(name)?;
+        self.check_majority_is_reachable()?;
+        let edit = self.edit_of(Some(&record));
+        if let Some(account) = &mut record.account {
+            account.token = (edit, token);
+        }
+        Ok(AccessChange {
+            record: AccessRecord::Account(record),
+            edit: Some(edit),
+        })
+    }
+
+    fn remove_account(&self, name: &AccountName) -> Result<AccessChange, Failure> {
+        let record = AccessRecord::Account(AccountRecord {
+            account: None,
+            ..self.existing_account(name)?
+        });
+        Ok(AccessChange { record, edit: None })
+    }
+
+    fn revoke(&self, serial: Serial) -> Result<AccessChange, Failure> {
+        if self.access.revocations().len() >= MAX_REVOKED {
+            let detail = format!("{MAX_REVOKED} certificates are revoked, which is the limit; replace the authority");
+            return Err(Failure::LimitReached { detail });
+        }
+        let at_ms = self.now.wall_millis;
+        let record = AccessRecord::Revoked(Revocation { serial, at_ms });
+        Ok(AccessChange { record, edit: None })
+    }
+
+    fn existing_account(&self, name: &AccountName) -> Result<AccountRecord, Failure> {
+        let record = self.access.account(name).filter(|record| record.account.is_some());
+        record.cloned().ok_or_else(|| no_such_account(name))
+    }
+
+    fn view_of_account(&self, name: &AccountName) -> Option<AccountView> {
+        let account = self.access.account(name)?.account.as_ref()?;
+        Some(account_view(name, account, self.now.wall_millis))
+    }
+
+    /// A change that wins over all in the known record.
+    fn edit_of(&mut self, known: Option<&AccountRecord>) -> Edit {
+        let latest = known.into_iter().flat_map(edits).map(|edit| edit.version).max();
+        Edit {
+            version: self.version_after(latest.unwrap_or(0)),
+            random: self.rng.random(),
+        }
+    }
+
+    fn check_all_know_accounts(&self) -> Result<(), Failure> {
+        if self.has_older_peers() {
+            let reason = "accounts and revocations need this version on all nodes; upgrade the others first".to_owned();
+            return Err(Failure::NotReady { reason });
+        }
+        Ok(())
+    }
+
+    /// A node that is cut off ends accounts and certificates, but changes nothing else. Its change would surprise everybody when it returns.
+    fn check_majority_is_reachable(&self) -> Result<(), Failure> {
+        let (required, reachable) = (self.majority_to_declare(), self.reachable_peers().len() + 1);
+        if reachable >= required {
+            return Ok(());
+        }
+        Err(self.too_few_members(required, reachable, Outcome::None))
+    }
+
+    /// They serve clients too, but do not count towards a majority.
+    fn tell_nodes_outside_the_ring(&mut self, record: &AccessRecord) {
+        let in_ring = self.topology().map(Topology::members).unwrap_or_default();
+        let members = self.membership.members();
+        let all: Vec<NodeId> = members.iter().map(|state| state.record.id()).collect();
+        for node in all {
+            if node != self.me && !in_ring.contains(&node) && self.speaks(node, ACCESS_SINCE) {
+                self.send(node, Message::Access(vec![record.clone()]));
+            }
+        }
+    }
+
+    /// Stores a peer's change. If this node knows more about the account, it says so first. So the peer finds out whether its change has lost
+    /// to another one.
+    pub(crate) fn on_declare_access(&mut self, peer: NodeId, request: u64, record: AccessRecord) {
+        self.merge_access([record.clone()]);
+        if let AccessRecord::Account(theirs) = record
+            && let Some(ours) = self.access.account(&theirs.name).filter(|ours| **ours != theirs)
+        {
+            self.send(peer, Message::Access(vec![AccessRecord::Account(ours.clone())]));
+        }
+        self.durable.after_sync(Completion::PeerDeclare { peer, request });
+    }
+
+    /// The reply after these nodes have stored the change.
+    pub(crate) fn access_reply(&self, change: &AccessChange, stored: &BTreeSet<NodeId>) -> Reply {
+        let account = match &change.record {
+            AccessRecord::Revoked(_) => None,
+            AccessRecord::Account(AccountRecord { name, .. }) => {
+                let record = self.access.account(name);
+                let account = record.and_then(|record| record.account.as_ref());
+                let holds = match (change.edit, account) {
+                    (Some(edit), Some(account)) => edit == account.settings.0 || edit == account.token.0,
+                    (edit, account) => edit.is_none() && account.is_none(),
+                };
+                if !holds {
+                    let name = name.to_string();
+                    return Err(Failure::AccountConflict { name });
+                }
+                account.map(|account| (account_view(name, account, self.now.wall_millis), account.token.1))
+            }
+        };
+        let members = self.topology().map(Topology::members).unwrap_or_default();
+        let unreached = members.into_iter().filter(|member| !stored.contains(member));
+        let mut unreached: Vec<String> = unreached.map(|member| self.name_of(member)).collect();
+        unreached.sort_unstable();
+        Ok(answer(AccessAnswer::Changed(AccessChanged { account, unreached })))
+    }
+}
+
+/// All changes that have made the record.
+pub(crate) fn edits(record: &AccountRecord) -> impl Iterator<Item = Edit> {
+    let parts = record.account.iter();
+    let parts = parts.flat_map(|account| [account.settings.0, account.token.0]);
+    parts.chain([record.created])
+}
+
+fn size(record: &AccessRecord) -> usize {
+    crate::core::records::encoded(|out| record.encode(out)).len()
+}
+
+fn answer(answer: AccessAnswer) -> Answer {
+    Answer::Access(Box::new(answer))
+}
+
+fn no_such_account(name: &AccountName) -> Failure {
+    Failure::NoSuchAccount { name: name.to_string() }
+}

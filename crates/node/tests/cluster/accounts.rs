@@ -1,0 +1,268 @@
+//! All nodes agree on the accounts, and nothing that has ended comes back.
+
+use std::num::NonZeroU64;
+
+use annulus_coordinator::{
+    AccessAnswer, AccessChanged, AccessRequest, AccountName, AccountSettings, Answer, ConsumerName, ConsumerSpec,
+    Failure, May, Outcome, Reply, Request, Right, Rights, Serial, TokenHash,
+};
+use annulus_ring::NodeId;
+
+use crate::testbed::{SECOND, World, YEAR_MILLIS, bucket, id};
+
+fn name(text: &str) -> AccountName {
+    AccountName::parse(text).unwrap()
+}
+
+fn access(request: AccessRequest) -> Request {
+    Request::Access(Box::new(request))
+}
+
+/// Tokens and settings are told apart by small numbers.
+pub(crate) fn put_request(account: &str, token: u8, number: u64) -> Request {
+    let mut settings = AccountSettings::default();
+    settings.limits.requests = NonZeroU64::new(number);
+    access(AccessRequest::Put {
+        name: name(account),
+        settings,
+        token: TokenHash([token; 32]),
+        condition: None,
+    })
+}
+
+fn new_token(token: u8) -> Request {
+    access(AccessRequest::ReplaceToken(name("a"), TokenHash([token; 32])))
+}
+
+fn removal() -> Request {
+    access(AccessRequest::Remove(name("a")))
+}
+
+fn changed(reply: Reply) -> AccessChanged {
+    match reply {
+        Ok(Answer::Access(answer)) => match *answer {
+            AccessAnswer::Changed(change) => change,
+            other => panic!("{other:?}"),
+        },
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The tokens that a node accepts, with the numbers of their settings.
+fn accepted(world: &World, node: NodeId) -> Vec<(u8, u64)> {
+    let access = world.node(node).access();
+    let valid = access
+        .accounts
+        .iter()
+        .filter(|(_, view)| access.is_current && !view.is_expired);
+    let number = |settings: &AccountSettings| settings.limits.requests.map_or(0, NonZeroU64::get);
+    valid
+        .map(|(token, view)| (token.0[0], number(&view.settings)))
+        .collect()
+}
+
+#[track_caller]
+fn assert_all_accept(world: &World, expected: &[(u8, u64)]) {
+    for node in world.nodes() {
+        assert_eq!(accepted(world, node), expected, "at {node}");
+    }
+}
+
+/// n1 and n2 each take a request before they hear of the other one.
+fn at_once(world: &mut World, first: Request, second: Request) -> [Reply; 2] {
+    world.is_stepwise = true;
+    let clients = [world.send(id("n1"), first), world.send(id("n2"), second)];
+    world.is_stepwise = false;
+    world.advance(SECOND);
+    clients.map(|client| world.reply(client).unwrap())
+}
+
+fn with_account() -> World {
+    let mut world = World::formed(3);
+    changed(world.ask(id("n1"), put_request("a", 1, 10)));
+    world
+}
+
+#[test]
+fn a_change_applies_at_all_nodes_when_it_is_confirmed() {
+    let mut world = World::formed(3);
+    world.join("n4");
+    world.advance(3 * SECOND);
+    for (request, expected) in [
+        (put_request("a", 1, 10), &[(1, 10)][..]),
+        (put_request("a", 2, 20), &[(1, 20)]),
+        (new_token(3), &[(3, 20)]),
+        (removal(), &[]),
+        (put_request("a", 4, 0), &[(4, 0)]),
+    ] {
+        assert_eq!(changed(world.ask(id("n2"), request)).unreached, [""; 0]);
+        assert_all_accept(&world, expected);
+    }
+}
+
+#[test]
+fn a_removal_wins_over_a_later_edit() {
+    for edit in [put_request("a", 2, 20), new_token(2)] {
+        let mut world = with_account();
+        world.ahead.insert(id("n2"), 20_000);
+        let [removed, edited] = at_once(&mut world, removal(), edit);
+        changed(removed);
+        assert!(matches!(edited, Err(Failure::AccountConflict { .. })), "{edited:?}");
+        assert_all_accept(&world, &[]);
+    }
+}
+
+#[test]
+fn an_edit_does_not_restore_a_replaced_token() {
+    let mut world = with_account();
+    world.ahead.insert(id("n2"), 20_000);
+    let replies = at_once(&mut world, new_token(2), put_request("a", 3, 20));
+    assert!(replies.iter().all(Result::is_ok), "{replies:?}");
+    assert_all_accept(&world, &[(2, 20)]);
+}
+
+#[test]
+fn of_two_administrators_who_change_the_same_thing_one_is_told() {
+    for (mut world, tokens) in [(World::formed(3), [2, 3]), (with_account(), [1, 1])] {
+        let replies = at_once(&mut world, put_request("a", 2, 20), put_request("a", 3, 30));
+        let winner = usize::from(replies[1].is_ok());
+        assert!(
+            matches!(replies[1 - winner], Err(Failure::AccountConflict { .. })),
+            "{replies:?}"
+        );
+        assert_all_accept(&world, &[(tokens[winner], [20, 30][winner])]);
+    }
+}
+
+#[test]
+fn changes_apply_in_their_order_whatever_the_clocks_show() {
+    let mut world = World::formed(3);
+    world.ahead.extend([(id("n1"), YEAR_MILLIS), (id("n2"), -YEAR_MILLIS)]);
+    world.advance(2 * SECOND);
+    changed(world.ask(id("n1"), put_request("a", 1, 10)));
+    changed(world.ask(id("n2"), new_token(2)));
+    assert_all_accept(&world, &[(2, 10)]);
+    changed(world.ask(id("n2"), removal()));
+    changed(world.ask(id("n2"), put_request("a", 3, 30)));
+    assert_all_accept(&world, &[(3, 30)]);
+}
+
+#[test]
+fn a_node_that_is_cut_off_is_named_and_follows_when_it_returns() {
+    let mut world = with_account();
+    world.cut(id("n1"), id("n3"));
+    world.cut(id("n2"), id("n3"));
+    assert_eq!(changed(world.ask(id("n1"), removal())).unreached, ["n3"]);
+    assert_eq!(accepted(&world, id("n3")), [(1, 10)]);
+    let refused = world.ask(id("n3"), put_request("b", 2, 20)).unwrap_err();
+    assert_eq!(refused.outcome(), Outcome::None);
+    let serial: Serial = "ab".parse().unwrap();
+    let alone = world.ask(id("n3"), access(AccessRequest::Revoke(serial.clone())));
+    assert_eq!(alone.unwrap_err().outcome(), Outcome::Unknown);
+    assert!(world.node(id("n3")).access().revoked.contains(&serial));
+    world.heal();
+    world.advance(SECOND);
+    assert_all_accept(&world, &[]);
+    assert!(world.node(id("n1")).access().revoked.contains(&serial));
+}
+
+#[test]
+fn a_node_that_was_down_or_has_lost_its_disk_judges_no_token_before_it_has_compared() {
+    for loses_disk in [false, true] {
+        let mut world = with_account();
+        world.kill(id("n3"));
+        if loses_disk {
+            world.wipe(id("n3"));
+        }
+        changed(world.ask(id("n1"), new_token(2)));
+        world.watch.lose = vec!["Access"];
+        world.start(id("n3"));
+        world.advance(SECOND);
+        assert!(!world.node(id("n3")).access().is_current);
+        world.watch.lose.clear();
+        world.advance(SECOND);
+        assert_all_accept(&world, &[(2, 10)]);
+    }
+}
+
+#[test]
+fn accounts_survive_a_power_loss_of_all_nodes() {
+    let mut world = with_account();
+    world.nodes().into_iter().for_each(|node| world.kill(node));
+    world.nodes().into_iter().for_each(|node| world.start(node));
+    world.advance(3 * SECOND);
+    assert_all_accept(&world, &[(1, 10)]);
+}
+
+#[test]
+fn an_account_expires_by_the_clusters_time() {
+    let mut world = World::formed(3);
+    let settings = AccountSettings {
+        expires: Some(world.time(id("n1")).wall_millis + 5000),
+        ..AccountSettings::default()
+    };
+    let request = AccessRequest::Put {
+        name: name("a"),
+        settings,
+        token: TokenHash([1; 32]),
+        condition: None,
+    };
+    changed(world.ask(id("n1"), access(request)));
+    world.ahead.insert(id("n2"), YEAR_MILLIS);
+    world.advance(3 * SECOND);
+    assert_all_accept(&world, &[(1, 0)]);
+    world.ahead.insert(id("n2"), -YEAR_MILLIS);
+    world.advance(3 * SECOND);
+    assert_all_accept(&world, &[]);
+}
+
+#[test]
+fn accounts_wait_for_the_upgrade_of_all_nodes() {
+    let mut world = World::with(3, |settings| {
+        if settings.name.as_str() == "n3" {
+            settings.newest_protocol = 9;
+        }
+    });
+    let refused = world.ask(id("n1"), put_request("a", 1, 10)).unwrap_err();
+    assert!(refused.to_string().contains("upgrade"), "{refused}");
+}
+
+#[test]
+fn a_consumer_can_be_changed_only_by_those_who_may_read_its_keys() {
+    let mut world = World::formed(3);
+    let rights = Rights {
+        keys: vec![Right {
+            bucket: Some(bucket()),
+            prefix: "eu/".into(),
+            may: May::Read,
+        }],
+        ..Rights::default()
+    };
+    let consumer = |text| ConsumerName::parse(text).unwrap();
+    let put = |name, prefix: Option<&'static str>| {
+        let spec = ConsumerSpec {
+            bucket: bucket(),
+            prefix: prefix.map(Into::into),
+            part: None,
+            token: None,
+        };
+        Request::PutConsumer(consumer(name), spec)
+    };
+    world.ask(id("n1"), put("theirs", Some("us/"))).unwrap();
+    for (request, is_allowed) in [
+        (put("mine", None), false),
+        (put("mine", Some("eu/de/")), true),
+        (put("mine", None), true),
+        (put("mine", Some("eu")), false),
+        (put("theirs", Some("eu/")), false),
+        (Request::DeleteConsumer(consumer("theirs")), false),
+        (Request::DeleteConsumer(consumer("mine")), true),
+    ] {
+        let reply = world.ask(id("n2"), rights.permit(request.clone()).unwrap());
+        assert_eq!(
+            !matches!(reply, Err(Failure::Forbidden { .. })),
+            is_allowed,
+            "{request:?}: {reply:?}"
+        );
+    }
+}

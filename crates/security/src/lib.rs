@@ -1,0 +1,23 @@
+//! Keeps strangers out of a node: certificates, TLS on both ports, tokens, and the audit log.
+//!
+//! This crate finds out *who* is at the other end of a connection. [`annulus_coordinator::Rights`] decides what they may do.
+//! `docs/security.md` says what this protects against.
+
+mod audit;
+mod authority;
+mod certificate;
+mod credentials;
+mod handshake;
+mod pace;
+mod security;
+mod stream;
+mod token;
+
+pub use audit::{Actor, Audit, AuditEvent};
+pub use authority::{Authority, AuthorityError};
+pub use certificate::{Certificate, CertificateError, Holder};
+pub use credentials::{Credentials, CredentialsError};
+pub use handshake::{HandshakeError, Opened, Port, Presented};
+pub use security::{AllowPlain, Distrust, Security, SecurityView};
+pub use stream::Stream;
+pub use token::Token;

@@ -1,0 +1,65 @@
+//! The secret with which a client proves its account.
+
+use std::fmt;
+
+use annulus_coordinator::TokenHash;
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use rand::RngExt as _;
+
+/// 256 random bits, as text. `Debug` does not print them.
+///
+/// Nobody can guess a token or find it from its hash, so a fast hash is enough. Passwords would need a slow one for each request.
+#[derive(Clone)]
+pub struct Token(String);
+
+impl Token {
+    /// Begins every token, so that people and scanners recognise one that has leaked.
+    pub const PREFIX: &str = "annulus_";
+
+    /// The length of a token.
+    pub const BYTES: usize = Token::PREFIX.len() + 43;
+
+    /// A new token.
+    pub fn random() -> Token {
+        // This generator is cryptographically secure, and the system seeds it.
+        let bits: [u8; 32] = rand::rng().random();
+        Token(format!("{}{}", Token::PREFIX, URL_SAFE_NO_PAD.encode(bits)))
+    }
+
+    /// The secret.
+    pub fn reveal(&self) -> &str {
+        &self.0
+    }
+
+    /// What nodes store.
+    pub fn hash(&self) -> TokenHash {
+        hash(self.0.as_bytes())
+    }
+
+    /// The hash of the token in the value of an `Authorization` header. `None` if the value has another scheme than `Bearer`, or no token
+    /// (RFC 6750 §2.1).
+    ///
+    /// ```
+    /// use annulus_security::Token;
+    ///
+    /// let token = Token::random();
+    /// let header = format!("bearer  {}", token.reveal());
+    /// assert_eq!(Token::hash_in(header.as_bytes()), Some(token.hash()));
+    /// assert_eq!(Token::hash_in(b"Basic YTpi"), None);
+    /// ```
+    pub fn hash_in(authorization: &[u8]) -> Option<TokenHash> {
+        let (scheme, token) = authorization.split_at_checked("bearer ".len())?;
+        let token = token.trim_ascii();
+        (scheme.eq_ignore_ascii_case(b"bearer ") && !token.is_empty()).then(|| hash(token))
+    }
+}
+
+fn hash(token: &[u8]) -> TokenHash {
+    TokenHash(blake3::hash(token).into())
+}
+
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Token(…)")
+    }
+}
