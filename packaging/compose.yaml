@@ -1,5 +1,7 @@
 # Three nodes on this machine: docker compose -f packaging/compose.yaml up
 # They serve on http://127.0.0.1:8101, 8102 and 8103.
+# They have no certificates, so anybody who reaches them can read and change everything, and they warn of that. Their ports are
+# published only on 127.0.0.1. Before you publish them on another address, follow docs/security.md.
 name: annulus
 
 x-node: &node
