@@ -4,6 +4,7 @@
 >>> carts = Client("http://127.0.0.1:8101").bucket("carts")
 """
 
+from ._accounts import Account, AccountLimits, Right
 from ._changes import Change
 from ._clients import (
     AsyncBucket,
@@ -23,15 +24,19 @@ from ._errors import (
     AnnulusError,
     BatchError,
     ConditionFailedError,
+    ForbiddenError,
     OutcomeUnknownError,
     SiblingsError,
     TokenTooOldError,
+    UnauthenticatedError,
 )
 from ._values import Entry, Version
 
 __version__ = "0.1.0"
 
 __all__ = [
+    "Account",
+    "AccountLimits",
     "AnnulusError",
     "AsyncBucket",
     "AsyncChanges",
@@ -47,10 +52,13 @@ __all__ = [
     "ConditionFailedError",
     "CounterBucket",
     "Entry",
+    "ForbiddenError",
     "MapBucket",
     "OutcomeUnknownError",
+    "Right",
     "SetBucket",
     "SiblingsError",
     "TokenTooOldError",
+    "UnauthenticatedError",
     "Version",
 ]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import ssl
 import time
 import weakref
 from collections import deque
@@ -15,7 +16,7 @@ from typing import Any, TypeVar
 from ._cluster import Attempt
 from ._http import ConnectError, Response, ResponseReader, TimedOutError, TransportError
 from ._pool import MAX_IDLE_SECONDS, MAX_REQUESTS, cannot_connect, check_tunnel, has_input, resolve
-from ._route import Origin, Route, are_private, origin_of, proxy_for, tls_context
+from ._route import Origin, Route, are_private, failed_handshake, origin_of, proxy_for, tls_context
 
 T = TypeVar("T")
 
@@ -67,6 +68,8 @@ class Connection(asyncio.Protocol):
         self.idle_since = 0.0
         self._reader: ResponseReader | None = None
         self._answer: asyncio.Future[None] | None = None
+        self._end: TransportError | None = None
+        """Why the connection has ended. A node may refuse the client's certificate before the first request."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport) or hasattr(transport, "write")
@@ -87,7 +90,9 @@ class Connection(asyncio.Protocol):
             self.data_received(b"")
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._fail(TransportError(getattr(error, "strerror", None) or str(error or "the node closed the connection")))
+        reason = getattr(error, "strerror", None) or str(error or "the node closed the connection")
+        self._end = failed_handshake(error, was_sent=True) or TransportError(reason)
+        self._fail(self._end)
 
     def _fail(self, error: TransportError) -> None:
         if self._answer and not self._answer.done():
@@ -107,9 +112,10 @@ class Connection(asyncio.Protocol):
         answer = self._answer = loop.create_future()
         timer = loop.call_later(end - time.monotonic(), self._fail, TimedOutError())
         try:
-            if self.transport.is_closing():
-                raise TransportError("the node closed the connection")
-            self.transport.write(request)
+            if self._end:
+                raise self._end
+            if not self.transport.is_closing():  # Otherwise `connection_lost` follows, and says why.
+                self.transport.write(request)
             await answer
         finally:
             timer.cancel()
@@ -143,7 +149,7 @@ class Pool:
     async def request(self, step: Attempt) -> Response:
         end = time.monotonic() + step.timeout
         origin, prefix = origin_of(step.node)
-        connection = self._take(origin) or await connect(origin, step.connect_timeout, end)
+        connection = self._take(origin) or await connect(origin, step.tls, step.connect_timeout, end)
         try:
             request = connection.route.request(step.method, prefix + step.path, step.headers, step.content)
             response, can_reuse = await connection.exchange(request, end)
@@ -225,13 +231,13 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_forget_all)
 
 
-async def connect(origin: Origin, limit: float, end: float) -> Connection:
+async def connect(origin: Origin, tls: ssl.SSLContext | None, limit: float, end: float) -> Connection:
     """Opens a connection. Each address gets `limit` seconds to accept it."""
     proxy = proxy_for(origin)
     try:
         addresses = await look_up(origin)
     except ConnectError:
-        if not proxy:
+        if not proxy or origin.is_loopback:
             raise
     else:
         if are_private(addresses):
@@ -245,10 +251,11 @@ async def connect(origin: Origin, limit: float, end: float) -> Connection:
                 sock.setblocking(False)
                 await connect_socket(sock, address, limit, end)
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                return await make_connection(sock, route, end)
+                return await make_connection(sock, route, tls, end)
             except (OSError, asyncio.TimeoutError) as error:
                 sock.close()
-                problem = error
+                if not isinstance(problem, ssl.SSLError):  # That says more than a failure at another address.
+                    problem = error
             except BaseException:
                 sock.close()
                 raise
@@ -257,8 +264,8 @@ async def connect(origin: Origin, limit: float, end: float) -> Connection:
     raise cannot_connect(problem, route) from problem
 
 
-async def make_connection(sock: socket.socket, route: Route, end: float) -> Connection:
-    connecting = asyncio.ensure_future(secure(sock, route, end))
+async def make_connection(sock: socket.socket, route: Route, tls: ssl.SSLContext | None, end: float) -> Connection:
+    connecting = asyncio.ensure_future(secure(sock, route, tls, end))
     try:
         return await within(end - time.monotonic(), connecting)
     except BaseException:
@@ -300,12 +307,13 @@ async def connect_socket(sock: socket.socket, address: tuple[str, int], limit: f
             raise
 
 
-async def secure(sock: socket.socket, route: Route, end: float) -> Connection:
+async def secure(sock: socket.socket, route: Route, tls: ssl.SSLContext | None, end: float) -> Connection:
     """Makes a connection out of a socket. With TLS if the route needs it."""
     loop = asyncio.get_running_loop()
     if route.first.scheme == "https":
+        context = tls if tls and not route.proxy else tls_context()
         _, connection = await loop.create_connection(
-            Connection, sock=sock, ssl=tls_context(), server_hostname=route.first.host
+            Connection, sock=sock, ssl=context, server_hostname=route.first.host
         )
     else:
         _, connection = await loop.create_connection(Connection, sock=sock)
@@ -313,7 +321,7 @@ async def secure(sock: socket.socket, route: Route, end: float) -> Connection:
     if route.has_tunnel:
         check_tunnel(route, (await connection.exchange(route.tunnel_request(), end, is_tunnel=True))[0])
         transport = await loop.start_tls(
-            connection.transport, connection, tls_context(), server_hostname=route.origin.host
+            connection.transport, connection, tls or tls_context(), server_hostname=route.origin.host
         )
         assert transport is not None
         connection.transport = transport

@@ -24,6 +24,7 @@ from ._cluster import (
     UpdateTurn,
     outcome_of,
 )
+from ._credentials import Credentials
 from ._errors import (
     AnnulusError,
     BatchError,
@@ -56,8 +57,8 @@ class Session:
 class BaseClient:
     """What the sync and the async client have in common."""
 
-    def __init__(self, urls: str | Iterable[str], timeout: Duration, discover: bool) -> None:
-        self._cluster = Cluster(urls, timeout, discover)
+    def __init__(self, urls: str | Iterable[str], timeout: Duration, discover: bool, credentials: Credentials) -> None:
+        self._cluster = Cluster(urls, timeout, discover, credentials=credentials)
         self._session: Session | None = None
 
     def __repr__(self) -> str:

@@ -247,12 +247,18 @@ class Feed:
         options = self._options
         params = {**params, **({"prefix": options.prefix} if options.prefix else {}), "part": options.part}
         request = Request(self._name, "GET", f"/v1/changes/{self._bucket.name}", params=params, wait=wait or None)
-        response = yield from self._cluster.send(request, self._cluster.end() + wait)
-        events = [json.loads(line) for line in response.content.splitlines()]
-        for event in events:
-            if "error" in event:
-                raise error_for(self._name, event["error"], event["error"].get("status"), None)
-        return events
+        credentials, has_renewed = self._cluster.credentials, False
+        while True:
+            sent = credentials.authorization
+            response = yield from self._cluster.send(request, self._cluster.end() + wait)
+            events = [json.loads(line) for line in response.content.splitlines()]
+            problem = next((event["error"] for event in events if "error" in event), None)
+            if problem is None:
+                return events
+            # The token may have been replaced while the request waited.
+            if problem.get("status") != 401 or has_renewed or not credentials.renew(sent):
+                raise error_for(self._name, problem, problem.get("status"), None)
+            has_renewed = True
 
     def _read(self, wait: float) -> Plan[None]:
         """Reads the next page. Waits for the first change."""

@@ -14,12 +14,14 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from ._accounts import Accounts
 from ._async_pool import Gate as AsyncGate
 from ._async_pool import Pool as AsyncPool
 from ._async_pool import Pools
-from ._buckets import BaseBucket, BaseClient, Counters, Maps, Session, Sets, Values
+from ._buckets import BaseBucket, Counters, Maps, Session, Sets, Values
 from ._changes import Change, Feed, FeedOptions
 from ._cluster import MAX_TOGETHER, Pause, Plan, Together, Turn, UpdateTurn
+from ._credentials import Cert, Credentials, File, Verify
 from ._http import TransportError
 from ._methods import Awaiting, Blocking
 from ._options import Duration, ReadOptions, check_names
@@ -32,16 +34,32 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class Client(BaseClient, Blocking):
+class Client(Accounts, Blocking):
     """A client of one cluster. Threads can share it, and processes that are forked later.
 
     `urls` are one or more nodes. The client learns the others from them. Set `discover` to false if it cannot reach the
     addresses by which the nodes are known to each other. `timeout` is how long a call may take, including all
     retries: seconds, a text such as `"1m"`, or a `timedelta`.
+
+    `token` is the token of an account. It is sent only over TLS, and to this machine. A `token_file` is read again when
+    a node refuses the token. `verify` is the path of the authorities to trust, such as `ca.pem`, or an `SSLContext`.
+    `cert` is the path of an administrator's key and certificate, such as `admin.pem`. Without `verify`, the client
+    trusts the authority in that file, or else those of the system. What is not set comes from `ANNULUS_AUTHORITY`, and
+    unless a token or `cert` is set, from `ANNULUS_TOKEN`, `ANNULUS_TOKEN_FILE` and `ANNULUS_CERTIFICATE`.
     """
 
-    def __init__(self, urls: str | Iterable[str], *, timeout: Duration = 10.0, discover: bool = True) -> None:
-        super().__init__(urls, timeout, discover)
+    def __init__(
+        self,
+        urls: str | Iterable[str],
+        *,
+        timeout: Duration = 10.0,
+        discover: bool = True,
+        token: str | None = None,
+        token_file: File | None = None,
+        verify: Verify = True,
+        cert: Cert | None = None,
+    ) -> None:
+        super().__init__(urls, timeout, discover, Credentials(token, token_file, verify, cert))
         self._pool = Pool()
         self._lock: contextlib.AbstractContextManager[Any] = contextlib.nullcontext()
 
@@ -162,14 +180,24 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_unlock_sessions)
 
 
-class AsyncClient(BaseClient, Awaiting):
+class AsyncClient(Accounts, Awaiting):
     """As `Client`, for asyncio. Its methods are coroutines.
 
     Several event loops can share it. Each has its own connections, and its own order of updates.
     """
 
-    def __init__(self, urls: str | Iterable[str], *, timeout: Duration = 10.0, discover: bool = True) -> None:
-        super().__init__(urls, timeout, discover)
+    def __init__(
+        self,
+        urls: str | Iterable[str],
+        *,
+        timeout: Duration = 10.0,
+        discover: bool = True,
+        token: str | None = None,
+        token_file: File | None = None,
+        verify: Verify = True,
+        cert: Cert | None = None,
+    ) -> None:
+        super().__init__(urls, timeout, discover, Credentials(token, token_file, verify, cert))
         self._pools = Pools()
 
     def bucket(self, name: str, merge: Merge | None = None) -> AsyncBucket:

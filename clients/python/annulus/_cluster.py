@@ -9,6 +9,8 @@ from __future__ import annotations
 import contextlib
 import logging
 import random
+import re
+import ssl
 import time
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -16,11 +18,12 @@ from http import HTTPStatus
 from typing import Any, TypeVar
 from urllib.parse import urlencode, urlsplit
 
+from ._credentials import Credentials
 from ._errors import Outcome, error_for
-from ._http import Response, TransportError
+from ._http import HandshakeError, Response, TransportError
 from ._options import Duration, seconds
 from ._owners import Owners
-from ._route import parse_origin
+from ._route import origin_of, parse_origin
 
 T = TypeVar("T")
 
@@ -63,6 +66,8 @@ class Attempt:
     """Seconds to connect to one address."""
     headers: Mapping[str, str] = field(default_factory=dict, repr=False)
     content: bytes = field(default=b"", repr=False)
+    tls: ssl.SSLContext | None = field(default=None, repr=False)
+    """The settings for a node with https."""
 
 
 @dataclass(frozen=True)
@@ -133,9 +138,9 @@ LEARN_EVERY = 5.0
 class Nodes:
     """Healthy nodes take turns. A node that failed is used if no other is left, or to see whether it is back."""
 
-    def __init__(self, urls: str | Iterable[str], now: Callable[[], float]) -> None:
+    def __init__(self, urls: str | Iterable[str], now: Callable[[], float], usual_scheme: str = "http") -> None:
         # As in the environment variable ANNULUS_URL, one text may have several URLs.
-        given = [parse_url(url) for url in (urls.split(",") if isinstance(urls, str) else urls)]
+        given = [parse_url(url, usual_scheme) for url in (urls.split(",") if isinstance(urls, str) else urls)]
         if not given:
             raise ValueError("a client needs the URL of at least one node, such as http://127.0.0.1:8101")
         self.credentials = {url: credentials for url, credentials in given if credentials}
@@ -145,7 +150,7 @@ class Nodes:
         self._far: frozenset[str] = frozenset()
         """Nodes in other regions than the given ones. They are used if no other is left."""
         # Whoever asks for TLS does not want that other nodes are reached without it.
-        self._scheme = "https" if any(url.startswith("https:") for url in self._given) else "http"
+        self.scheme = "https" if any(url.startswith("https:") for url in self._given) else "http"
         self._now = now
         self._turn = random.randrange(1000)  # So that short programs do not all use the first node.
         self._avoid: dict[str, tuple[float, float]] = {}
@@ -154,7 +159,7 @@ class Nodes:
 
     def learn(self, cluster: Mapping[str, Any]) -> dict[str, str]:
         """Uses the members of the cluster besides the given nodes. Returns their URLs by name."""
-        members = {f"{self._scheme}://{member['http']}": member for member in cluster["nodes"]}
+        members = {f"{self.scheme}://{member['http']}": member for member in cluster["nodes"]}
         urls = {member["name"]: url for url, member in members.items() if member["state"] != "down"}
         # The given nodes may have other addresses here. Then the one that has answered tells the region.
         given = [members[url] for url in self._given if url in members]
@@ -195,9 +200,17 @@ class Cluster:
     """Sends requests to the nodes of one cluster."""
 
     def __init__(
-        self, urls: str | Iterable[str], timeout: Duration, discover: bool, now: Callable[[], float] = time.monotonic
+        self,
+        urls: str | Iterable[str],
+        timeout: Duration,
+        discover: bool,
+        now: Callable[[], float] = time.monotonic,
+        credentials: Credentials | None = None,
     ) -> None:
-        self.nodes = Nodes(urls, now)
+        self.credentials = credentials or Credentials()
+        self.nodes = Nodes(urls, now, "https" if self.credentials.wants_tls else "http")
+        if self.nodes.scheme == "https" and self.credentials.wants_tls:
+            self.credentials.context()  # So that an unusable file is reported now.
         self.now = now
         self._owners = Owners()
         self._timeout = seconds(timeout)
@@ -218,6 +231,8 @@ class Cluster:
         status: int | None = None
         source = "no node"
         tried: list[str] = []
+        refusing: set[str] = set()  # The nodes whose TLS handshake has failed.
+        has_renewed = False
         attempts, pause, asked_pause, connect_timeout = 0, FIRST_PAUSE, 0.0, FIRST_CONNECT
         while self.now() < end:
             owners = self._owners.of(request.key) if request.key else ()
@@ -240,7 +255,8 @@ class Cluster:
                 continue
             tried.append(node)
             attempts += 1
-            reply: Reply = yield self._attempt(request, node, min(attempt_limit, end - self.now()), connect_timeout)
+            attempt = self._attempt(request, node, min(attempt_limit, end - self.now()), connect_timeout)
+            reply: Reply = yield attempt
             if isinstance(reply, Response):
                 self.nodes.answered(node)
                 # A 404 for an unknown path or bucket has no context.
@@ -257,6 +273,18 @@ class Cluster:
                 problem, status, source = latest, latest_status, place
             if outcome and outcome_of(latest, latest_status) == "unknown":
                 outcome = "unknown"
+            if latest_status == 401 and self.credentials.authorization:
+                if not self._gets_token(node):
+                    advice = "The token was not sent, because the URL has a password or does not begin with https://"
+                    problem = {**latest, "detail": ". ".join(filter(None, [latest.get("detail"), advice]))}
+                elif not has_renewed and self.credentials.renew(attempt.headers.get("authorization")):
+                    has_renewed = True
+                    tried.remove(node)
+                    continue
+            if isinstance(reply, HandshakeError):
+                refusing.add(node)
+                if refusing.issuperset(self.nodes.urls):
+                    break
             # A write that may have taken effect is not sent again: it could undo a newer change of another client.
             may_repeat = outcome != "unknown" or request.is_idempotent
             if (latest_status and latest_status not in TRANSIENT) or not may_repeat:
@@ -276,7 +304,14 @@ class Cluster:
         headers = dict(request.headers)
         if node in self.nodes.credentials:
             headers["authorization"] = self.nodes.credentials[node]
-        return Attempt(request.method, node, path, limit, min(limit, connect_timeout), headers, request.content)
+        elif (token := self.credentials.authorization) and self._gets_token(node):
+            headers["authorization"] = token
+        tls = self.credentials.context() if node.startswith("https:") else None
+        return Attempt(request.method, node, path, limit, min(limit, connect_timeout), headers, request.content, tls)
+
+    def _gets_token(self, node: str) -> bool:
+        """Only if nobody else can read it. A password in the node's URL takes its place."""
+        return node not in self.nodes.credentials and (node.startswith("https:") or origin_of(node)[0].is_loopback)
 
     def _learn(self, node: str) -> Plan[None]:
         """Asks the node that has just answered for the other nodes and the owners. A failure changes nothing."""
@@ -294,15 +329,16 @@ class Cluster:
         return reply.json() if isinstance(reply, Response) else None
 
 
-def parse_url(url: str) -> tuple[str, str | None]:
+def parse_url(url: str, usual_scheme: str) -> tuple[str, str | None]:
     """The URL of a node without its password, and the header that has the password."""
     try:
-        parts = urlsplit((url if "://" in url else f"http://{url}").strip())
+        parts = urlsplit(url.strip() if "://" in url else f"{usual_scheme}://{url.strip()}")
         if parts.query or parts.fragment or not parts.path.isprintable() or " " in parts.path:
             raise ValueError("it must have only a host, a port and a path")
         origin = parse_origin(parts)
     except ValueError as error:
-        shown = url.rpartition("@")[2]  # What comes before may be a password.
+        # A URL may have secrets before an "@" and after a "?".
+        shown = re.sub(r"(?s)[?#].*", "?…", url.rpartition("@")[2])
         raise ValueError(f"invalid node URL {shown!r}: {error}. Use one like http://127.0.0.1:8101") from None
     return f"{origin}{parts.path.rstrip('/')}", origin.credentials
 

@@ -44,6 +44,14 @@ class ConditionFailedError(AnnulusError):
     """The key has changed since it was read, or it is not absent. Nothing was written."""
 
 
+class UnauthenticatedError(AnnulusError):
+    """The client has no token or certificate that the node accepts. Nothing was written."""
+
+
+class ForbiddenError(AnnulusError):
+    """The account does not have the right to do this. Nothing was written."""
+
+
 class TokenTooOldError(AnnulusError):
     """A change feed cannot continue, because the nodes no longer know what followed. Read the bucket again."""
 
@@ -87,6 +95,10 @@ def error_for(
     cls = AnnulusError
     if outcome == "unknown":
         cls = OutcomeUnknownError
+    elif status == 401:
+        cls = UnauthenticatedError
+    elif status == 403:
+        cls = ForbiddenError
     elif status == 412:
         cls = ConditionFailedError
     elif status == 410:

@@ -28,6 +28,12 @@ class ConnectError(TransportError):
     was_sent = False
 
 
+class HandshakeError(ConnectError):
+    """One side has refused the other's TLS, so the node has read no request. A retry would fail in the same way."""
+
+    title = "the TLS handshake failed"
+
+
 class TimedOutError(TransportError):
     """The response did not arrive in time."""
 

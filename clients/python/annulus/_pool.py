@@ -11,6 +11,7 @@ import contextlib
 import os
 import select
 import socket
+import ssl
 import threading
 import time
 import weakref
@@ -18,7 +19,7 @@ from collections import deque
 
 from ._cluster import Attempt, UpdateTurn
 from ._http import ConnectError, Response, ResponseReader, TimedOutError, TransportError
-from ._route import Origin, Route, are_private, origin_of, proxy_for, tls_context
+from ._route import Origin, Route, are_private, failed_handshake, origin_of, proxy_for, tls_context
 
 MAX_REQUESTS = 64
 """Requests in progress at the same time. More would not be faster, only slower each."""
@@ -151,7 +152,7 @@ class Connection:
             self.sock.settimeout(seconds_until(end))
             try:
                 self.sock.sendall(request)
-            except (BrokenPipeError, ConnectionResetError):
+            except (BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):
                 pass  # The node may have refused the request before it had all of it. Then its answer is here.
             while True:
                 self.sock.settimeout(seconds_until(end))
@@ -160,7 +161,7 @@ class Connection:
         except TimeoutError:
             raise TimedOutError from None
         except OSError as error:
-            raise TransportError(error.strerror or str(error)) from error
+            raise failed_handshake(error, was_sent=True) or TransportError(error.strerror or str(error)) from error
 
     def close(self) -> None:
         self.sock.close()
@@ -188,7 +189,7 @@ class Pool:
     def request(self, step: Attempt) -> Response:
         end = time.monotonic() + step.timeout
         origin, prefix = origin_of(step.node)
-        connection = self._take(origin) or connect(origin, step.connect_timeout, end)
+        connection = self._take(origin) or connect(origin, step.tls, step.connect_timeout, end)
         try:
             self._used.add(connection)
             if self.is_closed:
@@ -268,13 +269,13 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_forget_all)
 
 
-def connect(origin: Origin, limit: float, end: float) -> Connection:
+def connect(origin: Origin, tls: ssl.SSLContext | None, limit: float, end: float) -> Connection:
     """Opens a connection. Each address gets `limit` seconds to accept it."""
     proxy = proxy_for(origin)
     try:
         addresses = resolve(origin)
     except ConnectError:
-        if not proxy:
+        if not proxy or origin.is_loopback:
             raise
     else:
         if are_private(addresses):
@@ -288,10 +289,11 @@ def connect(origin: Origin, limit: float, end: float) -> Connection:
                 sock.settimeout(min(limit, seconds_until(end)))
                 sock.connect(address)
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                return secure(sock, route, end)
+                return secure(sock, route, tls, end)
             except OSError as error:
                 sock.close()
-                problem = error
+                if not isinstance(problem, ssl.SSLError):  # That says more than a failure at another address.
+                    problem = error
             except BaseException:
                 sock.close()
                 raise
@@ -306,20 +308,21 @@ def cannot_connect(problem: Exception, route: Route) -> ConnectError:
         reason = TimedOutError.title
     else:
         reason = getattr(problem, "strerror", None) or str(problem) or getattr(problem, "title", "")
-    failure = ConnectError(reason)
+    failure = failed_handshake(problem, was_sent=False) or ConnectError(reason)
     failure.proxy = route.proxy_name
     return failure
 
 
-def secure(sock: socket.socket, route: Route, end: float) -> Connection:
+def secure(sock: socket.socket, route: Route, tls: ssl.SSLContext | None, end: float) -> Connection:
     """Makes a connection out of a socket. With TLS if the route needs it."""
     sock.settimeout(seconds_until(end))
     if route.first.scheme == "https":
-        sock = tls_context().wrap_socket(sock, server_hostname=route.first.host)
+        context = tls if tls and not route.proxy else tls_context()
+        sock = context.wrap_socket(sock, server_hostname=route.first.host)
     connection = Connection(sock, route)
     if route.has_tunnel:
         check_tunnel(route, connection.exchange(route.tunnel_request(), end, is_tunnel=True)[0])
-        connection.sock = tls_context().wrap_socket(sock, server_hostname=route.origin.host)
+        connection.sock = (tls or tls_context()).wrap_socket(sock, server_hostname=route.origin.host)
     return connection
 
 

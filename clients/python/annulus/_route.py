@@ -13,7 +13,7 @@ from typing import Any
 from urllib.parse import SplitResult, unquote, urlsplit
 from urllib.request import getproxies_environment, proxy_bypass
 
-from ._http import ConnectError, request_bytes
+from ._http import ConnectError, HandshakeError, request_bytes
 
 PORTS = {"http": 80, "https": 443}
 
@@ -33,6 +33,13 @@ class Origin:
         host = f"[{self.host}]" if ":" in self.host else self.host
         return host if self.port == PORTS[self.scheme] else f"{host}:{self.port}"
 
+    @property
+    def is_loopback(self) -> bool:
+        try:
+            return ipaddress.ip_address(self.host).is_loopback
+        except ValueError:
+            return self.host == "localhost"
+
     def __str__(self) -> str:
         return f"{self.scheme}://{self.netloc}"
 
@@ -51,7 +58,11 @@ def parse_origin(parts: SplitResult) -> Origin:
     if parts.username or parts.password:
         pair = f"{unquote(parts.username or '')}:{unquote(parts.password or '')}"
         credentials = f"Basic {b64encode(pair.encode()).decode()}"
-    return Origin(parts.scheme, host, parts.port or PORTS[parts.scheme], credentials)
+    try:
+        port = parts.port
+    except ValueError:
+        raise ValueError("it has no valid port") from None  # The original error may show a part of a password.
+    return Origin(parts.scheme, host, port or PORTS[parts.scheme], credentials)
 
 
 @functools.lru_cache(maxsize=1024)
@@ -118,6 +129,49 @@ def are_private(addresses: Iterable[Any]) -> bool:
     """Whether all results of `getaddrinfo` are loopback or private addresses. Proxies are for the others."""
     hosts = [address[4][0].partition("%")[0] for address in addresses]
     return bool(hosts) and not any(ipaddress.ip_address(host).is_global for host in hosts)
+
+
+TRUST = "Trust the cluster's ca.pem, with verify= or ANNULUS_AUTHORITY"
+NO_TLS = "the node does not speak TLS. Use http://, or start the node with --certificate"
+REFUSED = "the node has refused this client's certificate. Use one that the cluster's authority has made"
+
+HANDSHAKE_REASONS = {
+    "WRONG_VERSION_NUMBER": NO_TLS,
+    "RECORD_LAYER_FAILURE": NO_TLS,
+    "ALERT_NO_APPLICATION_PROTOCOL": "the node does not speak HTTP here. Is this the port for peers?",
+    "ALERT_CERTIFICATE_EXPIRED": "this client's certificate has expired, or is not valid yet. See `annulus cert renew`",
+    "ALERT_UNKNOWN_CA": REFUSED,
+    "ALERT_DECRYPT_ERROR": REFUSED,
+    "ALERT_BAD_CERTIFICATE": REFUSED,
+    "ALERT_UNSUPPORTED_CERTIFICATE": REFUSED,
+    "ALERT_CERTIFICATE_UNKNOWN": REFUSED,
+    "ALERT_CERTIFICATE_REVOKED": REFUSED,
+    "ALERT_CERTIFICATE_REQUIRED": "the node needs a certificate from this client. Pass cert=",
+}
+"""By the end of OpenSSL's name for the error."""
+
+VALIDITY_CODES, HOST_CODES = (9, 10), (62, 64)
+"""OpenSSL's codes for a certificate that is not valid at this time, and for one of another host."""
+
+
+def failed_handshake(error: BaseException | None, was_sent: bool) -> HandshakeError | None:
+    """Says why the TLS handshake has failed, if that is the cause of this error.
+
+    With TLS 1.3, a client learns only after it has sent its request that the node has refused its certificate.
+    """
+    if isinstance(error, ssl.SSLCertVerificationError):
+        advice = TRUST
+        if error.verify_code in VALIDITY_CODES:
+            advice = "Check the clocks, or see `annulus cert renew`"
+        elif error.verify_code in HOST_CODES:
+            advice = "Use a host that `annulus cert list` shows, or add this one with `annulus cert node`"
+        return HandshakeError(f"the node's certificate is not accepted: {error.verify_message.rstrip('.')}. {advice}")
+    if isinstance(error, ssl.SSLError):
+        for name, reason in HANDSHAKE_REASONS.items():
+            # After a request, only an alert proves that the node has not read it.
+            if str(getattr(error, "reason", "")).endswith(name) and (name.startswith("ALERT") or not was_sent):
+                return HandshakeError(reason)
+    return None
 
 
 @functools.cache

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import socket
 import subprocess
@@ -14,6 +15,16 @@ from annulus import Client
 
 SCRIPT = Path(__file__).parents[3] / "scripts" / "cluster"
 NODES = 3
+
+
+@functools.cache
+def program() -> str:
+    """The path of the program. Builds it, unless `ANNULUS_BIN` names one."""
+    if given := os.environ.get("ANNULUS_BIN"):
+        return os.path.abspath(given)
+    root = SCRIPT.parents[1]
+    subprocess.run(["cargo", "build", "--release", "--bin", "annulus"], cwd=root, check=True)
+    return str(root / os.environ.get("CARGO_TARGET_DIR", "target") / "release" / "annulus")
 
 
 class LocalCluster:

@@ -82,7 +82,7 @@ def test_node_behind_tls(server: Server) -> None:
     assert server.connections == 2, "connections are used again"
     # The certificate is for another name.
     with Client(server.url.replace("localhost", "127.0.0.1"), discover=False, timeout=0.2) as client:
-        with pytest.raises(AnnulusError, match="cannot connect"):
+        with pytest.raises(AnnulusError, match="TLS handshake failed"):
             client.bucket("b").get("k")
 
 

@@ -1,0 +1,136 @@
+"""How the client proves who it is, and how it recognises the nodes: a token, a certificate, and authorities."""
+
+from __future__ import annotations
+
+import codecs
+import os
+import re
+import ssl
+from typing import Any
+
+from ._route import tls_context
+
+File = str | os.PathLike[str]
+Verify = bool | File | ssl.SSLContext
+Cert = File | tuple[File, File]
+
+
+class Credentials:
+    """What the program has set. The environment fills in the rest."""
+
+    def __init__(
+        self, token: str | None = None, token_file: File | None = None, verify: Verify = True, cert: Cert | None = None
+    ) -> None:
+        if token is not None and token_file is not None:
+            raise ValueError("pass token or token_file, not both")
+        if verify is False:
+            raise ValueError('verify=False would give the token to anybody. Pass the authority: verify="ca.pem"')
+        if cert is not None and isinstance(verify, ssl.SSLContext):
+            raise ValueError("cert cannot be used with an SSLContext. Call load_cert_chain() of the context")
+        authority = variable("ANNULUS_AUTHORITY") if verify is True else verify
+        # A program that has set a token or a certificate gets neither from the environment, so it stays who it is.
+        if token is None and token_file is None and cert is None:
+            token = variable("ANNULUS_TOKEN")
+            token_file = None if token else variable("ANNULUS_TOKEN_FILE")
+            cert = variable("ANNULUS_CERTIFICATE")
+        elif cert is None and authority is None:
+            authority = variable("ANNULUS_CERTIFICATE")  # The file has the authority, too.
+        self._authority, self._cert, self._token_file = authority, cert, token_file
+        self._context: ssl.SSLContext | None = None
+        self.authorization: str | None = None
+        """The value of the `Authorization` header."""
+        if token is not None:
+            self.authorization = bearer(token)
+        elif token_file is not None:
+            self.authorization = bearer(read(token_file), f" in {token_file}")
+
+    def __getstate__(self) -> dict[str, Any]:
+        # An SSLContext cannot be copied, so a copy of the client reads the files again.
+        return {**self.__dict__, "_context": None}
+
+    @property
+    def wants_tls(self) -> bool:
+        """Whether an address without a scheme means https."""
+        return self._authority is not None or self._cert is not None
+
+    def context(self) -> ssl.SSLContext:
+        """The settings for connections to nodes. The first call reads the files."""
+        if isinstance(self._authority, ssl.SSLContext):
+            return self._authority
+        if not self.wants_tls:
+            return tls_context()
+        self._context = self._context or load_context(self._authority, self._cert)
+        return self._context
+
+    def renew(self, sent: str | None) -> bool:
+        """Reads the token file again after a node has refused `sent`. Returns whether there is another token now."""
+        if self._token_file is None or sent is None:
+            return False
+        try:
+            self.authorization = bearer(read(self._token_file))
+        except ValueError:
+            return False  # Somebody may be writing the file. The next refusal reads it again.
+        return self.authorization != sent
+
+
+def variable(name: str) -> str | None:
+    return os.environ.get(name) or None
+
+
+def bearer(token: str, place: str = "") -> str:
+    if not isinstance(token, str) or not re.fullmatch(r"[!-~]+", token.strip()):
+        raise ValueError(f"the token{place} must be one word, which begins with annulus_")
+    return f"Bearer {token.strip()}"
+
+
+def load_context(authority: File | None, cert: Cert | None) -> ssl.SSLContext:
+    """Trusts `authority`, or else the authorities after the certificate in `cert`, or else those of the system."""
+    chain, key = cert if isinstance(cert, tuple) else (cert, None)
+    included = [] if chain is None else certificates(chain)[1:]
+    if authority is None and not included:
+        context = tls_context.__wrapped__()  # Not the shared one, because it gets a certificate.
+    else:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.set_alpn_protocols(["http/1.1"])
+        try:
+            if authority is not None and os.path.isdir(authority):
+                context.load_verify_locations(capath=authority)
+            else:
+                trusted = included if authority is None else certificates(authority)
+                context.load_verify_locations(cadata="\n".join(trusted))
+        except ssl.SSLError:
+            raise ValueError(f"cannot use {authority or chain}: it has a damaged certificate") from None
+    if chain is not None:
+        if not re.search(r"-----BEGIN (RSA |EC )?PRIVATE KEY", read(key or chain)):
+            raise ValueError(
+                f"cannot use {key or chain}: it has no unencrypted key. To only trust a cluster, pass it as verify="
+            )
+        try:
+            context.load_cert_chain(chain, key, password="")  # Without a password, OpenSSL may ask at the terminal.
+        except ssl.SSLError:
+            raise ValueError(f"cannot use {key or chain}: the key is damaged, or for another certificate") from None
+    return context
+
+
+def certificates(path: File) -> list[str]:
+    found = re.findall(r"-----BEGIN CERTIFICATE-----[\w\s+/=]+-----END CERTIFICATE-----", read(path), re.ASCII)
+    if not found:
+        raise ValueError(f"cannot use {path}: it has no certificate in the format PEM")
+    return found
+
+
+def read(path: File) -> str:
+    """Reads a text file, without the byte order mark that editors on Windows add."""
+    try:
+        with open(os.fspath(path), "rb") as file:
+            content = file.read()
+    except OSError as error:
+        reason = error.strerror
+    else:
+        if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+            raise ValueError(f"cannot use {path}: it is UTF-16. Save it as ASCII or UTF-8")
+        return content.decode("utf-8-sig", errors="replace")
+    # Raised here, so that it has no OSError as its context. That would repeat the path.
+    if re.search(r"-----BEGIN|^\s*annulus_[\w-]{30,}\s*$", str(path)):
+        raise ValueError("a token or a certificate was given where the path of its file is expected")
+    raise ValueError(f"cannot use {path}: {reason}")
