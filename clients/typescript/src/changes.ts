@@ -361,15 +361,20 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
       patience: time + 1,
     };
     const options: CallOptions = signal ? { signal } : {};
-    const call = cluster.begin(options);
-    const { body } = await cluster.send(request, { ...call, end: call.end + time });
-    const events: Event[] = toText(body)
-      .split("\n")
-      .filter(Boolean)
-      .map((line) => JSON.parse(line));
-    const error = events.find((event) => event.error)?.error;
-    if (error) throw failed(this.#name, { problem: { ...error }, status: error.status ?? 503 }, undefined);
-    return events;
+    for (let hasRenewed = false; ; hasRenewed = true) {
+      const call = cluster.begin(options);
+      const sent = cluster.credentials.authorization();
+      const { body } = await cluster.send(request, { ...call, end: call.end + time });
+      const events: Event[] = toText(body)
+        .split("\n")
+        .filter(Boolean)
+        .map((line) => JSON.parse(line));
+      const error = events.find((event) => event.error)?.error;
+      if (!error) return events;
+      // The token may have been replaced while the request waited.
+      if (error.status === 401 && !hasRenewed && cluster.credentials.renew(sent)) continue;
+      throw failed(this.#name, { problem: { ...error }, status: error.status ?? 503 }, undefined);
+    }
   }
 
   #change(event: Event): Change<T> {

@@ -1,14 +1,16 @@
 /** The client of a cluster, and its sessions. */
 
+import { Accounts } from "./accounts.js";
 import { Bucket, CounterBucket, type Declaration, MapBucket, SessionState, SetBucket } from "./buckets.js";
 import { checkName } from "./changes.js";
 import { type CallOptions, Cluster, isBrowser } from "./cluster.js";
+import { type CredentialOptions, Credentials } from "./credentials.js";
 import { AnnulusError } from "./errors.js";
 import type { Node, Region } from "./nodes.js";
 import { checkNames, type Duration } from "./options.js";
 import { type Key, type Merge, textOrBytes, toText } from "./values.js";
 
-export interface ClientOptions {
+export interface ClientOptions extends CredentialOptions {
   /**
    * How long a call may take, including all retries: milliseconds, or text such as `"5s"`. The default is 10 seconds.
    */
@@ -18,7 +20,10 @@ export interface ClientOptions {
    * which the nodes know each other. The default is `true`, except in browsers.
    */
   discover?: boolean;
-  /** Sends the requests. Use it to add headers, for example. The default is the global `fetch`. */
+  /**
+   * Sends the requests. Use it to add headers, for example. The default is the global `fetch`. It decides about TLS
+   * itself, so the client uses no authority or certificate with it.
+   */
   fetch?: typeof globalThis.fetch;
   /**
    * How many requests the client sends at the same time. Further calls wait in the order in which they came, and their
@@ -93,10 +98,18 @@ abstract class Buckets {
 
 /** A client of one cluster. `urls` are one or more nodes. The client learns the others from them. */
 export class Client extends Buckets {
+  /** The accounts and revoked certificates. Only for administrators. */
+  readonly accounts: Accounts;
+
   constructor(urls: string | readonly string[], options: ClientOptions = {}) {
-    checkNames(options, ["timeout", "discover", "connections", "fetch", "log"], []);
+    checkNames(
+      options,
+      ["timeout", "discover", "connections", "fetch", "log"],
+      ["token", "tokenFile", "ca", "cert", "key"],
+    );
     const { timeout = 10_000, discover = !isBrowser(), connections = isBrowser() ? 6 : 64, fetch, log } = options;
-    super(new Cluster(urls, { timeout, discover, connections, fetch, log }));
+    super(new Cluster(urls, { timeout, discover, connections, fetch, log }, new Credentials(options, fetch)));
+    this.accounts = new Accounts(this.cluster);
   }
 
   /** Begins a session, or continues the one with this token. */

@@ -1,10 +1,12 @@
 /** Decides which node gets a request, and whether a failed request is sent again. */
 
 import { responds } from "./connect.js";
+import { type Credentials, isPrivate } from "./credentials.js";
 import { type Failure, failed, type Outcome, outcomeOf, type Problem } from "./errors.js";
 import { Nodes, type Target } from "./nodes.js";
 import { checkNames, type Duration, milliseconds } from "./options.js";
 import { type Call, LONGEST_TIMER, now, Queue, wait } from "./queue.js";
+import { failedHandshake } from "./tls.js";
 import { Updates } from "./updates.js";
 import { type Key, percentEncode, toText } from "./values.js";
 
@@ -68,6 +70,8 @@ const CONNECT_LIMIT = 300;
 /** Milliseconds for which `fetch` keeps an unused connection. */
 const KEEP_ALIVE = 4000;
 
+const HANDSHAKE_FAILED = "the TLS handshake failed";
+
 /** How a client sends its requests. */
 export interface Settings {
   timeout: Duration;
@@ -90,6 +94,10 @@ interface Progress {
   mayRetry: boolean;
   /** The nodes that did not accept connections quickly. */
   unreachable: string[];
+  /** The nodes whose TLS handshake has failed. A retry would fail in the same way. */
+  refusing: string[];
+  /** Whether the request was repeated with a new token. */
+  hasRenewed: boolean;
 }
 
 /** Sends requests to the nodes of one cluster. */
@@ -109,8 +117,10 @@ export class Cluster {
   constructor(
     urls: string | readonly string[],
     readonly settings: Settings,
+    readonly credentials: Credentials,
   ) {
-    this.#nodes = new Nodes(urls);
+    this.#nodes = new Nodes(urls, credentials.wantsTls ? "https" : "http");
+    if (this.#nodes.hasTls) credentials.loadTls();
     this.#queue = new Queue(settings.connections);
     this.#timeout = milliseconds(settings.timeout);
   }
@@ -142,6 +152,8 @@ export class Cluster {
       askedPause: 0,
       mayRetry: true,
       unreachable: [],
+      refusing: [],
+      hasRenewed: false,
     };
     for (let pause = FIRST_PAUSE; ; pause = Math.min(2 * pause, LONGEST_PAUSE)) {
       if (!request.patience && !(await this.#queue.enter(call, progress.attempts > 0))) break;
@@ -151,7 +163,8 @@ export class Cluster {
       } finally {
         if (!request.patience) this.#queue.leave();
       }
-      if (pause >= WARN_AFTER) this.#warn(progress);
+      // A loop over changes goes on after a failed handshake, so nobody would see the error.
+      if (pause >= WARN_AFTER || (request.patience && progress.refusing.length > 0)) this.#warn(progress);
       const time = Math.max(pause * (0.5 + Math.random() / 2), progress.askedPause);
       if (!progress.mayRetry || now() + time >= call.end) break;
       await wait(time, call.signal);
@@ -184,6 +197,7 @@ export class Cluster {
       const canConnect = !isFirstRound || (await this.#canConnect(node));
       if (!canConnect) progress.unreachable.push(node);
       const time = Math.min(limit, call.end - now()) + (request.patience ?? 0);
+      const sent = this.credentials.authorization();
       const result = canConnect ? await this.#attempt(request, node, time, call.signal) : this.#unreachable(node);
       if ("body" in result) {
         // `fetch` reaches it nevertheless, for example through a proxy.
@@ -194,7 +208,17 @@ export class Cluster {
       // An answer says more than a failure to connect to another node.
       if (result.status || !progress.failure.status) [progress.failure, progress.source] = [result, node];
       if (request.isWrite && outcomeOf(result) === "unknown") progress.outcome = "unknown";
-      const isTransient = !result.status || TRANSIENT.includes(result.status);
+      if (result.status === 401 && sent && !isPrivate(node)) {
+        const advice = "The token was not sent, because the URL does not begin with https://";
+        result.problem.detail = [result.problem.detail, advice].filter(Boolean).join(". ");
+      } else if (result.status === 401 && !progress.hasRenewed && this.credentials.renew(sent)) {
+        progress.hasRenewed = true;
+        tried.pop();
+        continue;
+      }
+      if (result.problem.title === HANDSHAKE_FAILED) progress.refusing.push(node);
+      const isHopeless = this.#nodes.urls.every((url) => progress.refusing.includes(url));
+      const isTransient = result.status ? TRANSIENT.includes(result.status) : !isHopeless;
       // A write that may have taken effect is not sent again: it could undo a newer change of another client.
       progress.mayRetry = isTransient && (progress.outcome !== "unknown" || request.isIdempotent === true);
       if (!progress.mayRetry) return undefined;
@@ -235,17 +259,22 @@ export class Cluster {
       .map(([name, value]) => `${name}=${percentEncode(value instanceof Uint8Array ? value : String(value))}`)
       .join("&");
     const timeout = AbortSignal.timeout(Math.min(Math.ceil(limit), LONGEST_TIMER));
+    const authorization = this.credentials.authorization();
+    const withToken = authorization && isPrivate(node) ? new Headers(request.headers) : undefined;
+    withToken?.set("authorization", authorization as string);
     try {
       // Browsers refuse a call as a method of another object.
-      const { fetch = globalThis.fetch } = this.settings;
+      const { fetch = this.credentials.fetchFor(node) ?? globalThis.fetch } = this.settings;
       const response = await fetch(`${node}${request.path}${query && `?${query}`}`, {
         method: request.method,
-        headers: request.headers,
+        headers: withToken ?? request.headers,
+        ...(withToken && { redirect: "manual" }),
         body: request.body as Uint8Array<ArrayBuffer>,
         cache: "no-store", // Otherwise browsers may answer reads themselves, with old values.
         signal: signal ? AbortSignal.any([timeout, signal]) : timeout,
       });
-      const { status, headers } = response;
+      const { headers } = response;
+      const status = response.type === "opaqueredirect" ? 302 : response.status; // Browsers hide the status.
       const body = new Uint8Array(await response.arrayBuffer());
       this.#nodes.answered(node);
       // A 404 for an unknown path or bucket has no context.
@@ -302,8 +331,13 @@ function describe(error: unknown, isTimeout: boolean): Problem {
   // so there the outcome is always unknown.
   const { cause } = error as { cause?: { message?: string; code?: string; syscall?: string; errors?: Error[] } };
   const reason: typeof cause = cause?.errors?.[0] ?? cause;
+  const handshake = failedHandshake(reason);
+  if (handshake) return { title: HANDSHAKE_FAILED, detail: handshake, outcome: "none" };
   const isUnconnected =
-    reason?.syscall === "connect" || reason?.syscall === "getaddrinfo" || reason?.code === "UND_ERR_CONNECT_TIMEOUT";
+    reason?.syscall === "connect" ||
+    reason?.syscall === "getaddrinfo" ||
+    reason?.code === "UND_ERR_CONNECT_TIMEOUT" ||
+    reason?.message?.includes("before secure TLS connection was established");
   return {
     title: isUnconnected ? "cannot connect" : "the connection broke",
     detail: reason?.message ?? String(error),

@@ -71,6 +71,12 @@ export class OutcomeUnknownError extends AnnulusError {}
 /** The key has changed since it was read, or it is not absent. Nothing was written. */
 export class ConditionFailedError extends AnnulusError {}
 
+/** The client has no token or certificate that the node accepts. Nothing was written. */
+export class UnauthenticatedError extends AnnulusError {}
+
+/** The account does not have the right to do this. Nothing was written. */
+export class ForbiddenError extends AnnulusError {}
+
 /** The nodes no longer know which changes followed a token. The message says how to go on. */
 export class TokenTooOldError extends AnnulusError {}
 
@@ -105,7 +111,12 @@ export class BatchError extends AnnulusError {
 /** Creates the error for a failed request. `where` says which node answered what. */
 export function failed(operation: string, failure: Failure, outcome: Outcome | undefined, where = ""): AnnulusError {
   const { problem, status } = failure;
-  const types: Record<number, typeof AnnulusError> = { 410: TokenTooOldError, 412: ConditionFailedError };
+  const types: Record<number, typeof AnnulusError> = {
+    401: UnauthenticatedError,
+    403: ForbiddenError,
+    410: TokenTooOldError,
+    412: ConditionFailedError,
+  };
   const type = outcome === "unknown" ? OutcomeUnknownError : (types[status ?? 0] ?? AnnulusError);
   const reason = [problem.title, problem.detail].filter(Boolean).join(": ");
   const consequences = {

@@ -1,6 +1,15 @@
 /** A client of annulus, a replicated key-value store. */
 
 export type {
+  Account,
+  AccountChange,
+  AccountSettings,
+  Accounts,
+  PutAccountOptions,
+  Revocation,
+  Right,
+} from "./accounts.js";
+export type {
   Bucket,
   CounterBucket,
   Declaration,
@@ -18,14 +27,17 @@ export type {
 export type { Change, Changes, ChangesOptions } from "./changes.js";
 export { Client, type ClientOptions, type Consumer, type Session } from "./client.js";
 export type { CallOptions } from "./cluster.js";
+export type { CredentialOptions, Pem } from "./credentials.js";
 export type { Outcome, Problem } from "./errors.js";
 export {
   AnnulusError,
   BatchError,
   ConditionFailedError,
+  ForbiddenError,
   OutcomeUnknownError,
   SiblingsError,
   TokenTooOldError,
+  UnauthenticatedError,
 } from "./errors.js";
 export type { Node, Region } from "./nodes.js";
 export type { Duration } from "./options.js";

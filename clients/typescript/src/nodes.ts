@@ -59,19 +59,24 @@ export class Nodes {
   #far = new Set<string>();
   #ring: RingDocument | undefined;
 
-  constructor(urls: string | readonly string[]) {
+  constructor(urls: string | readonly string[], usualScheme: "http" | "https") {
     // As in the environment variable ANNULUS_URL, one text may have several URLs.
     this.#given = [urls]
       .flat()
       .flatMap((url) => url.split(","))
-      .map(parseUrl);
+      .map((url) => parseUrl(url, usualScheme));
     if (this.#given.length === 0) throw new TypeError("a client needs a URL, such as http://127.0.0.1:8101");
     this.urls = this.#given;
   }
 
+  /** Whether one of the given nodes has https. */
+  get hasTls(): boolean {
+    return this.#given.some((url) => /^https:/i.test(url));
+  }
+
   /** Uses the members of the cluster besides the given nodes. If one of these was given with https, so are the others. */
   learn(members: Node[], answered?: string): void {
-    const scheme = this.#given.some((url) => /^https:/i.test(url)) ? "https" : "http";
+    const scheme = this.hasTls ? "https" : "http";
     const urlOf = (member: Node) => `${scheme}://${member.http}`;
     const alive = members.filter((member) => member.state !== "down");
     this.#addresses = new Map(alive.map((member) => [member.name, urlOf(member)]));
@@ -132,8 +137,8 @@ export class Nodes {
   }
 }
 
-function parseUrl(url: string): string {
-  const full = url.includes("://") ? url : `http://${url}`;
+function parseUrl(url: string, usualScheme: string): string {
+  const full = url.includes("://") ? url : `${usualScheme}://${url}`;
   const parsed = URL.canParse(full) ? new URL(full) : undefined;
   const hasPassword = parsed?.username || parsed?.password;
   if (!parsed || !/^https?:$/.test(parsed.protocol) || hasPassword || parsed.search || parsed.hash) {

@@ -1,0 +1,178 @@
+/** How the client proves who it is, and how it recognises the nodes: a token, a certificate, and authorities. */
+
+import { builtin, fetchWith, isUnknownAuthority, type TlsSettings } from "./tls.js";
+
+/** Text in the format PEM, its bytes, or the path of its file. */
+export type Pem = string | Uint8Array;
+
+/**
+ * What is not set comes from `ANNULUS_AUTHORITY`, and unless a token or `cert` is set, from `ANNULUS_TOKEN`,
+ * `ANNULUS_TOKEN_FILE` and `ANNULUS_CERTIFICATE`. All options but `token` need Node.js 20.16 or later.
+ */
+export interface CredentialOptions {
+  /** The token of an account. It is sent only over TLS, and to this machine. */
+  token?: string | undefined;
+  /** The path of a file with the token. It is read again when a node refuses the token. */
+  tokenFile?: string | undefined;
+  /** The only authorities to trust, such as `ca.pem`. The default is the one in `cert`, or else those of the runtime. */
+  ca?: Pem | readonly Pem[] | undefined;
+  /** An administrator's certificate, such as `admin.pem`. */
+  cert?: Pem | undefined;
+  /** The key of `cert`, if that does not contain it. */
+  key?: Pem | undefined;
+}
+
+type Fetch = typeof globalThis.fetch;
+
+/** The secrets are in private fields, so `console.log` does not show them. */
+export class Credentials {
+  readonly #given: CredentialOptions;
+  readonly #hasOwnFetch: boolean;
+  #authorization: string | undefined;
+  #fetch: Fetch | undefined;
+
+  constructor(options: CredentialOptions, fetch: Fetch | undefined) {
+    let { token, tokenFile, ca, cert, key } = options;
+    if (token !== undefined && tokenFile !== undefined) throw new TypeError("pass token or tokenFile, not both");
+    if (key !== undefined && cert === undefined) throw new TypeError("key needs cert");
+    if (fetch && (ca ?? cert) !== undefined) {
+      throw new TypeError("ca and cert cannot be used with fetch. Give the certificates to your fetch function");
+    }
+    ca ??= variable("ANNULUS_AUTHORITY");
+    // A program that has set a token or a certificate gets neither from the environment, so it stays who it is.
+    if ((token ?? tokenFile ?? cert) === undefined) {
+      token = variable("ANNULUS_TOKEN");
+      tokenFile = token ? undefined : variable("ANNULUS_TOKEN_FILE");
+      cert = variable("ANNULUS_CERTIFICATE");
+    } else if (cert === undefined) ca ??= variable("ANNULUS_CERTIFICATE"); // The file has the authority, too.
+    this.#given = { tokenFile, ca, cert, key };
+    this.#hasOwnFetch = fetch !== undefined;
+    if (token !== undefined) this.#authorization = bearer(token);
+    else if (tokenFile !== undefined) this.#authorization = bearer(read(tokenFile), ` in ${tokenFile}`);
+  }
+
+  /** Whether an address without a scheme means https. */
+  get wantsTls(): boolean {
+    return (this.#given.ca ?? this.#given.cert) !== undefined;
+  }
+
+  /** Reads the certificates. Only a client of nodes with https needs them. */
+  loadTls(): void {
+    if (this.#hasOwnFetch) return;
+    const file = variable("SSL_CERT_FILE");
+    if (this.wantsTls) this.#fetch = fetchWith(tlsSettings(this.#given));
+    else if (file) this.#fetch = alsoTrusting(file);
+  }
+
+  /** The function that sends requests to this node, if the global `fetch` does not do. */
+  fetchFor(node: string): Fetch | undefined {
+    return /^https:/i.test(node) ? this.#fetch : undefined;
+  }
+
+  /** The value of the `Authorization` header. */
+  authorization(): string | undefined {
+    return this.#authorization;
+  }
+
+  /** Reads the token file again after a node has refused `sent`. Returns whether there is another token now. */
+  renew(sent: string | undefined): boolean {
+    const { tokenFile } = this.#given;
+    if (tokenFile === undefined || sent === undefined) return false;
+    try {
+      this.#authorization = bearer(read(tokenFile));
+    } catch {
+      return false; // Somebody may be writing the file. The next refusal reads it again.
+    }
+    return this.#authorization !== sent;
+  }
+}
+
+/** Whether nobody else can read what is sent to a node: it has TLS, or runs on this machine. */
+export function isPrivate(node: string): boolean {
+  if (/^https:/i.test(node)) return true;
+  return URL.canParse(node) && /^(localhost|127(\.\d+){3}|\[::1\])$/.test(new URL(node).hostname);
+}
+
+function variable(name: string): string | undefined {
+  const { process, Deno } = globalThis as {
+    process?: { env?: Record<string, string | undefined> };
+    Deno?: { permissions?: { querySync?(permission: object): { state: string } } };
+  };
+  // Without the permission, Deno would ask the user or throw.
+  const state = Deno?.permissions?.querySync?.({ name: "env", variable: name }).state ?? "granted";
+  return (state === "granted" && process?.env?.[name]) || undefined;
+}
+
+function bearer(token: string, place = ""): string {
+  if (typeof token === "string" && /^[!-~]+$/.test(token.trim())) return `Bearer ${token.trim()}`;
+  throw new TypeError(`the token${place} must be one word, which begins with annulus_`);
+}
+
+/**
+ * Node.js ignores `SSL_CERT_FILE`. Many systems set it for other programs, so the global `fetch` with its proxies stays
+ * in use, until it does not know the authority of a node.
+ */
+function alsoTrusting(file: string): Fetch {
+  let other: Fetch | undefined;
+  return async (url, init) => {
+    if (other) return other(url, init);
+    try {
+      return await fetch(url, init);
+    } catch (error) {
+      if (!isUnknownAuthority((error as Error).cause)) throw error;
+      try {
+        other ??= fetchWith(tlsSettings({ ca: file }));
+      } catch {
+        throw error; // The advice for an unknown authority helps more.
+      }
+      return other(url, init);
+    }
+  };
+}
+
+function tlsSettings({ ca, cert, key }: CredentialOptions): TlsSettings {
+  const trusted = ca === undefined ? undefined : [ca].flat().flatMap((pem) => certificates(pem, "ca"));
+  if (cert === undefined) return { ca: trusted };
+  const chain = certificates(cert, "cert");
+  const [text, name] = key === undefined ? load(cert, "cert") : load(key, "key");
+  if (!/-----BEGIN (RSA |EC )?PRIVATE KEY/.test(text)) {
+    throw new TypeError(`cannot use ${name}: it has no unencrypted key. To only trust a cluster, pass it as ca`);
+  }
+  return { ca: trusted ?? (chain.length > 1 ? chain.slice(1) : undefined), cert: chain.join("\n"), key: text };
+}
+
+function certificates(pem: Pem, option: string): string[] {
+  const [text, name] = load(pem, option);
+  const found = text.match(/-----BEGIN CERTIFICATE-----[\w\s+/=]+-----END CERTIFICATE-----/g);
+  if (!found) throw new TypeError(`cannot use ${name}: it has no certificate in the format PEM`);
+  return found;
+}
+
+/** Returns the text, and its name for errors. */
+function load(pem: Pem, option: string): [text: string, name: string] {
+  if (typeof pem === "string" && !pem.includes("-----BEGIN")) return [read(pem), pem];
+  const name = `the option ${option}`;
+  return [typeof pem === "string" ? pem : decode(pem, name), name];
+}
+
+function read(path: string): string {
+  const { readFileSync } = builtin("node:fs") as { readFileSync(path: string): Uint8Array };
+  let bytes: Uint8Array;
+  try {
+    bytes = readFileSync(path);
+  } catch (error) {
+    // The error is not the cause of the new one, because it repeats the path.
+    const isSecret = /^\s*annulus_[\w-]{30,}\s*$|^[\w\s+/=-]{160,}$/.test(path);
+    if (isSecret) throw new TypeError("a token or a key was given where the path of its file is expected");
+    throw new TypeError(`cannot use ${path}: ${(error as Error).message.split(",")[0]}`);
+  }
+  return decode(bytes, path);
+}
+
+/** Removes the byte order mark that editors on Windows add. */
+function decode(bytes: Uint8Array, name: string): string {
+  if (["255,254", "254,255"].includes(bytes.subarray(0, 2).join())) {
+    throw new TypeError(`cannot use ${name}: it is UTF-16. Save it as ASCII or UTF-8`);
+  }
+  return new TextDecoder().decode(bytes);
+}
