@@ -31,8 +31,12 @@ pub(crate) fn load(config: &Config) -> Result<Security, ConfigError> {
         clients: matches!(config.allow_plain, Plain::Clients | Plain::All),
         peers: matches!(config.allow_plain, Plain::Peers | Plain::All),
     };
+    // Client commands read this variable, too, so it may have been set for them.
+    let variable = "ANNULUS_CERTIFICATE";
+    let is_from_variable = std::env::var_os(variable).is_some_and(|value| value == *path);
+    let place = if is_from_variable { variable } else { "certificate" };
     Security::with_certificate(path, &config.name, allow_plain)
-        .map_err(|why| ConfigError::new("certificate", &format!("cannot use {}: {why}", path.display())))
+        .map_err(|why| ConfigError::new(place, &format!("cannot use {}: {why}", path.display())))
 }
 
 /// For a node that listens for clients and for peers at these addresses.
