@@ -70,7 +70,16 @@ fn the_configuration_of_the_installation_guide_is_valid() {
     assert!(settings.len() >= 7, "the guide shows only {settings:?}");
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("annulus.toml");
-    fs::write(&file, settings.join("\n")).unwrap();
+    let certs = folder.path().to_str().unwrap();
+    assert!(
+        run(&["cert", "cluster", "--dir", certs, "n1=10.0.0.1"])
+            .status
+            .success()
+    );
+    let settings = settings
+        .join("\n")
+        .replace("/etc/annulus/node.pem", &format!("{certs}/n1.pem"));
+    fs::write(&file, settings).unwrap();
     let checked = run(&["config", "check", "--config", file.to_str().unwrap()]);
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
 }
