@@ -65,6 +65,8 @@ class Connection(asyncio.Protocol):
 
     def __init__(self) -> None:
         self.route: Route
+        self.tls: ssl.SSLContext | None = None
+        """The settings with which it was opened. It is not used again after the client has loaded others."""
         self.idle_since = 0.0
         self._reader: ResponseReader | None = None
         self._answer: asyncio.Future[None] | None = None
@@ -149,7 +151,7 @@ class Pool:
     async def request(self, step: Attempt) -> Response:
         end = time.monotonic() + step.timeout
         origin, prefix = origin_of(step.node)
-        connection = self._take(origin) or await connect(origin, step.tls, step.connect_timeout, end)
+        connection = self._take(origin, step.tls) or await connect(origin, step.tls, step.connect_timeout, end)
         try:
             request = connection.route.request(step.method, prefix + step.path, step.headers, step.content)
             response, can_reuse = await connection.exchange(request, end)
@@ -159,18 +161,18 @@ class Pool:
                 error.proxy = connection.route.proxy_name
             raise
         if can_reuse:
-            connection.idle_since = time.monotonic()
+            connection.tls, connection.idle_since = step.tls, time.monotonic()
             self._idle.setdefault(origin, deque()).append(connection)
         else:
             connection.transport.close()
         return response
 
-    def _take(self, origin: Origin) -> Connection | None:
+    def _take(self, origin: Origin, tls: ssl.SSLContext | None) -> Connection | None:
         """The connection that was used last, so that the others can expire."""
         idle = self._idle.get(origin)
         while idle:
             connection = idle.pop()
-            if connection.is_usable():
+            if connection.tls is tls and connection.is_usable():
                 return connection
             connection.transport.close()
         return None

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal
 
 from ._buckets import base64, check_name, text_or_bytes
-from ._cluster import TRANSIENT, Pause, Plan, Request, log
-from ._errors import AnnulusError, TokenTooOldError, error_for
+from ._cluster import TRANSIENT, Pause, Plan, Request, T, log
+from ._errors import AnnulusError, TokenTooOldError, UnauthenticatedError, error_for
 from ._http import Response
 from ._options import Duration, seconds
 from ._values import Entry, Key, Version
@@ -29,6 +29,10 @@ PAGE_TIME = 0.5
 
 STORE_EVERY, STORE_EVERY_IDLE = 1.0, 60.0
 """Seconds between two stored positions of a consumer. Without changes, a new position only frees the nodes' logs."""
+
+TOKEN_WAIT, TOKEN_PAUSE = 10.0, 0.1
+"""Seconds to wait for a new token in the token file, and between two reads of it. `annulus account token NAME > file`
+ends open requests before it writes the file."""
 
 
 @dataclass(frozen=True)
@@ -92,6 +96,9 @@ class Feed:
         self._stored_at = 0.0
         self._has_news = False
         """Whether there were changes since the last stored position."""
+        self._was_accepted = False
+        """Whether a node has accepted the client's credentials."""
+        self._waits_for_token = self._timeout != 0 and self._cluster.credentials.has_token_file
 
     def start(self) -> Plan[None]:
         """Finds the token to begin with, so that no later change is missed."""
@@ -152,6 +159,7 @@ class Feed:
 
     def stop(self) -> Plan[None]:
         """The reader asks for no more changes."""
+        self._waits_for_token = False
         yield from self.locate()
         yield from self.store(at_once=True)
 
@@ -214,7 +222,7 @@ class Feed:
         """What the cluster knows about a consumer. Creates it if necessary."""
         request = Request(f"consumer {consumer}", "GET", f"/v1/consumers/{consumer}")
         try:
-            found = (yield from self._cluster.send(request, self._cluster.end())).json()
+            found = (yield from self._send(request)).json()
         except AnnulusError as error:
             if error.status != 404:
                 raise
@@ -235,7 +243,7 @@ class Feed:
         content = json.dumps({"bucket": self._bucket.name, **members}).encode()
         path = f"/v1/consumers/{consumer}"
         request = Request(f"store consumer {consumer}", "PUT", path, True, content=content, is_idempotent=True)
-        return (yield from self._cluster.send(request, self._cluster.end()))
+        return (yield from self._renewing(lambda: self._send(request)))
 
     def _now(self) -> Plan[str]:
         events = yield from self._events({"since": "now"})
@@ -247,18 +255,34 @@ class Feed:
         options = self._options
         params = {**params, **({"prefix": options.prefix} if options.prefix else {}), "part": options.part}
         request = Request(self._name, "GET", f"/v1/changes/{self._bucket.name}", params=params, wait=wait or None)
-        credentials, has_renewed = self._cluster.credentials, False
+
+        def page() -> Plan[list[Any]]:
+            events = [json.loads(line) for line in (yield from self._send(request)).content.splitlines()]
+            problem = next((event["error"] for event in events if "error" in event), None)
+            if problem is not None:
+                raise error_for(self._name, problem, problem.get("status"), None)
+            return events
+
+        return (yield from self._renewing(page))
+
+    def _send(self, request: Request) -> Plan[Response]:
+        response = yield from self._cluster.send(request, self._cluster.end() + (request.wait or 0))
+        self._was_accepted = True
+        return response
+
+    def _renewing(self, plan: Callable[[], Plan[T]]) -> Plan[T]:
+        """Repeats a refused plan as soon as the token file has another token."""
+        credentials = self._cluster.credentials
         while True:
             sent = credentials.authorization
-            response = yield from self._cluster.send(request, self._cluster.end() + wait)
-            events = [json.loads(line) for line in response.content.splitlines()]
-            problem = next((event["error"] for event in events if "error" in event), None)
-            if problem is None:
-                return events
-            # The token may have been replaced while the request waited.
-            if problem.get("status") != 401 or has_renewed or not credentials.renew(sent):
-                raise error_for(self._name, problem, problem.get("status"), None)
-            has_renewed = True
+            try:
+                return (yield from plan())
+            except UnauthenticatedError:
+                end = self._cluster.now() + TOKEN_WAIT
+                while not credentials.renew(sent):
+                    if not (self._was_accepted and self._waits_for_token) or self._cluster.now() >= end:
+                        raise
+                    yield Pause(TOKEN_PAUSE)
 
     def _read(self, wait: float) -> Plan[None]:
         """Reads the next page. Waits for the first change."""

@@ -22,6 +22,7 @@ from ._buckets import BaseBucket, Counters, Maps, Session, Sets, Values
 from ._changes import Change, Feed, FeedOptions
 from ._cluster import MAX_TOGETHER, Pause, Plan, Together, Turn, UpdateTurn
 from ._credentials import Cert, Credentials, File, Verify
+from ._errors import UnauthenticatedError
 from ._http import TransportError
 from ._methods import Awaiting, Blocking
 from ._options import Duration, ReadOptions, check_names
@@ -312,8 +313,11 @@ class Changes(Iterator[Change]):
     def __next__(self) -> Change:
         change = None
         if not self._pool.is_closed:
-            with contextlib.suppress(PoolClosedError):
+            try:
                 change = carry_out(self._feed.next(), self._pool)
+            except (PoolClosedError, UnauthenticatedError):
+                if not self._pool.is_closed:  # `close` also ends the wait for a new token.
+                    raise
         if change is None:
             raise StopIteration
         return change

@@ -273,14 +273,22 @@ class Cluster:
                 problem, status, source = latest, latest_status, place
             if outcome and outcome_of(latest, latest_status) == "unknown":
                 outcome = "unknown"
-            if latest_status == 401 and self.credentials.authorization:
+            if latest_status == 401 and self.credentials.is_anonymous:
+                advice = "This client has no token. Pass token=, token_file= or cert=, or set ANNULUS_TOKEN"
+                problem = with_advice(latest, advice)
+            elif latest_status == 401 and self.credentials.authorization:
                 if not self._gets_token(node):
                     advice = "The token was not sent, because the URL has a password or does not begin with https://"
-                    problem = {**latest, "detail": ". ".join(filter(None, [latest.get("detail"), advice]))}
+                    problem = with_advice(latest, advice)
                 elif not has_renewed and self.credentials.renew(attempt.headers.get("authorization")):
                     has_renewed = True
                     tried.remove(node)
                     continue
+            # A certificate that expires while its connection is open gets a 401.
+            if (isinstance(reply, HandshakeError) or latest_status == 401) and self.credentials.reload(attempt.tls):
+                refusing.clear()
+                tried.remove(node)
+                continue
             if isinstance(reply, HandshakeError):
                 refusing.add(node)
                 if refusing.issuperset(self.nodes.urls):
@@ -354,6 +362,10 @@ def describe(reply: Reply) -> tuple[Mapping[str, Any], int | None]:
     # For example the error page of a proxy.
     titles = {status.value: status.phrase for status in HTTPStatus}
     return {"title": titles.get(reply.status, "error"), "detail": reply.text[:200].strip()}, reply.status
+
+
+def with_advice(problem: Mapping[str, Any], advice: str) -> Mapping[str, Any]:
+    return {**problem, "detail": ". ".join(filter(None, [problem.get("detail"), advice]))}
 
 
 def outcome_of(problem: Mapping[str, Any], status: int | None) -> Outcome:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import codecs
+import contextlib
+import hashlib
 import os
 import re
 import ssl
@@ -37,12 +39,16 @@ class Credentials:
             authority = variable("ANNULUS_CERTIFICATE")  # The file has the authority, too.
         self._authority, self._cert, self._token_file = authority, cert, token_file
         self._context: ssl.SSLContext | None = None
+        self._loaded = b""
+        """The digest of the files from which the context was made."""
         self.authorization: str | None = None
         """The value of the `Authorization` header."""
         if token is not None:
+            if os.path.isfile(token):
+                raise ValueError("the token is the path of a file. Pass it as token_file= or ANNULUS_TOKEN_FILE")
             self.authorization = bearer(token)
         elif token_file is not None:
-            self.authorization = bearer(read(token_file), f" in {token_file}")
+            self.authorization = bearer_in(token_file)
 
     def __getstate__(self) -> dict[str, Any]:
         # An SSLContext cannot be copied, so a copy of the client reads the files again.
@@ -53,21 +59,43 @@ class Credentials:
         """Whether an address without a scheme means https."""
         return self._authority is not None or self._cert is not None
 
+    @property
+    def has_token_file(self) -> bool:
+        return self._token_file is not None
+
     def context(self) -> ssl.SSLContext:
         """The settings for connections to nodes. The first call reads the files."""
         if isinstance(self._authority, ssl.SSLContext):
             return self._authority
-        if not self.wants_tls:
-            return tls_context()
-        self._context = self._context or load_context(self._authority, self._cert)
-        return self._context
+        return self._context or self._load(self._authority)
+
+    def reload(self, used: ssl.SSLContext | None) -> bool:
+        """Loads changed files after a failure with `used`. Returns whether there is a new context now."""
+        if used is None or isinstance(self._authority, ssl.SSLContext):
+            return False
+        if digest_of(self._authority, self._cert) != self._loaded:
+            # Somebody may be writing a file. The next failure reads it again.
+            with contextlib.suppress(ValueError, OSError):
+                self._load(self._authority)
+        return self._context is not used
+
+    def _load(self, authority: File | None) -> ssl.SSLContext:
+        digest = digest_of(authority, self._cert)  # First, so that a change during the loading is noticed later.
+        context = load_context(authority, self._cert) if self.wants_tls else tls_context(digest)
+        self._context, self._loaded = context, digest
+        return context
+
+    @property
+    def is_anonymous(self) -> bool:
+        """Whether the client has neither a token nor `cert`."""
+        return self.authorization is None and self._cert is None
 
     def renew(self, sent: str | None) -> bool:
         """Reads the token file again after a node has refused `sent`. Returns whether there is another token now."""
         if self._token_file is None or sent is None:
             return False
         try:
-            self.authorization = bearer(read(self._token_file))
+            self.authorization = bearer_in(self._token_file)
         except ValueError:
             return False  # Somebody may be writing the file. The next refusal reads it again.
         return self.authorization != sent
@@ -83,6 +111,24 @@ def bearer(token: str, place: str = "") -> str:
     return f"Bearer {token.strip()}"
 
 
+def bearer_in(path: File) -> str:
+    token = read(path)
+    if not token.strip():
+        raise ValueError(f"cannot use the token file {path}: it is empty")
+    return bearer(token, f" in {path}")
+
+
+def digest_of(authority: File | None, cert: Cert | None) -> bytes:
+    """Changes with the content of the files. Leaves out those that cannot be read."""
+    digest = hashlib.sha256()
+    for path in filter(None, [authority or variable("SSL_CERT_FILE"), *(cert if isinstance(cert, tuple) else [cert])]):
+        # A pipe can be read only once.
+        if os.path.isfile(path):
+            with contextlib.suppress(ValueError):
+                digest.update(read(path).encode())
+    return digest.digest()
+
+
 def load_context(authority: File | None, cert: Cert | None) -> ssl.SSLContext:
     """Trusts `authority`, or else the authorities after the certificate in `cert`, or else those of the system."""
     chain, key = cert if isinstance(cert, tuple) else (cert, None)
@@ -91,6 +137,7 @@ def load_context(authority: File | None, cert: Cert | None) -> ssl.SSLContext:
         context = tls_context.__wrapped__()  # Not the shared one, because it gets a certificate.
     else:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # An intermediate authority needs no root.
         context.set_alpn_protocols(["http/1.1"])
         try:
             if authority is not None and os.path.isdir(authority):

@@ -139,6 +139,8 @@ class Connection:
     def __init__(self, sock: socket.socket, route: Route) -> None:
         self.sock = sock
         self.route = route
+        self.tls: ssl.SSLContext | None = None
+        """The settings with which it was opened. It is not used again after the client has loaded others."""
         self.idle_since = 0.0
 
     def is_usable(self) -> bool:
@@ -189,7 +191,7 @@ class Pool:
     def request(self, step: Attempt) -> Response:
         end = time.monotonic() + step.timeout
         origin, prefix = origin_of(step.node)
-        connection = self._take(origin) or connect(origin, step.tls, step.connect_timeout, end)
+        connection = self._take(origin, step.tls) or connect(origin, step.tls, step.connect_timeout, end)
         try:
             self._used.add(connection)
             if self.is_closed:
@@ -208,13 +210,13 @@ class Pool:
         finally:
             self._used.discard(connection)
         if can_reuse:
-            connection.idle_since = time.monotonic()
+            connection.tls, connection.idle_since = step.tls, time.monotonic()
             self._idle.setdefault(origin, deque()).append(connection)
         else:
             connection.close()
         return response
 
-    def _take(self, origin: Origin) -> Connection | None:
+    def _take(self, origin: Origin, tls: ssl.SSLContext | None) -> Connection | None:
         """The connection that was used last, so that the others can expire."""
         idle = self._idle.get(origin)
         while idle:
@@ -222,7 +224,7 @@ class Pool:
                 connection = idle.pop()
             except IndexError:
                 break  # Another thread was faster.
-            if connection.is_usable():
+            if connection.tls is tls and connection.is_usable():
                 return connection
             connection.close()
         return None

@@ -174,12 +174,17 @@ def failed_handshake(error: BaseException | None, was_sent: bool) -> HandshakeEr
     return None
 
 
-@functools.cache
-def tls_context() -> ssl.SSLContext:
-    """Trusts the authorities of the system, or those in `SSL_CERT_FILE` or `SSL_CERT_DIR`."""
+@functools.lru_cache(maxsize=4)
+def tls_context(digest: bytes = b"") -> ssl.SSLContext:
+    """Trusts the authorities of the system, or those in `SSL_CERT_FILE` or `SSL_CERT_DIR`.
+
+    Callers with the same `digest` of `SSL_CERT_FILE` share one context.
+    """
     context = ssl.create_default_context()
     context.set_alpn_protocols(["http/1.1"])
-    if not os.environ.get("SSL_CERT_FILE") and not os.environ.get("SSL_CERT_DIR"):
+    if os.environ.get("SSL_CERT_FILE") or os.environ.get("SSL_CERT_DIR"):
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    else:
         try:
             import certifi  # Some installations of Python find no authorities of the system.
         except ImportError:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import pickle
 import re
+import shutil
 import socket
 import ssl
 import subprocess
@@ -29,6 +30,7 @@ from annulus import (
     ForbiddenError,
     Right,
     UnauthenticatedError,
+    _changes,
     _route,
 )
 from annulus._cluster import Cluster, Request
@@ -122,6 +124,7 @@ def test_unknown_token_is_refused_and_not_shown(secure: Secure) -> None:
         with pytest.raises(UnauthenticatedError, match=r"attempts: 1\b") as refused:
             client.bucket("carts").put("eu/1", bytes(1_000_000))
         assert refused.value.outcome == "none"
+        assert ("token_file=" in str(refused.value)) == (client._cluster.credentials.authorization is None)
         assert "secret" not in f"{refused.value!r} {client!r} {vars(client)} {vars(client._cluster)}"
 
 
@@ -190,6 +193,97 @@ def test_token_file_is_read_again(secure: Secure, tmp_path: Path) -> None:
     assert next(changes).value == 4
 
 
+@pytest.mark.parametrize("kind", ["sync", "async", "consumer"])
+def test_follower_waits_for_its_new_token(secure: Secure, tmp_path: Path, kind: str) -> None:
+    file, name, key = tmp_path / "token", f"late-{kind}", f"eu/late-{kind}"
+    file.write_text(secure.token(name))
+
+    def rotate() -> None:
+        file.write_text("")
+        token = secure.admin().replace_token(name).token
+        time.sleep(0.3)
+        file.unlink()
+        secure.admin().bucket("carts").put(key, 1)
+        time.sleep(0.3)
+        file.write_text(f"{token}\n")
+
+    async def follow() -> Any:
+        async with AsyncClient(secure.url, verify=secure.folder / "ca.pem", token_file=file) as client:
+            return await anext(client.bucket("carts").changes(prefix=key, timeout=20))
+
+    rotation = threading.Timer(0.5, rotate)
+    if kind == "async":
+        rotation.start()
+        assert asyncio.run(follow()).value == 1
+        return
+    carts = secure.client(token_file=file).bucket("carts")
+    if kind == "consumer":
+        carts.put(key, 0)
+    with carts.changes(prefix=key, timeout=20, consumer=name if kind == "consumer" else None) as changes:
+        if kind == "consumer":
+            assert next(changes).value == 0
+        rotation.start()
+        if kind == "consumer":
+            time.sleep(0.7)
+            changes._feed._stored_at -= _changes.STORE_EVERY  # So the refused request stores the position.
+        assert next(changes).value == 1
+
+
+def test_wait_for_a_new_token_ends(secure: Secure, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_changes, "TOKEN_WAIT", 1.0)
+    file = tmp_path / "token"
+    file.write_text(secure.token("gone"))
+    carts = secure.client(token_file=file).bucket("carts")
+    waiting, closed, hasty = (carts.changes(prefix="eu/quiet", timeout=timeout) for timeout in (None, None, 0))
+    secure.admin().delete_account("gone")
+    began = time.monotonic()
+    with pytest.raises(UnauthenticatedError):
+        next(hasty)
+    with pytest.raises(UnauthenticatedError):
+        next(carts.changes("beginning", prefix="eu/quiet"))  # Its token has never worked.
+    threading.Timer(0.1, closed.close).start()
+    assert list(closed) == []
+    assert time.monotonic() - began < 1
+    with pytest.raises(UnauthenticatedError):
+        next(waiting)
+    assert 1 <= time.monotonic() - began < 4
+
+
+@pytest.mark.parametrize("option", ["verify", "cert", "SSL_CERT_FILE"])
+def test_certificates_are_read_again(
+    secure: Secure, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, option: str
+) -> None:
+    cert(tmp_path, "cluster", "other=127.0.0.1")
+    file = tmp_path / ("admin.pem" if option == "cert" else "ca.pem")
+    options: dict[str, Any] = {"verify": secure.folder / "ca.pem", "token": secure.token(option.lower()), option: file}
+    if option == "SSL_CERT_FILE":
+        monkeypatch.setenv(option, str(file))
+        options = {"token": options["token"]}
+    carts = Client(secure.url, **options).bucket("carts")
+    for _ in ("unchanged", "half written"):
+        with pytest.raises(AnnulusError, match="TLS handshake failed"):
+            carts.put("eu/again", 1)
+        file.write_text("-----BEGIN")
+    shutil.copy(secure.folder / file.name, file)
+    carts.put("eu/again", 1)
+
+
+def test_open_connection_gives_way_to_a_renewed_certificate(secure: Secure) -> None:
+    async def main() -> None:
+        cert(secure.folder, "admin", "busy", "--valid-for", "3s")
+        options: dict[str, Any] = {"cert": secure.folder / "busy.pem", "discover": False}
+        client = Client(secure.url, **options)
+        async with AsyncClient(secure.url, **options) as other:
+            client.accounts()
+            await other.accounts()
+            cert(secure.folder, "renew", "busy")
+            await asyncio.sleep(3.1)
+            client.accounts()
+            await other.accounts()
+
+    asyncio.run(main())
+
+
 def test_account_over_its_limit_waits(secure: Secure, caplog: pytest.LogCaptureFixture) -> None:
     carts = secure.client(token=secure.token("slow", limits={"requests": 2}), discover=False).bucket("carts")
     for number in range(6):
@@ -231,8 +325,6 @@ def test_failed_handshake_says_what_to_do(secure: Secure, tmp_path: Path) -> Non
     assert_handshake_fails(secure.url, "ANNULUS_AUTHORITY")
     assert_handshake_fails(secure.url, "ANNULUS_AUTHORITY", verify=tmp_path / "ca.pem")
     assert_handshake_fails(secure.url, "refused this client's", verify=authority, cert=tmp_path / "admin.pem")
-    # This is the same address, but not a name in the certificate.
-    assert_handshake_fails(secure.url.replace("127.0.0.1", "[::ffff:127.0.0.1]"), "annulus cert node", verify=authority)
     with node(program()) as url:
         assert_handshake_fails(url.replace("http:", "https:"), "does not speak TLS")
     cert(secure.folder, "admin", "brief", "--valid-for", "1s")
@@ -283,7 +375,11 @@ def test_token_travels_only_with_tls_or_within_this_machine(url: str, is_sent: b
 
 def test_unusable_credentials_are_explained_and_not_shown(secure: Secure, tmp_path: Path) -> None:
     (tmp_path / "wide").write_text("annulus_secret", encoding="utf-16")
+    (tmp_path / "empty").write_text("\n")
+    (tmp_path / "secret").touch()
     cases: list[tuple[dict[str, Any], str]] = [
+        ({"token_file": tmp_path / "empty"}, "it is empty"),
+        ({"token": str(tmp_path / "secret")}, "token_file="),
         ({"token_file": tmp_path / "wide"}, "UTF-16"),
         ({"token_file": tmp_path / "missing"}, "No such file"),
         ({"token_file": "annulus_" + "secret" * 7}, "path of its file"),
@@ -299,3 +395,5 @@ def test_unusable_credentials_are_explained_and_not_shown(secure: Secure, tmp_pa
         with pytest.raises(ValueError, match=reason) as error:
             Client(**{"urls": secure.url, **options})
         assert "secret" not in str(error.value)
+    for token in ("of/a.proxy", "x" * 5000, str(tmp_path)):
+        assert Credentials(token).authorization == f"Bearer {token}"

@@ -13,8 +13,9 @@ from pathlib import Path
 
 import pytest
 from test_connections import Handler, Server
+from test_security import assert_handshake_fails
 
-from annulus import AnnulusError, AsyncClient, Client, _async_pool, _pool, _route
+from annulus import AsyncClient, Client, _async_pool, _pool, _route
 
 pytestmark = pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl to make a certificate")
 
@@ -81,9 +82,19 @@ def test_node_behind_tls(server: Server) -> None:
     assert asyncio.run(get(server.url)) == "k"
     assert server.connections == 2, "connections are used again"
     # The certificate is for another name.
-    with Client(server.url.replace("localhost", "127.0.0.1"), discover=False, timeout=0.2) as client:
-        with pytest.raises(AnnulusError, match="TLS handshake failed"):
-            client.bucket("b").get("k")
+    assert_handshake_fails(server.url.replace("localhost", "127.0.0.1"), "annulus cert node")
+
+
+def test_intermediate_authority_needs_no_root(server: TlsServer, tmp_path: Path) -> None:
+    for name, issuer in [("root", None), ("middle", "root"), ("leaf", "middle")]:
+        command = f"openssl req -x509 -newkey ed25519 -nodes -keyout - -subj /CN={name}"
+        command += " -addext subjectAltName=DNS:localhost" + (f" -CA {issuer}" if issuer else "")
+        (tmp_path / name).write_bytes(subprocess.check_output(command.split(), cwd=tmp_path))
+    server.certificate = tmp_path / "leaf"
+    both = tmp_path / "both"
+    both.write_text((tmp_path / "leaf").read_text() + (tmp_path / "middle").read_text().split("KEY-----\n")[-1])
+    assert Client(server.url, discover=False, cert=both).bucket("b").get("k") == "k"
+    assert Client(server.url, discover=False, verify=tmp_path / "middle").bucket("b").get("k") == "k"
 
 
 def test_node_behind_tls_and_a_proxy(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
