@@ -2,7 +2,7 @@
 
 import type { CallOptions, Cluster, Request } from "./cluster.js";
 import { TRANSIENT } from "./cluster.js";
-import { AnnulusError, failed, TokenTooOldError } from "./errors.js";
+import { AnnulusError, failed, TokenTooOldError, UnauthenticatedError } from "./errors.js";
 import { checkNames, type Duration, milliseconds } from "./options.js";
 import { now, wait } from "./queue.js";
 import {
@@ -76,6 +76,13 @@ const PAGE_TIME = 500;
 const STORE_EVERY = 1000;
 const STORE_EVERY_IDLE = 60_000;
 
+/**
+ * Milliseconds to wait for a new token in the token file, and between two reads of it.
+ * `annulus account token NAME > file` ends open requests before it writes the file.
+ */
+const TOKEN_WAIT = 10_000;
+const TOKEN_PAUSE = 100;
+
 type Event = StoredVersion & {
   op: string;
   key: string | { base64: string };
@@ -119,6 +126,8 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
   #storedAt = now();
   /** Whether there were changes since the last stored position. */
   #hasNews = false;
+  /** Whether a node has accepted the client's credentials. */
+  #wasAccepted = false;
 
   constructor(source: Source<T>, options: ChangesOptions) {
     checkNames(options, ["since", "consumer", "prefix", "part", "values", "timeout", "signal"], []);
@@ -180,10 +189,10 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
           this.#processed = this.#returned.length;
           end = now() + limit;
           if (signal.aborted) return;
-          await this.#storeWithinPage();
+          await this.#storeWithinPage(signal);
         }
         this.#endPage();
-        await this.#store(false);
+        await this.#store(signal);
         const longest = this.#hasNews && this.#options.consumer ? STORE_EVERY : LONGEST_WAIT;
         const events = await this.#read(Math.max(0, Math.min(longest, end - now())), signal);
         if (!events) continue;
@@ -198,7 +207,7 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
       if (!signal.aborted) throw error;
     } finally {
       await this.#locate();
-      await this.#store(true);
+      await this.#store(undefined);
     }
   }
 
@@ -225,10 +234,10 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
   }
 
   /** Without this, a slow reader would never get on if it always crashed before the end of a page. */
-  async #storeWithinPage(): Promise<void> {
+  async #storeWithinPage(signal: AbortSignal): Promise<void> {
     if (this.#rest.length === 0 || now() - Math.max(this.#locatedAt, this.#storedAt) < STORE_EVERY) return;
     await this.#locate();
-    await this.#store(false);
+    await this.#store(signal);
   }
 
   /** Moves the token to the end of the processed changes, also within a page. If that fails, some are repeated. */
@@ -294,6 +303,7 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
           `${found.part}. Use another name, or delete it with client.deleteConsumer()`,
       );
     }
+    this.#wasAccepted = true;
     this.#stored = found.token ?? undefined;
     return found.token ?? "0";
   }
@@ -309,17 +319,19 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
       body: toBytes(JSON.stringify({ bucket, ...members })),
     };
     await cluster.send(request, cluster.begin({}));
+    this.#wasAccepted = true;
   }
 
-  /** Stores the position of a consumer, if it is time for that. */
-  async #store(isEnd: boolean): Promise<void> {
+  /** Stores the position of a consumer, if it is time for that. At the end of a loop, there is no `signal`. */
+  async #store(signal: AbortSignal | undefined): Promise<void> {
+    const isEnd = signal === undefined;
     const { consumer } = this.#options;
     const token = this.#token;
     const isDue = isEnd || now() - this.#storedAt >= (this.#hasNews ? STORE_EVERY : STORE_EVERY_IDLE);
     if (consumer === undefined || !token || token === "0" || token === this.#stored || !isDue) return;
     this.#storedAt = now();
     try {
-      await this.#put(consumer, { token });
+      await this.#renewing(signal, () => this.#put(consumer, { token }));
       this.#stored = token;
       this.#hasNews = this.#rest.length > 0;
     } catch (error) {
@@ -361,19 +373,36 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
       patience: time + 1,
     };
     const options: CallOptions = signal ? { signal } : {};
-    for (let hasRenewed = false; ; hasRenewed = true) {
+    return this.#renewing(signal, async () => {
       const call = cluster.begin(options);
-      const sent = cluster.credentials.authorization();
       const { body } = await cluster.send(request, { ...call, end: call.end + time });
+      this.#wasAccepted = true;
       const events: Event[] = toText(body)
         .split("\n")
         .filter(Boolean)
         .map((line) => JSON.parse(line));
       const error = events.find((event) => event.error)?.error;
       if (!error) return events;
-      // The token may have been replaced while the request waited.
-      if (error.status === 401 && !hasRenewed && cluster.credentials.renew(sent)) continue;
       throw failed(this.#name, { problem: { ...error }, status: error.status ?? 503 }, undefined);
+    });
+  }
+
+  /** Repeats a refused request as soon as the token file has another token. Waits for that only with a `signal`. */
+  async #renewing<R>(signal: AbortSignal | undefined, send: () => Promise<R>): Promise<R> {
+    const { credentials } = this.#source.cluster;
+    const mayWait = signal && credentials.hasTokenFile && milliseconds(this.#options.timeout ?? 1) > 0;
+    for (;;) {
+      const sent = credentials.authorization();
+      try {
+        return await send();
+      } catch (error) {
+        if (!(error instanceof UnauthenticatedError)) throw error;
+        const end = now() + TOKEN_WAIT;
+        while (!credentials.renew(sent)) {
+          if (!mayWait || !this.#wasAccepted || now() >= end) throw error;
+          await wait(TOKEN_PAUSE, signal);
+        }
+      }
     }
   }
 

@@ -208,8 +208,10 @@ export class Cluster {
       // An answer says more than a failure to connect to another node.
       if (result.status || !progress.failure.status) [progress.failure, progress.source] = [result, node];
       if (request.isWrite && outcomeOf(result) === "unknown") progress.outcome = "unknown";
-      if (result.status === 401 && sent && !isPrivate(node)) {
-        const advice = "The token was not sent, because the URL does not begin with https://";
+      if (result.status === 401 && (sent ? !isPrivate(node) : this.credentials.isAnonymous)) {
+        const advice = sent
+          ? "The token was not sent, because the URL does not begin with https://"
+          : "This client has no token. Pass token, tokenFile or cert, or set ANNULUS_TOKEN";
         result.problem.detail = [result.problem.detail, advice].filter(Boolean).join(". ");
       } else if (result.status === 401 && !progress.hasRenewed && this.credentials.renew(sent)) {
         progress.hasRenewed = true;

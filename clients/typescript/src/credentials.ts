@@ -1,6 +1,6 @@
 /** How the client proves who it is, and how it recognises the nodes: a token, a certificate, and authorities. */
 
-import { builtin, fetchWith, isUnknownAuthority, type TlsSettings } from "./tls.js";
+import { builtin, isUnknownAuthority, reloadingFetch, type TlsSettings } from "./tls.js";
 
 /** Text in the format PEM, its bytes, or the path of its file. */
 export type Pem = string | Uint8Array;
@@ -47,8 +47,11 @@ export class Credentials {
     } else if (cert === undefined) ca ??= variable("ANNULUS_CERTIFICATE"); // The file has the authority, too.
     this.#given = { tokenFile, ca, cert, key };
     this.#hasOwnFetch = fetch !== undefined;
+    if (token !== undefined && isFile(token)) {
+      throw new TypeError("the token is the path of a file. Pass it as tokenFile or ANNULUS_TOKEN_FILE");
+    }
     if (token !== undefined) this.#authorization = bearer(token);
-    else if (tokenFile !== undefined) this.#authorization = bearer(read(tokenFile), ` in ${tokenFile}`);
+    else if (tokenFile !== undefined) this.#authorization = bearerIn(tokenFile);
   }
 
   /** Whether an address without a scheme means https. */
@@ -56,11 +59,20 @@ export class Credentials {
     return (this.#given.ca ?? this.#given.cert) !== undefined;
   }
 
+  get hasTokenFile(): boolean {
+    return this.#given.tokenFile !== undefined;
+  }
+
+  /** Whether the client has neither a token nor `cert`. */
+  get isAnonymous(): boolean {
+    return (this.#authorization ?? this.#given.cert) === undefined;
+  }
+
   /** Reads the certificates. Only a client of nodes with https needs them. */
   loadTls(): void {
     if (this.#hasOwnFetch) return;
     const file = variable("SSL_CERT_FILE");
-    if (this.wantsTls) this.#fetch = fetchWith(tlsSettings(this.#given));
+    if (this.wantsTls) this.#fetch = reloadingFetch(() => tlsSettings(this.#given));
     else if (file) this.#fetch = alsoTrusting(file);
   }
 
@@ -79,7 +91,7 @@ export class Credentials {
     const { tokenFile } = this.#given;
     if (tokenFile === undefined || sent === undefined) return false;
     try {
-      this.#authorization = bearer(read(tokenFile));
+      this.#authorization = bearerIn(tokenFile);
     } catch {
       return false; // Somebody may be writing the file. The next refusal reads it again.
     }
@@ -93,14 +105,29 @@ export function isPrivate(node: string): boolean {
   return URL.canParse(node) && /^(localhost|127(\.\d+){3}|\[::1\])$/.test(new URL(node).hostname);
 }
 
+/** Without the permission, Deno would ask the user or throw. */
+function isGranted(permission: object): boolean {
+  const { Deno } = globalThis as { Deno?: { permissions?: { querySync?(permission: object): { state: string } } } };
+  return (Deno?.permissions?.querySync?.(permission).state ?? "granted") === "granted";
+}
+
 function variable(name: string): string | undefined {
-  const { process, Deno } = globalThis as {
-    process?: { env?: Record<string, string | undefined> };
-    Deno?: { permissions?: { querySync?(permission: object): { state: string } } };
-  };
-  // Without the permission, Deno would ask the user or throw.
-  const state = Deno?.permissions?.querySync?.({ name: "env", variable: name }).state ?? "granted";
-  return (state === "granted" && process?.env?.[name]) || undefined;
+  const { process } = globalThis as { process?: { env?: Record<string, string | undefined> } };
+  return (isGranted({ name: "env", variable: name }) && process?.env?.[name]) || undefined;
+}
+
+function isFile(path: string): boolean {
+  try {
+    return isGranted({ name: "read" }) && (builtin("node:fs") as typeof import("node:fs")).statSync(path).isFile();
+  } catch {
+    return false; // There is no such file, or the runtime has no files.
+  }
+}
+
+function bearerIn(path: string): string {
+  const token = read(path);
+  if (!token.trim()) throw new TypeError(`cannot use the token file ${path}: it is empty`);
+  return bearer(token, ` in ${path}`);
 }
 
 function bearer(token: string, place = ""): string {
@@ -121,7 +148,7 @@ function alsoTrusting(file: string): Fetch {
     } catch (error) {
       if (!isUnknownAuthority((error as Error).cause)) throw error;
       try {
-        other ??= fetchWith(tlsSettings({ ca: file }));
+        other ??= reloadingFetch(() => tlsSettings({ ca: file }));
       } catch {
         throw error; // The advice for an unknown authority helps more.
       }

@@ -25,12 +25,16 @@ export function durationText(duration: Duration): string {
 /** The options of all requests. Where one of them has no meaning, the nodes or the types refuse it. */
 const COMMON = ["timeout", "signal", "r", "w", "sloppy", "durability", "ttl"];
 
+/** The names that the Python client and the command line have for the option `ca`. */
+const OTHER_NAMES_OF_CA = ["verify", "authority"];
+
 /** Refuses options that do not exist, so that a typing mistake does not change what a call does. */
 export function checkNames(options: object, own: readonly string[], common: readonly string[] = COMMON): void {
   const known = [...own, ...common];
   for (const name of Object.keys(options)) {
     if (known.includes(name)) continue;
-    const [nearest] = known.sort((a, b) => distance(name, a) - distance(name, b));
+    const meant = known.includes("ca") && OTHER_NAMES_OF_CA.includes(name) ? "ca" : name;
+    const [nearest] = known.sort((a, b) => distance(meant, a) - distance(meant, b));
     throw new TypeError(`there is no option "${name}" here. Did you mean "${nearest}"?`);
   }
 }

@@ -19,13 +19,40 @@ export function builtin(name: string): unknown {
   throw new TypeError("certificates and token files need Node.js 20.16 or later. Here, only the option token works");
 }
 
+/** Loads the settings now, and again after a failed handshake or a 401. If they have changed, it repeats the request. */
+export function reloadingFetch(load: () => TlsSettings): typeof fetch {
+  let settings = load();
+  let send = fetchWith(settings);
+  const reload = (used: typeof fetch): boolean => {
+    try {
+      const latest = load();
+      if (JSON.stringify(latest) !== JSON.stringify(settings)) [send, settings] = [fetchWith(latest), latest];
+    } catch {
+      // Somebody may be writing a file. The next failure reads it again.
+    }
+    return send !== used;
+  };
+  return async (url, init) => {
+    const used = send;
+    try {
+      const response = await used(url, init);
+      // A certificate that expires while its connection is open gets a 401.
+      if (response.status !== 401 || !reload(used)) return response;
+    } catch (error) {
+      if (!failedHandshake((error as Error).cause) || !reload(used)) throw error;
+    }
+    return send(url, init);
+  };
+}
+
 /** As much of `fetch` as the client uses. It follows no redirects. */
-export function fetchWith(settings: TlsSettings): typeof fetch {
+function fetchWith(settings: TlsSettings): typeof fetch {
   const https = builtin("node:https") as typeof import("node:https");
   const tls = builtin("node:tls") as typeof import("node:tls");
   let secureContext: import("node:tls").SecureContext;
   try {
-    secureContext = tls.createSecureContext(settings);
+    // An intermediate authority needs no root. Node.js before 20.18 ignores the option.
+    secureContext = tls.createSecureContext({ ...settings, allowPartialTrustChain: settings.ca !== undefined });
   } catch (cause) {
     throw new TypeError(`cannot use the certificate or its key: ${(cause as Error).message}`, { cause });
   }

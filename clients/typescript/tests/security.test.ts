@@ -3,8 +3,9 @@
 import assert from "node:assert/strict";
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { copyFile, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { createServer } from "node:http";
+import { createServer as createTlsServer } from "node:https";
 import type { AddressInfo } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
@@ -21,7 +22,7 @@ import {
   UnauthenticatedError,
 } from "annulus";
 import { startNode } from "annulus/testing";
-import { ok } from "./fake.js";
+import { Clock, failure, ok } from "./fake.js";
 import { program } from "./local-cluster.js";
 
 const run = promisify(execFile);
@@ -91,7 +92,8 @@ test("an account uses only its prefix", async () => {
 });
 
 test("an unknown token is refused, and not shown", async () => {
-  for (const client of [clientOf({}), clientOf({ token: "annulus_secret" })]) {
+  for (const token of [undefined, "annulus_secret"]) {
+    const client = clientOf({ token });
     const error = await client
       .bucket("carts")
       .put("eu/1", new Uint8Array(1_000_000))
@@ -99,6 +101,7 @@ test("an unknown token is refused, and not shown", async () => {
     assert.ok(error instanceof UnauthenticatedError, inspect(error));
     assert.equal(error.outcome, "none");
     assert.match(error.message, /attempts: 1\b/);
+    assert.equal(/tokenFile/.test(error.message), token === undefined);
     assert.doesNotMatch(inspect([error, client, admin], { depth: 9, showHidden: true }), /secret|PRIVATE/);
   }
 });
@@ -157,6 +160,97 @@ test("a token file is read again", async () => {
   await changes.return();
 });
 
+for (const consumer of [undefined, "late"]) {
+  test(`a ${consumer ? "consumer" : "follower"} waits for its new token`, async () => {
+    const [name, prefix, tokenFile] = [`late-${consumer}`, `eu/late-${consumer}`, file(`late-${consumer}`)];
+    await writeFile(tokenFile, await tokenOf(name));
+    const carts = clientOf({ tokenFile }).bucket("carts");
+    await carts.put(prefix, 0);
+    const changes = carts.changes({ prefix, since: "beginning", consumer });
+    assert.equal((await changes.next()).value?.value, 0);
+    // The follower is refused while it waits for a change, and the consumer when it stores its position.
+    let next = consumer ? undefined : changes.next();
+    await sleep(consumer ? 1100 : 300);
+    await writeFile(tokenFile, "");
+    const { token } = await admin.accounts.replaceToken(name);
+    next ??= changes.next();
+    await sleep(300);
+    await rm(tokenFile);
+    await admin.bucket("carts").put(prefix, 1);
+    await sleep(300);
+    await writeFile(tokenFile, token);
+    assert.equal((await next).value?.value, 1);
+    await changes.return();
+  });
+}
+
+test("the wait for a new token ends, and sends no requests", async (t) => {
+  const tokenFile = file("gone");
+  await writeFile(tokenFile, "annulus_gone");
+  const cases = [
+    [{}, 10_000, 2],
+    [{ timeout: 0 }, 0, 2],
+    [{ since: "beginning" }, 0, 1], // Its token has never worked.
+  ] as const;
+  for (const [options, time, count] of cases) {
+    const clock = new Clock(t);
+    let requests = 0;
+    const fetch = async (url: string | URL | Request) => {
+      requests += 1;
+      return String(url).includes("since=now") ? Response.json({ token: "t" }) : failure(401)(new Request(url));
+    };
+    const carts = new Client("https://node", { tokenFile, discover: false, fetch }).bucket("carts");
+    await assert.rejects(carts.changes(options).next(), UnauthenticatedError);
+    assert.deepEqual([clock.time, requests], [time, count]);
+  }
+});
+
+for (const option of ["ca", "cert", "SSL_CERT_FILE"]) {
+  test(`${option} is read again after a failed handshake`, async (t) => {
+    await cert("cluster", "--dir", option, "other=127.0.0.1");
+    const name = option === "cert" ? "admin.pem" : "ca.pem";
+    const path = join(folder, option, name);
+    const isVariable = option === "SSL_CERT_FILE";
+    if (isVariable) setVariables(t, { [option]: path });
+    const options = isVariable ? {} : { ca: file("ca.pem"), [option]: path };
+    const carts = new Client(url, { token: await tokenOf(option.toLowerCase()), ...options }).bucket("carts");
+    for (const _ of ["unchanged", "half written"]) {
+      await assert.rejects(carts.put("eu/again", 1), /TLS handshake failed.*attempts: 1/);
+      await writeFile(path, "-----BEGIN");
+    }
+    await copyFile(file(name), path);
+    await Promise.all([carts.put("eu/again", 1), carts.put("eu/together", 1)]);
+  });
+}
+
+test("an open connection gives way to a renewed certificate", async () => {
+  await cert("admin", "busy", "--valid-for", "3s");
+  const { accounts } = new Client(url, { cert: file("busy.pem"), discover: false });
+  await accounts.list();
+  await cert("renew", "busy");
+  await sleep(3100);
+  await accounts.list();
+});
+
+test("an intermediate authority needs no root, but the host must match", async (t) => {
+  for (const [name, issuer] of Object.entries({ root: "", middle: " -CA root", leaf: " -CA middle" })) {
+    const command = `req -x509 -newkey ed25519 -nodes -keyout - -subj /CN=${name} -addext subjectAltName=DNS:localhost`;
+    await writeFile(file(name), (await run("openssl", (command + issuer).split(" "), { cwd: file("") })).stdout);
+  }
+  const [leaf, middle] = [await readFile(file("leaf"), "utf8"), await readFile(file("middle"), "utf8")];
+  const server = createTlsServer({ key: leaf, cert: leaf }, (_, response) => {
+    response.writeHead(200, { "annulus-context": "c", connection: "close" }).end("1");
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close());
+  const { port } = server.address() as AddressInfo;
+  const get = (host: string, options: ClientOptions) =>
+    new Client(`${host}:${port}`, { discover: false, ...options }).bucket("b").get("k");
+  await get("localhost", { cert: leaf + middle.split("KEY-----\n").at(-1) });
+  await get("localhost", { ca: middle });
+  await assert.rejects(get("127.0.0.1", { ca: middle }), /TLS handshake failed.*another host.*attempts: 1/);
+});
+
 test("an account over its limit waits", async () => {
   const messages: string[] = [];
   const token = await tokenOf("slow", { limits: { requests: 2 } });
@@ -174,8 +268,6 @@ test("a failed handshake says what to do", async (t) => {
   await fails(url, "ANNULUS_AUTHORITY");
   await fails(url, "ANNULUS_AUTHORITY", { ca: file("../other/ca.pem") });
   await fails(url, "refused this client's", { ca: file("ca.pem"), cert: file("../other/admin.pem") });
-  // This is the same address, but not a name in the certificate.
-  await fails(url.replace("127.0.0.1", "[::ffff:127.0.0.1]"), "another host", { ca: file("ca.pem") });
   const plain = await startNode({ program: annulus });
   t.after(() => plain.stop());
   await fails(plain.url.replace("http:", "https:"), "does not speak TLS");
@@ -239,7 +331,14 @@ test("a token follows no redirect", async (t) => {
 
 test("unusable credentials are explained, and not shown", async () => {
   await writeFile(file("wide"), "\ufeffannulus_secret", "utf16le");
+  await writeFile(file("empty"), "\n");
+  await writeFile(file("secret"), "");
+  for (const token of ["of/a.proxy", "x".repeat(5000), folder]) new Client(url, { token });
   const cases: [ClientOptions, RegExp][] = [
+    [{ tokenFile: file("empty") }, /it is empty/],
+    [{ token: file("secret") }, /tokenFile/],
+    [{ verify: "ca.pem" } as ClientOptions, /Did you mean "ca"/],
+    [{ authority: "ca.pem" } as ClientOptions, /Did you mean "ca"/],
     [{ tokenFile: file("wide") }, /UTF-16/],
     [{ tokenFile: file("missing") }, /no such file/],
     [{ tokenFile: `annulus_${"secret".repeat(7)}` }, /path of its file/],
