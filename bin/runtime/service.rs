@@ -142,7 +142,7 @@ fn writes(request: &Request) -> bool {
             true
         }
         Request::Access(request) => request.writes(),
-        Request::Limited(limited) => writes(&limited.1),
+        Request::WithRights(both) => writes(&both.1),
         _ => false,
     }
 }

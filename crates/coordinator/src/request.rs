@@ -415,7 +415,7 @@ pub enum Request {
     /// `/v1/accounts` and `/v1/revocations`.
     Access(Box<AccessRequest>),
     /// A change of a consumer by a client with these rights. Only the node knows which keys the consumer reads.
-    Limited(Box<(Rights, Request)>),
+    WithRights(Box<(Rights, Request)>),
 }
 
 /// The result of a read.

@@ -1,6 +1,6 @@
 //! Decides what a client may ask, and what it may see of the answer.
 //!
-//! [`Rights::permit`] and [`Rights::show`] name every request and every answer, so a new one does not compile until somebody has decided who
+//! [`Rights::permit`] and [`Rights::filter_answer`] name every request and every answer, so a new one does not compile until somebody has decided who
 //! may use it. A refusal depends only on the request and the rights, never on which keys exist.
 
 use annulus_ring::Bucket;
@@ -68,9 +68,9 @@ impl Rights {
             Request::Changes(request) => self.need_prefix(&request.bucket, &request.prefix),
             Request::GetBucket(bucket) => need(self.sees(bucket), || format!("a right in bucket {bucket}")),
             Request::PutConsumer(..) | Request::DeleteConsumer(_) if !self.is_admin => {
-                return Ok(Request::Limited(Box::new((self.clone(), request))));
+                return Ok(Request::WithRights(Box::new((self.clone(), request))));
             }
-            // `show` leaves out what the client may not see.
+            // `filter_answer` leaves out what the client may not see.
             Request::ListBuckets | Request::ListConsumers | Request::GetConsumer(_) => Ok(()),
             // Client libraries need these to find the owners of keys.
             Request::Cluster | Request::Ring | Request::Regions | Request::Ready => Ok(()),
@@ -86,19 +86,18 @@ impl Rights {
             | Request::ChangeRing(_)
             | Request::CancelRingChange(_)
             | Request::Access(_)
-            | Request::Limited(_) => self.need_admin(),
+            | Request::WithRights(_) => self.need_admin(),
         }?;
         Ok(request)
     }
 
     /// What the client may see of the answer to a request that [`Rights::permit`] has allowed.
-    pub fn show(&self, mut answer: Answer) -> Reply {
+    pub fn filter_answer(&self, mut answer: Answer) -> Reply {
         match &mut answer {
             Answer::Buckets(all) => all.buckets.retain(|view| self.sees(&view.bucket)),
-            Answer::Consumers(all) => all.retain(|view| self.is_monitor || self.need_consumer(&view.consumer).is_ok()),
-            Answer::Consumer(view) if !self.is_monitor => self.need_consumer(&view.consumer)?,
-            Answer::Consumer(_)
-            | Answer::Found(_)
+            Answer::Consumers(all) => all.retain_mut(|view| self.filter_consumer(&mut view.consumer).is_ok()),
+            Answer::Consumer(view) => self.filter_consumer(&mut view.consumer)?,
+            Answer::Found(_)
             | Answer::Written(_)
             | Answer::InSession { .. }
             | Answer::Page(_)
@@ -128,6 +127,16 @@ impl Rights {
         need(self.allows(May::Read, &consumer.bucket, &consumer.prefix), || {
             "the right to read all keys of the consumer".to_owned()
         })
+    }
+
+    /// A monitor sees all consumers, but not their tokens: these can contain a key.
+    fn filter_consumer(&self, consumer: &mut Consumer) -> Result<(), Failure> {
+        let may_read = self.need_consumer(consumer);
+        if may_read.is_err() && self.is_monitor {
+            consumer.token = None;
+            return Ok(());
+        }
+        may_read
     }
 
     /// For metrics and the state of the cluster.

@@ -9,7 +9,7 @@ use std::{
 
 use annulus_coordinator::{AccountView, Failure, May, Right, Rights, TokenHash};
 use annulus_security::{Actor, Holder, Opened, Port, Presented, Security, Stream, Token};
-use http::{header, request::Parts};
+use http::{HeaderValue, StatusCode, header, request::Parts};
 
 use crate::problem::{INVALID_HEADER, Problem, TLS_REQUIRED};
 
@@ -150,12 +150,7 @@ impl Caller {
     /// Who has sent the present request, by what the node knows now.
     pub(crate) fn identify(&self, security: &Security) -> Result<Identity, Failure> {
         let refuse = |detail: String| Failure::Unauthenticated { detail };
-        if let Some(presented) = self.presented() {
-            security.check(presented).map_err(|why| refuse(why.to_string()))?;
-            if presented.expires < SystemTime::now() {
-                return Err(refuse(format!("certificate {} has expired", presented.serial)));
-            }
-        }
+        self.check_certificate(security).map_err(refuse)?;
         match (self.claim.get(), self.presented().map(|presented| &presented.holder)) {
             (Claim::Anybody, _) | (Claim::Certificate, Some(Holder::Administrator(_))) => Ok(Identity::Administrator),
             (Claim::Certificate, Some(Holder::Node(_))) => Ok(Identity::Node),
@@ -175,6 +170,27 @@ impl Caller {
                     .to_owned(),
             )),
         }
+    }
+
+    /// Says why the connection's certificate is no longer accepted.
+    pub(crate) fn check_certificate(&self, security: &Security) -> Result<(), String> {
+        let Some(presented) = self.presented() else {
+            return Ok(());
+        };
+        security.check(presented).map_err(|why| why.to_string())?;
+        if presented.expires < SystemTime::now() {
+            return Err(format!("certificate {} or its authority has expired", presented.serial));
+        }
+        Ok(())
+    }
+
+    /// `WWW-Authenticate` for a response that refuses the request's token (RFC 6750 §3).
+    pub(crate) fn challenge(&self, status: StatusCode) -> Option<HeaderValue> {
+        Some(HeaderValue::from_static(match (status, self.claim.get()) {
+            (StatusCode::UNAUTHORIZED, Claim::Token(_)) => r#"Bearer realm="annulus", error="invalid_token""#,
+            (StatusCode::FORBIDDEN, Claim::Token(_)) => r#"Bearer realm="annulus", error="insufficient_scope""#,
+            _ => return None,
+        }))
     }
 
     /// Who this is, for the audit log.

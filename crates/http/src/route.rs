@@ -45,6 +45,9 @@ pub(crate) async fn answer<S: Service>(connection: Rc<Connection<S>>, request: h
         Some(start) if problem.is_likely_to_pass() => feed::come_back(start, &problem),
         _ => problem.into_response(),
     });
+    if let Some(challenge) = connection.caller.challenge(status) {
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+    }
     if is_read {
         // Without this, browsers and proxies guess how long a response stays valid. They would return old values, with old contexts.
         let revalidate = HeaderValue::from_static("no-cache");
@@ -100,7 +103,7 @@ async fn check_and_dispatch<S: Service>(
         && let Err(problem) = Box::pin(check_caller(connection, &head, target.as_ref().ok())).await
     {
         discard(&head, body).await;
-        connection.keep_waiting();
+        connection.pause_if_limited();
         return (Route::None, Err(problem));
     }
     let target = match target {

@@ -131,6 +131,7 @@ pub(crate) struct Core {
     pub(crate) failed: Option<String>,
     pub(crate) engine_damaged: bool,
     pub(crate) room: Room,
+    started: Instant,
     /// A restarted node waits for its peers until then; `None` once it serves.
     pub(crate) settles_at: Option<Instant>,
     /// Background work slows down until then, because more client requests are expected.
@@ -222,6 +223,7 @@ impl Core {
             failed: None,
             engine_damaged: false,
             room: Room::default(),
+            started: now.monotonic,
             settles_at,
             busy_until: Instant::ZERO,
             hints_due: Some(now.monotonic + handoff::ROUND),
@@ -243,7 +245,7 @@ impl Core {
         core.note_ring();
         core.advertise();
         core.settle();
-        core.show_access();
+        core.refresh_access();
         Ok(core)
     }
 

@@ -147,7 +147,7 @@ impl Node {
     pub fn finish(&mut self, now: Now) {
         let Node { core, .. } = self;
         core.set_time(now);
-        core.show_access();
+        core.refresh_access();
         let staged = core.replica.staged_bytes();
         if core.failed.is_some() || (staged == 0 && !core.durable.has_work()) {
             return;

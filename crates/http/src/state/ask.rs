@@ -55,7 +55,13 @@ impl<S: Service> Connection<S> {
     pub(crate) async fn admit(&self, head: &Parts) -> Result<(), Problem> {
         let identity = match self.identify() {
             Ok(identity) => identity,
-            Err(failure) => return Err(self.turn_away(head, failure.into()).await),
+            Err(failure) => {
+                // Only a new connection can have another certificate.
+                if self.caller.check_certificate(&self.server.security).is_err() {
+                    self.activity.cut_short();
+                }
+                return Err(self.turn_away(head, failure.into()).await);
+            }
         };
         self.activity.note_known();
         let Some(account) = identity.account() else {
@@ -79,7 +85,7 @@ impl<S: Service> Connection<S> {
     }
 
     /// Reads nothing more from a client that [`Connection::admit`] has told to wait. Call this after the body of its request.
-    pub(crate) fn keep_waiting(&self) {
+    pub(crate) fn pause_if_limited(&self) {
         if let Some(silence) = self.checks.silence.take() {
             // If a refused request counted, it could be the reason to refuse each later attempt.
             self.activity.take_received();
@@ -124,16 +130,20 @@ impl<S: Service> Connection<S> {
 
     /// Passes a request to the node, if the client may send it.
     pub(crate) fn ask(self: &Rc<Self>, request: Request) -> impl Future<Output = Reply> + 'static {
+        enum Way<D, C> {
+            Direct(D),
+            Checked(C),
+        }
         // Boxed, so that nodes without accounts do not pay for the size of the checks.
         let way = if self.caller.is_anybody() && !changes_cluster(&request) {
-            Ok(self.server.service.call(request))
+            Way::Direct(self.server.service.call(request))
         } else {
-            Err(Box::pin(Rc::clone(self).check_and_ask(request)))
+            Way::Checked(Box::pin(Rc::clone(self).check_and_ask(request)))
         };
         async move {
             match way {
-                Ok(direct) => direct.await,
-                Err(checked) => checked.await,
+                Way::Direct(reply) => reply.await,
+                Way::Checked(reply) => reply.await,
             }
         }
     }
@@ -141,7 +151,7 @@ impl<S: Service> Connection<S> {
     async fn check_and_ask(self: Rc<Self>, request: Request) -> Reply {
         let reply = self.ask_within_rights(request).await;
         if let Err(failure @ (Failure::Forbidden { .. } | Failure::Unauthenticated { .. })) = &reply {
-            self.log_refusal(self.checks.line.borrow().clone(), failure.to_string());
+            self.log_failure(failure);
         }
         reply
     }
@@ -175,7 +185,7 @@ impl<S: Service> Connection<S> {
                 service.call(request).await
             }
         };
-        rights.show(answer?)
+        rights.filter_answer(answer?)
     }
 
     /// A batch or feed cannot be refused as a whole any more, so it is slowed down.
@@ -204,7 +214,7 @@ impl<S: Service> Connection<S> {
     /// Fails unless the client may see metrics and the state of this node.
     pub(crate) fn need_monitor(&self) -> Result<(), Failure> {
         let checked = self.identify()?.rights().need_monitor();
-        checked.inspect_err(|failure| self.log_refusal(self.checks.line.borrow().clone(), failure.to_string()))
+        checked.inspect_err(|failure| self.log_failure(failure))
     }
 
     /// The metrics of the node, if the client may see them.
@@ -230,10 +240,14 @@ impl<S: Service> Connection<S> {
         self.checks.seat.borrow().as_ref().map(|seat| Arc::clone(&seat.0))
     }
 
-    /// What has arrived of a request counts only later, or one that is larger than the limit of a second would never be accepted.
+    /// The bytes of this request are counted later. Otherwise a request larger than one second's limit would never be accepted.
     fn take_request(&self, share: &Share, account: &AccountView) -> Result<(), Reached> {
         share.add_bytes(self.activity.take_sent());
         share.take_request(account.settings.limits, Instant::now())
+    }
+
+    fn log_failure(&self, failure: &Failure) {
+        self.log_refusal(self.checks.line.borrow().clone(), failure.to_string());
     }
 
     pub(crate) fn log_refusal(&self, request: Option<String>, reason: String) {

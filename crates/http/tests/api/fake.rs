@@ -235,7 +235,7 @@ impl Fake {
                     round_trip: None,
                 },
             ])),
-            Request::Access(_) | Request::Limited(_) => unreachable!("the tests with real nodes have accounts"),
+            Request::Access(_) | Request::WithRights(_) => unreachable!("the tests with real nodes have accounts"),
             Request::Traffic => Ok(Answer::Traffic(TrafficView {
                 node: "n1".to_owned(),
                 region: "eu".to_owned(),

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use annulus_coordinator::{Access, AccountName, AccountView, Revocation, Serial};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{ACCESS_SINCE, AccessRecord, Account, AccountRecord, Message};
-use annulus_ring::NodeId;
+use annulus_ring::{NodeId, Topology};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::core::{Core, records};
+use crate::core::{Core, SETTLE, records};
 
 #[derive(Debug, Default)]
 pub(crate) struct AccessRecords {
@@ -107,7 +107,7 @@ impl AccessRecords {
         }
     }
 
-    fn show(&mut self, is_current: bool, now: u64) {
+    fn refresh(&mut self, is_current: bool, now: u64) {
         let accounts = self.accounts().filter_map(|record| {
             let account = record.account.as_ref()?;
             Some((account.token.1, Arc::new(account_view(&record.name, account, now))))
@@ -163,11 +163,25 @@ impl Core {
     }
 
     /// Brings [`Node::access`](crate::Node::access) up to date with the records and the time.
-    pub(crate) fn show_access(&mut self) {
-        let is_current = self.cluster.is_some() && self.knows_declarations;
+    pub(crate) fn refresh_access(&mut self) {
+        let is_current = self.cluster.is_some()
+            && self.knows_declarations
+            && (self.access.shown.is_current || self.has_compared_access());
         let (access, now) = (&mut self.access, self.now.wall_millis);
         if access.shown.is_current != is_current || !access.shown_for.contains(&now) {
-            access.show(is_current, now);
+            access.refresh(is_current, now);
         }
+    }
+
+    /// Whether a majority has shown that it has no other records, or the node has waited long enough for that. One member is not enough:
+    /// it may have missed the same removal.
+    fn has_compared_access(&self) -> bool {
+        let heard = self.count_members(|member| member == self.me || self.access.has_all_of(member));
+        heard >= self.majority() || self.started + SETTLE <= self.now.monotonic
+    }
+
+    pub(crate) fn count_members(&self, counts: impl Fn(NodeId) -> bool) -> usize {
+        let members = self.topology().map(Topology::members).unwrap_or_default();
+        members.into_iter().filter(|&member| counts(member)).count()
     }
 }

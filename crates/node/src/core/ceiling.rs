@@ -1,4 +1,4 @@
-//! Bounds the numbers from peers that this node counts on from: incarnations, epochs, ballots and the versions of records.
+//! Limits the numbers that peers send and that this node later increments: incarnations, epochs, ballots and the versions of records.
 //!
 //! **The rule.** A node ignores a hello or message with such a number above the *ceiling*. No honest node comes near it, and it rises with the
 //! time. So whatever a node has accepted, there is a next number, and a moment later all nodes accept that too. With a fixed limit, a peer

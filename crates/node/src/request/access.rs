@@ -63,11 +63,8 @@ impl Requests {
                 return self.reply(core, requester, Ok(answer(all)));
             }
         };
-        match core.check_all_know_accounts().and(change) {
-            Ok(change) => {
-                core.tell_nodes_outside_the_ring(&change.record);
-                self.declare(core, requester, Declaration::Access(change));
-            }
+        match change {
+            Ok(change) => self.declare(core, requester, Declaration::Access(change)),
             Err(failure) => self.reply(core, requester, Err(failure)),
         }
     }
@@ -91,6 +88,7 @@ impl Core {
         if !holds {
             return Err(Failure::ConditionFailed { etag, region: None });
         }
+        self.check_all_know_accounts()?;
         self.check_majority_is_reachable()?;
         let known = self.access.account(&name).cloned();
         let edit = self.edit_of(known.as_ref());
@@ -120,8 +118,9 @@ impl Core {
     }
 
     fn replace_token(&mut self, name: &AccountName, token: TokenHash) -> Result<AccessChange, Failure> {
-        let mut record = self.existing_account(name)?;
         self.check_majority_is_reachable()?;
+        let record = self.access.account(name).filter(|record| record.account.is_some());
+        let mut record = record.cloned().ok_or_else(|| no_such_account(name))?;
         let edit = self.edit_of(Some(&record));
         if let Some(account) = &mut record.account {
             account.token = (edit, token);
@@ -132,10 +131,16 @@ impl Core {
         })
     }
 
+    /// A removal can be repeated, to learn whether all nodes have it.
     fn remove_account(&self, name: &AccountName) -> Result<AccessChange, Failure> {
+        let Some(known) = self.access.account(name) else {
+            // The others may know the account.
+            self.check_majority_is_reachable()?;
+            return Err(no_such_account(name));
+        };
         let record = AccessRecord::Account(AccountRecord {
             account: None,
-            ..self.existing_account(name)?
+            ..known.clone()
         });
         Ok(AccessChange { record, edit: None })
     }
@@ -148,11 +153,6 @@ impl Core {
         let at_ms = self.now.wall_millis;
         let record = AccessRecord::Revoked(Revocation { serial, at_ms });
         Ok(AccessChange { record, edit: None })
-    }
-
-    fn existing_account(&self, name: &AccountName) -> Result<AccountRecord, Failure> {
-        let record = self.access.account(name).filter(|record| record.account.is_some());
-        record.cloned().ok_or_else(|| no_such_account(name))
     }
 
     fn view_of_account(&self, name: &AccountName) -> Option<AccountView> {
@@ -169,33 +169,33 @@ impl Core {
         }
     }
 
+    /// Only for what grants rights. Nothing may prevent the end of a token.
     fn check_all_know_accounts(&self) -> Result<(), Failure> {
         if self.has_older_peers() {
-            let reason = "accounts and revocations need this version on all nodes; upgrade the others first".to_owned();
+            let reason = "accounts need this version on all nodes; upgrade the others first".to_owned();
             return Err(Failure::NotReady { reason });
         }
         Ok(())
     }
 
-    /// A node that is cut off ends accounts and certificates, but changes nothing else. Its change would surprise everybody when it returns.
+    /// Without a majority, a node only removes accounts and revokes certificates. Any other change would take effect unexpectedly when the
+    /// node returns.
     fn check_majority_is_reachable(&self) -> Result<(), Failure> {
-        let (required, reachable) = (self.majority_to_declare(), self.reachable_peers().len() + 1);
+        let (required, reachable) = (
+            self.majority_to_declare(),
+            self.count_members(|member| self.is_reachable(member)),
+        );
         if reachable >= required {
             return Ok(());
         }
         Err(self.too_few_members(required, reachable, Outcome::None))
     }
 
-    /// They serve clients too, but do not count towards a majority.
-    fn tell_nodes_outside_the_ring(&mut self, record: &AccessRecord) {
-        let in_ring = self.topology().map(Topology::members).unwrap_or_default();
-        let members = self.membership.members();
-        let all: Vec<NodeId> = members.iter().map(|state| state.record.id()).collect();
-        for node in all {
-            if node != self.me && !in_ring.contains(&node) && self.speaks(node, ACCESS_SINCE) {
-                self.send(node, Message::Access(vec![record.clone()]));
-            }
-        }
+    /// The peers that get a change. Nodes outside the ring are among them: they serve clients too, but do not count towards a majority.
+    pub(crate) fn peers_that_store_access(&self) -> BTreeSet<NodeId> {
+        let all = self.shown_members().map(|(state, _)| state.record.id());
+        all.filter(|&node| node != self.me && self.is_reachable(node) && self.speaks(node, ACCESS_SINCE))
+            .collect()
     }
 
     /// Stores a peer's change. If this node knows more about the account, it says so first. So the peer finds out whether its change has lost
@@ -228,8 +228,10 @@ impl Core {
                 account.map(|account| (account_view(name, account, self.now.wall_millis), account.token.1))
             }
         };
-        let members = self.topology().map(Topology::members).unwrap_or_default();
-        let unreached = members.into_iter().filter(|member| !stored.contains(member));
+        let in_ring = self.topology().map(Topology::members).unwrap_or_default();
+        let running = self.shown_members().map(|(state, _)| state.record.id());
+        let all: BTreeSet<NodeId> = running.chain(in_ring).collect();
+        let unreached = all.difference(stored).copied();
         let mut unreached: Vec<String> = unreached.map(|member| self.name_of(member)).collect();
         unreached.sort_unstable();
         Ok(answer(AccessAnswer::Changed(AccessChanged { account, unreached })))

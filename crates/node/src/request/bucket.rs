@@ -379,7 +379,10 @@ impl Requests {
     fn replicate(&mut self, core: &mut Core, id: TaskId, mut task: Task) {
         let Work::Declare(work) = &mut task.work else { return };
         let declaration = work.declaration.clone();
-        let mut waiting: BTreeSet<NodeId> = core.reachable_peers();
+        let mut waiting = match declaration {
+            Declaration::Bucket(_) | Declaration::Consumer(_) => core.reachable_peers(),
+            Declaration::Access(_) => core.peers_that_store_access(),
+        };
         for &to in &waiting {
             core.send(to, declaration.message(id));
         }
@@ -609,8 +612,12 @@ impl Core {
         let Stage::Replicating { stored, .. } = &work.stage else {
             return Err(self.too_few_members(work.required, 0, Outcome::None));
         };
-        if stored.len() < work.required {
-            return Err(self.too_few_members(work.required, stored.len(), Outcome::Unknown));
+        let count = match work.declaration {
+            Declaration::Bucket(_) | Declaration::Consumer(_) => stored.len(),
+            Declaration::Access(_) => self.count_members(|member| stored.contains(&member)),
+        };
+        if count < work.required {
+            return Err(self.too_few_members(work.required, count, Outcome::Unknown));
         }
         let view = match &work.declaration {
             Declaration::Bucket(record) => {

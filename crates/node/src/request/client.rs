@@ -77,8 +77,8 @@ impl Node {
             Request::DeleteConsumer(name) => return requests.delete_consumer(core, requester, name),
             Request::GetConsumer(name) => core.readiness().and_then(|()| core.read_consumer(&name)),
             Request::ListConsumers => core.readiness().map(|()| Answer::Consumers(core.consumer_views())),
-            Request::Limited(limited) => match core.check_consumer_rights(&limited.0, &limited.1) {
-                Ok(()) => return self.on_client(id, limited.1),
+            Request::WithRights(both) => match core.check_consumer_rights(&both.0, &both.1) {
+                Ok(()) => return self.on_client(id, both.1),
                 Err(failure) => Err(failure),
             },
             Request::Access(request) => return requests.on_access(core, requester, *request),

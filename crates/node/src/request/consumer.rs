@@ -18,6 +18,8 @@ use crate::request::task::Requester;
 
 /// Maximum number of consumers in a cluster.
 const MAX_CONSUMERS: usize = 256;
+/// An account adds no consumer if it may use this many already. So it leaves room for the others.
+const MAX_CONSUMERS_OF_ACCOUNT: usize = MAX_CONSUMERS / 2;
 
 impl Record for ConsumerRecord {
     type Name = ConsumerName;
@@ -96,13 +98,19 @@ impl Core {
             Request::DeleteConsumer(name) => (name, None),
             _ => return rights.need_admin(),
         };
-        if let Some(known) = self.consumers.consumer(name) {
-            rights.need_consumer(known)?;
+        let known = self.consumers.consumer(name);
+        known.map_or(Ok(()), |known| rights.need_consumer(known))?;
+        let Some(spec) = spec else { return Ok(()) };
+        rights.need_consumer(&self.new_consumer(name, spec.clone())?)?;
+        let all = self.consumers.iter().filter_map(|record| record.consumer.as_ref());
+        let usable = all.filter(|consumer| rights.need_consumer(consumer).is_ok());
+        if known.is_none() && usable.count() >= MAX_CONSUMERS_OF_ACCOUNT {
+            let detail = format!(
+                "this account may use {MAX_CONSUMERS_OF_ACCOUNT} consumers already; delete one, or ask an administrator to add this one"
+            );
+            return Err(Failure::LimitReached { detail });
         }
-        match spec {
-            Some(spec) => rights.need_consumer(&self.new_consumer(name, spec.clone())?),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     /// Checks what a client wants to store, and fills in the defaults.

@@ -228,16 +228,99 @@ fn accounts_wait_for_the_upgrade_of_all_nodes() {
 }
 
 #[test]
+fn an_older_node_prevents_no_removal() {
+    let mut world = with_account();
+    world.kill(id("n3"));
+    world.settings(id("n3")).newest_protocol = 9;
+    world.start(id("n3"));
+    world.advance(3 * SECOND);
+    assert_eq!(changed(world.ask(id("n1"), removal())).unreached, ["n3"]);
+    assert_eq!(accepted(&world, id("n2")), []);
+}
+
+#[test]
+fn a_removal_can_be_repeated_until_it_is_confirmed() {
+    let mut world = World::formed(3);
+    let isolate = |world: &mut World| ["n1", "n2"].map(|other| world.cut(id(other), id("n3")));
+    isolate(&mut world);
+    changed(world.ask(id("n1"), put_request("a", 1, 10)));
+    let ignorant = world.ask(id("n3"), removal());
+    assert!(
+        matches!(ignorant, Err(Failure::QuorumUnreachable { .. })),
+        "{ignorant:?}"
+    );
+    world.heal();
+    world.advance(3 * SECOND);
+    isolate(&mut world);
+    assert_eq!(world.ask(id("n3"), removal()).unwrap_err().outcome(), Outcome::Unknown);
+    world.heal();
+    world.advance(3 * SECOND);
+    assert_eq!(changed(world.ask(id("n3"), removal())).unreached, [""; 0]);
+    assert_all_accept(&world, &[]);
+}
+
+#[test]
+fn a_node_outside_the_ring_is_named_but_makes_no_majority() {
+    let mut world = with_account();
+    world.join("n4");
+    world.advance(3 * SECOND);
+    world.pause(id("n4"));
+    assert_eq!(changed(world.ask(id("n1"), new_token(2))).unreached, ["n4"]);
+    world.resume(id("n4"));
+    world.advance(3 * SECOND);
+    world.kill(id("n2"));
+    world.kill(id("n3"));
+    assert_eq!(world.ask(id("n1"), removal()).unwrap_err().outcome(), Outcome::Unknown);
+    assert_eq!(accepted(&world, id("n4")), []);
+}
+
+#[test]
+fn two_nodes_that_have_missed_a_removal_do_not_vouch_for_each_other() {
+    let mut world = World::formed(5);
+    changed(world.ask(id("n1"), put_request("a", 1, 10)));
+    let late = [id("n4"), id("n5")];
+    late.into_iter().for_each(|node| world.kill(node));
+    changed(world.ask(id("n1"), removal()));
+    world.watch.lose = vec!["Access"];
+    late.into_iter().for_each(|node| world.start(node));
+    world.advance(SECOND);
+    assert_eq!(late.map(|node| accepted(&world, node)), [[], []]);
+}
+
+#[test]
+fn an_account_leaves_room_for_the_consumers_of_others() {
+    let mut world = World::formed(1);
+    let mut add = |prefix: &'static str, number: usize| {
+        let name = ConsumerName::parse(&format!("{prefix}{number}")).unwrap();
+        let spec = ConsumerSpec {
+            bucket: bucket(),
+            prefix: Some(prefix.into()),
+            part: None,
+            token: None,
+        };
+        let request = reader_of(prefix).permit(Request::PutConsumer(name, spec));
+        world.ask(id("n1"), request.unwrap()).is_ok()
+    };
+    assert_eq!((0..300).filter(|&number| add("greedy", number)).count(), 128);
+    assert!(add("greedy", 0) && add("other", 0));
+}
+
+fn reader_of(prefix: &'static str) -> Rights {
+    let right = Right {
+        bucket: Some(bucket()),
+        prefix: prefix.into(),
+        may: May::Read,
+    };
+    Rights {
+        keys: vec![right],
+        ..Rights::default()
+    }
+}
+
+#[test]
 fn a_consumer_can_be_changed_only_by_those_who_may_read_its_keys() {
     let mut world = World::formed(3);
-    let rights = Rights {
-        keys: vec![Right {
-            bucket: Some(bucket()),
-            prefix: "eu/".into(),
-            may: May::Read,
-        }],
-        ..Rights::default()
-    };
+    let rights = reader_of("eu/");
     let consumer = |text| ConsumerName::parse(text).unwrap();
     let put = |name, prefix: Option<&'static str>| {
         let spec = ConsumerSpec {
