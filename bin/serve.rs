@@ -235,7 +235,7 @@ impl<'a> Server<'a> {
         let own_token = self.security.own_token().cloned();
         tokio::task::spawn_local(service.clone().watch());
         let security = Arc::clone(&self.security);
-        tokio::task::spawn_local(async move { security.keep().await });
+        tokio::task::spawn_local(async move { security.maintain().await });
         let (ready, copying) = (
             log_ready(service.clone(), self.config.name.clone()),
             self.gauges.copying.clone(),

@@ -2,6 +2,7 @@
 
 mod accounts;
 mod certificates;
+mod clients;
 mod peers;
 mod switching;
 

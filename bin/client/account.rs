@@ -3,22 +3,29 @@
 use std::{
     ffi::OsString,
     os::unix::ffi::OsStringExt as _,
+    path::PathBuf,
+    str::FromStr,
     time::{Duration, SystemTime},
 };
 
 use annulus_client::{
-    Account as Stored, AccountChange, AccountLimits, AccountSettings, Condition, Error, JsonKey, May, Outcome, Right,
+    Account as Stored, AccountChange, AccountSettings, Condition, Error, JsonKey, May, Outcome, Right,
 };
 
-use super::{failure::Failure, output, table::Table, target::Target};
+use super::{failure::Failure, output, secret_file, table::Table, target::Target};
 use crate::config::Size;
 
 // Not a doc comment: clap would show it instead of the command's description.
 #[derive(clap::Subcommand)]
 pub(crate) enum Account {
     /// Create an account, and print its token; no node can show it again
-    Add(Settings),
-    /// Replace all rights and limits of an account; it keeps its token
+    Add {
+        #[command(flatten)]
+        settings: Settings,
+        #[command(flatten)]
+        destination: Destination,
+    },
+    /// Change what is given, and keep the rest; if any right is given, all rights are replaced
     Set(Settings),
     /// Show all accounts
     List {
@@ -26,7 +33,12 @@ pub(crate) enum Account {
         target: Target,
     },
     /// Give an account a new token, and print it; the old one ends at once
-    Token(Named),
+    Token {
+        #[command(flatten)]
+        named: Named,
+        #[command(flatten)]
+        destination: Destination,
+    },
     /// Remove an account; its token ends at once
     Remove(Named),
 }
@@ -38,6 +50,17 @@ pub(crate) struct Named {
     #[command(flatten)]
     target: Target,
 }
+
+#[derive(clap::Args)]
+pub(crate) struct Destination {
+    /// Write the token to this file instead; only you can read a new file, and a failure leaves an old one as it is
+    #[arg(long, value_name = "FILE")]
+    output: Option<PathBuf>,
+}
+
+/// The value of a setting, or `None` for the word that removes it.
+#[derive(Clone)]
+struct Removable<T>(Option<T>);
 
 #[derive(clap::Args)]
 pub(crate) struct Settings {
@@ -53,18 +76,18 @@ pub(crate) struct Settings {
     /// It may do everything
     #[arg(long)]
     admin: bool,
-    /// Its token ends after a time such as 90d, or at one such as 2027-01-31T18:00:00Z
+    /// Its token ends after a time such as 90d, at one such as 2027-01-31T18:00:00Z, or never
     #[arg(long, value_name = "TIME", value_parser = parse_expiry)]
-    expires: Option<String>,
-    /// Requests per second at each node
-    #[arg(long, value_name = "COUNT")]
-    max_requests: Option<u64>,
-    /// Bytes per second at each node, such as 10MiB
-    #[arg(long, value_name = "SIZE")]
-    max_bytes: Option<Size>,
-    /// Open connections to each node
-    #[arg(long, value_name = "COUNT")]
-    max_connections: Option<u64>,
+    expires: Option<Removable<String>>,
+    /// Requests per second at each node, or none
+    #[arg(long, value_name = "COUNT", value_parser = parse_limit::<u64>)]
+    max_requests: Option<Removable<u64>>,
+    /// Bytes per second at each node, such as 10MiB, or none
+    #[arg(long, value_name = "SIZE", value_parser = parse_limit::<Size>)]
+    max_bytes: Option<Removable<Size>>,
+    /// Open connections to each node, or none
+    #[arg(long, value_name = "COUNT", value_parser = parse_limit::<u64>)]
+    max_connections: Option<Removable<u64>>,
     #[command(flatten)]
     named: Named,
 }
@@ -72,23 +95,25 @@ pub(crate) struct Settings {
 impl Account {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
-            Self::Add(settings) => {
+            Self::Add { settings, destination } => {
                 let Named { name, target } = &settings.named;
-                let (client, given) = (target.client()?, settings.given()?);
+                let (client, given) = (target.client()?, settings.over(AccountSettings::default())?);
                 match client.put_account(name, &given, &Condition::Absent).await {
                     Err(error) if error.status() == Some(412) => Err(Failure::new(format!(
                         "account {name} exists already; `annulus account set` changes its rights, and `annulus account token` its token"
                     ))),
-                    change => show(&change.map_err(failure)?, target),
+                    change => destination.show(change.map_err(failure)?, target),
                 }
             }
             Self::Set(settings) => {
                 let Named { name, target } = &settings.named;
-                let (client, given) = (target.client()?, settings.given()?);
-                // Without the condition, this could create an account that somebody has just removed.
-                let exists = Condition::Matches(client.account(name).await?.etag);
+                let client = target.client()?;
+                let Stored {
+                    settings: old, etag, ..
+                } = client.account(name).await?;
+                let (new, is_unchanged) = (settings.over(old)?, Condition::Matches(etag));
                 show(
-                    &client.put_account(name, &given, &exists).await.map_err(failure)?,
+                    &client.put_account(name, &new, &is_unchanged).await.map_err(failure)?,
                     target,
                 )
             }
@@ -97,8 +122,9 @@ impl Account {
                 [] => output::line("there are no accounts"),
                 accounts => table(accounts),
             },
-            Self::Token(Named { name, target }) => {
-                show(&target.client()?.replace_token(&name).await.map_err(failure)?, &target)
+            Self::Token { named, destination } => {
+                let change = named.target.client()?.replace_token(&named.name).await;
+                destination.show(change.map_err(failure)?, &named.target)
             }
             Self::Remove(Named { name, target }) => {
                 warn_of(&target.client()?.delete_account(&name).await.map_err(failure)?);
@@ -113,20 +139,35 @@ impl Account {
 }
 
 impl Settings {
-    fn given(&self) -> Result<AccountSettings, Failure> {
+    /// These settings, with the old ones for what is not given.
+    fn over(&self, mut settings: AccountSettings) -> Result<AccountSettings, Failure> {
         let read = self.read.iter().map(|keys| right(keys, May::Read));
         let write = self.write.iter().map(|keys| right(keys, May::Write));
-        Ok(AccountSettings {
-            rights: read.chain(write).collect::<Result<_, _>>()?,
-            admin: self.admin,
-            monitor: self.monitor,
-            limits: AccountLimits {
-                requests: self.max_requests,
-                bytes: self.max_bytes.map(|size| size.0),
-                connections: self.max_connections,
-            },
-            expires: self.expires.clone(),
-        })
+        let rights: Vec<Right> = read.chain(write).collect::<Result<_, _>>()?;
+        if !rights.is_empty() || self.admin || self.monitor {
+            (settings.rights, settings.admin, settings.monitor) = (rights, self.admin, self.monitor);
+        }
+        let limits = &mut settings.limits;
+        limits.requests = self.max_requests.as_ref().map_or(limits.requests, |count| count.0);
+        limits.connections = self
+            .max_connections
+            .as_ref()
+            .map_or(limits.connections, |count| count.0);
+        limits.bytes = self.max_bytes.as_ref().map_or(limits.bytes, |size| Some(size.0?.0));
+        settings.expires = self.expires.clone().map_or(settings.expires, |time| time.0);
+        Ok(settings)
+    }
+}
+
+impl Destination {
+    fn show(&self, mut change: AccountChange, target: &Target) -> Result<(), Failure> {
+        if let Some(path) = &self.output
+            && let Some(token) = change.token.take()
+        {
+            let written = secret_file::write(path, &format!("{token}\n"), secret_file::SECRET);
+            written.map_err(|failure| failure.and("the token is lost; `annulus account token` makes another one"))?;
+        }
+        show(&change, target)
     }
 }
 
@@ -147,21 +188,28 @@ fn right(keys: &OsString, may: May) -> Result<Right, Failure> {
     })
 }
 
-fn parse_expiry(text: &str) -> Result<String, String> {
+fn parse_limit<T: FromStr>(text: &str) -> Result<Removable<T>, T::Err> {
+    (text != "none").then(|| text.parse()).transpose().map(Removable)
+}
+
+fn parse_expiry(text: &str) -> Result<Removable<String>, String> {
     const LONGEST: Duration = Duration::from_secs(1000 * 365 * 24 * 3600);
+    if text == "never" {
+        return Ok(Removable(None));
+    }
     let after = humantime::parse_duration(text).ok().filter(|after| *after <= LONGEST);
     let time = after.map(|after| SystemTime::now() + after);
     let time = time.or_else(|| humantime::parse_rfc3339(text).ok());
-    let time = time.ok_or("use a duration such as 90d, or a time such as 2027-01-31T18:00:00Z")?;
-    Ok(humantime::format_rfc3339_millis(time).to_string())
+    let time = time.ok_or("use a duration such as 90d, a time such as 2027-01-31T18:00:00Z, or never")?;
+    Ok(Removable(Some(humantime::format_rfc3339_millis(time).to_string())))
 }
 
 /// The usual advice is about keys.
 pub(super) fn failure(error: Error) -> Failure {
     let advice = match (error.outcome(), error.status()) {
         (Some(Outcome::Unknown), _) => {
-            "Nodes that have the change keep it, and pass it on when they reach the others. If a new token was lost, `annulus account token` \
-             makes another one."
+            "Nodes that have the change keep it, and pass it on. Repeat a removal or revocation until it succeeds. If a new token was lost, \
+             `annulus account token` makes another one."
         }
         (_, Some(409 | 412)) if error.problem().is_some_and(|problem| !problem.kind.ends_with("in-use")) => {
             "`annulus account list` shows the accounts as they are now."
@@ -179,7 +227,7 @@ pub(super) fn warn_of(unreached: &[String]) {
     if !unreached.is_empty() {
         let names = unreached.join(", ");
         eprintln!(
-            "warning: not confirmed by {names}; a node that runs but is cut off goes by the earlier state until it reaches the others"
+            "warning: not confirmed by {names}; a node that runs but is cut off accepts the old tokens and certificates until it reaches the others"
         );
     }
 }
@@ -187,6 +235,9 @@ pub(super) fn warn_of(unreached: &[String]) {
 /// Prints a new token alone, so that it can be redirected to a file.
 fn show(change: &AccountChange, target: &Target) -> Result<(), Failure> {
     warn_of(&change.unreached);
+    if change.account.expired {
+        eprintln!("warning: the account has expired; `annulus account set --expires` changes that");
+    }
     match &change.token {
         _ if target.json => output::json(change),
         Some(token) => output::line(token),

@@ -101,9 +101,9 @@ fn advice(error: &Error) -> Option<&'static str> {
         );
     }
     match (error.cause(), error.status()) {
-        (_, Some(401)) => {
-            Some("Use --certificate, --token-file or ANNULUS_TOKEN. docs/security.md shows how to get these.")
-        }
+        (_, Some(401)) => Some(
+            "--certificate, --token-file or ANNULUS_TOKEN must give valid credentials. docs/security.md shows how to get them.",
+        ),
         (_, Some(403)) if is("forbidden") => Some("An administrator can change the rights with `annulus account set`."),
         (Cause::Unreachable(why), _) if why.contains("certificate") => None,
         (Cause::Unreachable(_), _) => Some(

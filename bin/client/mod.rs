@@ -32,6 +32,7 @@ mod repair;
 mod report;
 mod ring;
 mod ring_change;
+mod secret_file;
 mod status;
 mod table;
 mod target;

@@ -59,7 +59,8 @@ pub(crate) fn until(end: Instant, options: &Options) -> Options {
 /// Fails early if no node answers or the bucket's name is invalid, so that not every file fails with the same error. `None` stands for all
 /// buckets.
 ///
-/// A node that answers but cannot list the bucket now is fine: keys may be readable and writable all the same.
+/// A node that answers but cannot list the bucket now is fine: keys may be readable and writable all the same. So is one that
+/// forbids it: an account may have rights for only some keys.
 pub(crate) async fn check(client: &Client, bucket: Option<&str>) -> Result<(), Failure> {
     let Some(bucket) = bucket else {
         return Ok(client.cluster().await.map(drop)?);
@@ -69,7 +70,13 @@ pub(crate) async fn check(client: &Client, bucket: Option<&str>) -> Result<(), F
         ..Page::default()
     };
     match client.list(bucket, &first).await {
-        Err(error) if error.status().is_none_or(|status| status < 500 && status != 429) => Err(error.into()),
+        Err(error)
+            if error
+                .status()
+                .is_none_or(|status| status < 500 && status != 403 && status != 429) =>
+        {
+            Err(error.into())
+        }
         _ => Ok(()),
     }
 }

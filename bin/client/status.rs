@@ -264,7 +264,9 @@ impl Report {
         let expiries = self.nodes.iter();
         let expiries = expiries.filter_map(|line| Some((line.security.as_ref()?.expires.as_ref()?, &line.member.name)));
         if let Some((expires, name)) = expiries.min() {
-            output::line(format!("\nthe first certificate expires at {expires}, that of {name}"))?;
+            output::line(format!(
+                "\nthe next certificate to expire is that of {name}, at {expires}"
+            ))?;
         }
         // A node without data may have been removed and stopped. That is no trouble.
         let is_meant = |line: &&Line| line.has_data || line.member.state == Liveness::Alive;

@@ -213,7 +213,7 @@ fn a_client_with_rights_to_one_prefix_stays_within_it() {
 #[test]
 fn open_streams_end_at_all_nodes_when_their_right_does() {
     let cluster = Cluster::start_secure(3, &[]);
-    for (change, status) in [("token", 401), ("set", 403), ("remove", 401)] {
+    for (change, flags, status) in [("token", "", 401), ("set", " --read other", 403), ("remove", "", 401)] {
         let token = cluster.add_account(&format!("{change} --read items"));
         let feeds = |node| cluster.metric(node, "annulus_http_feeds");
         let streams = [0, 1, 2].map(|node| {
@@ -226,7 +226,7 @@ fn open_streams_end_at_all_nodes_when_their_right_does() {
             eventually("the stream is open", || feeds(node) == 1.0);
             stream
         });
-        cluster.administer(1, &format!("account {change} {change}"));
+        cluster.administer(1, &format!("account {change} {change}{flags}"));
         assert_eq!(cluster.put(0, "/v1/kv/items/later", b"v").status, 204);
         for (node, mut stream) in streams.into_iter().enumerate() {
             let text = stream.response("GET").unwrap().text();

@@ -60,10 +60,18 @@ fn a_node_reads_its_file_as_people_save_it_or_says_what_is_wrong() {
     for text in [
         format!("\u{feff}{}", read("n1.pem").replace('\n', "\r\n")),
         format!("a comment\n{}{}{}{}", foreign[2], own[2], own[1], own[0].trim_end()),
+        own.iter().map(|block| block.trim_end()).collect(),
     ] {
         fs::write(&file, text).unwrap();
         succeed(&check);
     }
+    for (name, block) in ["tls.key", "tls.crt", "ca.crt"].iter().zip(&own) {
+        fs::write(other.join(name), block).unwrap();
+    }
+    succeed(&format!(
+        "config check --name n1 --data-dir d --certificate {}",
+        other.display()
+    ));
     for (text, says) in [
         (String::new(), "PEM"),
         (read("n2.pem"), "belongs to node n2"),
@@ -74,6 +82,10 @@ fn a_node_reads_its_file_as_people_save_it_or_says_what_is_wrong() {
         ([&*own[0], &own[1], &foreign[2]].concat(), "no authority"),
         ([&*of_n2[0], &own[1], &own[2]].concat(), "key does not belong"),
         (read("n1.pem")[..500].to_owned(), "incomplete"),
+        (
+            read("n1.pem").replacen('\n', "\nProc-Type: 4,ENCRYPTED\n", 1),
+            "encrypted",
+        ),
     ] {
         fs::write(&file, text).unwrap();
         let error = fail(&check);
@@ -130,6 +142,14 @@ fn an_administrators_connection_ends_with_its_certificate() {
         &format!("cert revoke {}", cluster.certificate("revoked.pem").display()),
     );
     assert_eq!(status(&mut revoked).unwrap(), 401);
+    assert!(revoked.closes());
+    let wrong_directory = fail(&format!(
+        "cert revoke {} --url {} --certificate {}",
+        foreign.join("n1.pem").display(),
+        cluster.http(0),
+        cluster.certificate("admin.pem").display()
+    ));
+    assert!(wrong_directory.contains("another cluster"), "{wrong_directory}");
     eventually("the certificate has expired", || status(&mut brief).unwrap() == 401);
     std::thread::sleep(Duration::from_secs(1));
     let expired = fail(&format!(

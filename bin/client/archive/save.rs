@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
-use annulus_client::{Bucket, Buckets, Client, Error, JsonKey, Options, Read};
+use annulus_client::{Bucket, Buckets, Client, Error, JsonKey, Options, Page, Read};
 
 use super::{Contents, Entry, Stored, writer::Writer};
 use crate::client::{
@@ -125,9 +125,26 @@ impl Save<'_> {
         }
     }
 
+    /// An account sees only its own buckets, so its archive would look complete. This asks about a bucket that no right names.
+    async fn check_right_to_all_buckets(&self) -> Result<(), Failure> {
+        let first = Page {
+            prefix: self.prefix.clone(),
+            limit: Some(1),
+            ..Page::default()
+        };
+        match self.client.list("annulus-export-of-all-buckets", &first).await {
+            Err(error) if error.status() == Some(403) => Err(Failure::Failed {
+                message: "this account may not read all buckets".to_owned(),
+                advice: Some("Use --bucket, or an account with --read '*'."),
+            }),
+            _ => Ok(()),
+        }
+    }
+
     /// All buckets, and how they are declared. Waits until enough nodes have named theirs, unless the user has chosen `--sloppy true`.
     /// Does not wait for nodes that are down.
     async fn all_buckets(&self) -> Result<Vec<(String, Option<Bucket>)>, Failure> {
+        self.check_right_to_all_buckets().await?;
         let patience = Patience::new(self.deadline);
         let end = patience.end();
         loop {

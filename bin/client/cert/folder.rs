@@ -9,8 +9,6 @@
 use std::{
     fmt::Display,
     fs,
-    io::{self, Write as _},
-    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
@@ -18,7 +16,10 @@ use std::{
 use annulus_coordinator::AccountName;
 use annulus_security::{Authority, Certificate, Holder};
 
-use crate::client::failure::Failure;
+use crate::client::{
+    failure::Failure,
+    secret_file::{PUBLIC, SECRET, write},
+};
 
 /// 20 years. Replacing an authority touches every client, so it is done for a reason, and not on a schedule.
 pub(super) const AUTHORITY_LIFETIME: Duration = Duration::from_secs(20 * 31_557_600);
@@ -26,8 +27,6 @@ pub(super) const AUTHORITY_LIFETIME: Duration = Duration::from_secs(20 * 31_557_
 const AUTHORITY: &str = "ca.pem";
 const AUTHORITY_KEY: &str = "ca.key";
 const REPLACED: &str = "replaced";
-const SECRET: u32 = 0o600;
-const PUBLIC: u32 = 0o644;
 
 /// Certificates, each with its file.
 pub(super) type Files = Vec<(PathBuf, Certificate)>;
@@ -188,28 +187,6 @@ pub(super) fn read(path: &Path) -> Result<Certificate, Failure> {
     let mut all = Certificate::all_in(&pem).map_err(|error| about(path, error))?;
     let own = all.iter().position(|certificate| !certificate.is_authority);
     Ok(all.swap_remove(own.unwrap_or(0)))
-}
-
-/// Replaces the file in one step, because a node may be reading it. It keeps its permissions and its owner, so that the node still can.
-fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
-    let folder = path.parent().unwrap_or(Path::new("."));
-    let written = || -> io::Result<()> {
-        fs::create_dir_all(folder)?;
-        let mut file = tempfile::NamedTempFile::new_in(folder)?;
-        let mut permissions = fs::Permissions::from_mode(mode);
-        if let Ok(old) = fs::metadata(path) {
-            use std::os::unix::fs::{MetadataExt as _, fchown};
-            // Only root may give a file away.
-            let _ = fchown(file.as_file(), Some(old.uid()), Some(old.gid()));
-            permissions = old.permissions();
-        }
-        file.as_file().set_permissions(permissions)?;
-        file.write_all(text.as_bytes())?;
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        fs::File::open(folder)?.sync_all()
-    };
-    written().map_err(|error| about(path, format!("cannot write it: {error}")))
 }
 
 fn about(path: &Path, problem: impl Display) -> Failure {

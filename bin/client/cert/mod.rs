@@ -45,11 +45,11 @@ pub(crate) enum Cert {
         #[arg(long, default_value = "certs")]
         dir: PathBuf,
     },
-    /// Make all nodes refuse a certificate, for good
+    /// Make all nodes refuse certificates, for good
     Revoke {
-        /// The file of the certificate, or its serial number
-        #[arg(value_name = "FILE|SERIAL")]
-        which: PathBuf,
+        /// The files of the certificates, or their serial numbers; write a short number with colons, such as 00:2a
+        #[arg(value_name = "FILE|SERIAL", required = true)]
+        which: Vec<PathBuf>,
         #[command(flatten)]
         target: Target,
     },
@@ -106,17 +106,7 @@ impl Cert {
                 issue(&folder, &folder.holders(&names)?, &making)
             }
             Self::List { dir } => show(&folder::list(&dir)?),
-            Self::Revoke { which, target } => {
-                let (serial, holder) = serial_of(&which)?;
-                let unreached = target.client()?.revoke(&serial.to_string()).await;
-                account::warn_of(&unreached.map_err(account::failure)?);
-                let of = holder.map(|holder| format!(" of {holder}")).unwrap_or_default();
-                if target.json {
-                    Ok(())
-                } else {
-                    output::line(format!("certificate {serial}{of} is revoked"))
-                }
-            }
+            Self::Revoke { which, target } => revoke(&which, &target).await,
             Self::Revoked { target } => match &target.client()?.revocations().await?[..] {
                 all if target.json => output::json(&all),
                 [] => output::line("no certificate is revoked"),
@@ -162,19 +152,36 @@ fn show(files: &[(PathBuf, Certificate)]) -> Result<(), Failure> {
     table.print()
 }
 
-fn serial_of(which: &Path) -> Result<(Serial, Option<Holder>), Failure> {
+async fn revoke(which: &[PathBuf], target: &Target) -> Result<(), Failure> {
+    let client = target.client()?;
+    let trusted = client.security().await?.authorities;
+    let all = which.iter().map(|one| serial_of(one, &trusted));
+    for (serial, holder) in all.collect::<Result<Vec<_>, _>>()? {
+        account::warn_of(&client.revoke(&serial.to_string()).await.map_err(account::failure)?);
+        let of = holder.map(|holder| format!(" of {holder}")).unwrap_or_default();
+        if !target.json {
+            output::line(format!("certificate {serial}{of} is revoked"))?;
+        }
+    }
+    Ok(())
+}
+
+/// `trusted` has the names of the cluster's authorities.
+fn serial_of(which: &Path, trusted: &[String]) -> Result<(Serial, Option<Holder>), Failure> {
     if let (false, Some(Ok(serial))) = (which.exists(), which.to_str().map(str::parse::<Serial>)) {
         // A name such as `db1` is a number too, and revoking that would only seem to help. Authorities choose at least 64 random bits.
         if serial.as_bytes().len() >= 8 || which.to_string_lossy().contains(':') {
             return Ok((serial, None));
         }
     }
-    let certificate = folder::read(which)?;
+    let (certificate, file) = (folder::read(which)?, which.display());
     match certificate.serial() {
+        Some(_) if !trusted.is_empty() && !trusted.contains(&certificate.signed_by) => Err(Failure::new(format!(
+            "{file} is from an authority that this node does not trust, so it may belong to another cluster; nothing was revoked"
+        ))),
         Some(serial) => Ok((serial.clone(), certificate.holder.clone())),
         None => Err(Failure::new(format!(
-            "{} is an authority, which cannot be revoked; docs/security.md shows how to replace it",
-            which.display()
+            "{file} is an authority, which cannot be revoked; docs/security.md shows how to replace it"
         ))),
     }
 }

@@ -117,6 +117,8 @@ pub struct Security {
     pub serial: Option<String>,
     /// When its certificate or its authority expires, as RFC 3339.
     pub expires: Option<String>,
+    /// The names of the authorities in its file.
+    pub authorities: Vec<String>,
     /// What an operator should do, in sentences.
     pub warnings: Vec<String>,
 }
@@ -161,7 +163,7 @@ impl Client {
     /// Removes an account. Returns the nodes that have not confirmed it.
     ///
     /// # Errors
-    /// The status is 404 if there is no such account.
+    /// The status is 404 if there never was such an account. A removal can be repeated.
     pub async fn delete_account(&self, name: &str) -> Result<Vec<String>, Error> {
         let call = Call {
             kind: Kind::GuardedWrite,

@@ -118,9 +118,9 @@ impl Builder {
         let usual = if given.wants_tls() { Scheme::HTTPS } else { Scheme::HTTP };
         let nodes = Nodes::parse(urls, &usual).map_err(invalid)?;
         let credentials = if nodes.scheme() == Scheme::HTTPS {
-            Credentials::load(&given)
+            Credentials::load(given)
         } else {
-            Credentials::load_token(&given)
+            Credentials::load_token(given)
         };
         let credentials = Arc::new(credentials.map_err(invalid)?);
         Ok(Client::over(Transport::new(nodes, self.policy, credentials)))

@@ -4,7 +4,8 @@ use std::{
     error::Error as StdError,
     fmt, io,
     path::{Path, PathBuf},
-    sync::{Arc, PoisonError, RwLock},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
 };
 
 use http::HeaderValue;
@@ -12,6 +13,12 @@ use rustls::{
     AlertDescription, CertificateError, ClientConfig, RootCertStore,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
 };
+
+/// If a token that has worked is refused, the client waits this long for another one in its file. `annulus account token` ends the old token
+/// before anybody can store the new one.
+const REPLACEMENT_TIME: Duration = Duration::from_secs(10);
+/// How often it reads the file meanwhile.
+const READ_AGAIN: Duration = Duration::from_millis(100);
 
 /// What the program has set. The environment fills in the rest.
 #[derive(Clone, Debug, Default)]
@@ -62,71 +69,133 @@ impl Given {
     }
 }
 
+/// The settings for TLS, and the contents of the files that they were made from.
+#[derive(Clone)]
+pub(crate) struct Tls {
+    pub(crate) config: Arc<ClientConfig>,
+    files: [Option<Vec<u8>>; 2],
+}
+
+impl Tls {
+    fn load(given: &Given) -> Result<Tls, String> {
+        let files = Tls::files(given);
+        let trusted = given.authority.as_ref().or(given.certificate.as_ref());
+        let roots = authorities(trusted.map(PathBuf::as_path), given.authority.is_none())?;
+        let config = config(roots, given.certificate.as_deref())?;
+        Ok(Tls { config, files })
+    }
+
+    fn files(given: &Given) -> [Option<Vec<u8>>; 2] {
+        [&given.authority, &given.certificate].map(|path| read(path.as_ref()?).ok())
+    }
+}
+
 /// The credentials of a client, read from their files.
 pub(crate) struct Credentials {
-    pub(crate) tls: Arc<ClientConfig>,
-    /// Whether the token may travel without TLS.
-    pub(crate) is_network_private: bool,
-    source: Option<TokenSource>,
-    authorization: RwLock<Option<HeaderValue>>,
+    /// As it was at the start.
+    pub(crate) tls: Tls,
+    pub(crate) given: Given,
+    token: Option<Mutex<Token>>,
+}
+
+struct Token {
+    authorization: HeaderValue,
+    has_worked: bool,
+    /// When it was first refused.
+    refused: Option<Instant>,
 }
 
 impl Credentials {
     /// For nodes with TLS.
-    pub(crate) fn load(given: &Given) -> Result<Credentials, String> {
-        let trusted = given.authority.as_ref().or(given.certificate.as_ref());
-        let roots = authorities(trusted.map(PathBuf::as_path), given.authority.is_none())?;
-        Credentials::new(given, roots, given.certificate.as_deref())
+    pub(crate) fn load(given: Given) -> Result<Credentials, String> {
+        Credentials::new(Tls::load(&given)?, given)
     }
 
     /// For nodes without TLS. No certificate is read.
-    pub(crate) fn load_token(given: &Given) -> Result<Credentials, String> {
-        Credentials::new(given, RootCertStore::empty(), None)
+    pub(crate) fn load_token(mut given: Given) -> Result<Credentials, String> {
+        (given.authority, given.certificate) = (None, None);
+        let (config, files) = (config(RootCertStore::empty(), None)?, [None, None]);
+        Credentials::new(Tls { config, files }, given)
     }
 
-    fn new(given: &Given, roots: RootCertStore, certificate: Option<&Path>) -> Result<Credentials, String> {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let builder = builder
-            .map_err(|error| error.to_string())?
-            .with_root_certificates(roots);
-        let mut tls = match certificate {
-            None => builder.with_no_client_auth(),
-            Some(path) => {
-                let pem = read(path)?;
-                let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|_| {
-                    unusable(path, "it has no unencrypted key; to trust a cluster without a certificate of one's own, name the file as the authority")
-                })?;
-                let with_key = builder.with_client_auth_cert(certificates(path, &pem)?, key);
-                with_key.map_err(|error| unusable(path, error))?
-            }
-        };
-        tls.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Credentials {
-            tls: Arc::new(tls),
-            authorization: RwLock::new(given.token.as_ref().map(authorization).transpose()?),
-            is_network_private: given.is_network_private,
-            source: given.token.clone(),
-        })
+    fn new(tls: Tls, given: Given) -> Result<Credentials, String> {
+        let token = given.token.as_ref().map(authorization).transpose()?;
+        let token = token.map(|authorization| {
+            Mutex::new(Token {
+                authorization,
+                has_worked: false,
+                refused: None,
+            })
+        });
+        Ok(Credentials { tls, given, token })
+    }
+
+    /// New settings, if the files differ from those of `used`, and are valid.
+    pub(crate) fn newer_tls(&self, used: &Tls) -> Option<Tls> {
+        let has_changed = Tls::files(&self.given) != used.files;
+        has_changed.then(|| Tls::load(&self.given).ok())?
+    }
+
+    fn token(&self) -> Option<MutexGuard<'_, Token>> {
+        Some(self.token.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// The value of the `Authorization` header.
     pub(crate) fn authorization(&self) -> Option<HeaderValue> {
-        self.authorization
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        Some(self.token()?.authorization.clone())
     }
 
-    /// Reads the token's file again after a node has refused `sent`. Returns whether there is another token now.
-    pub(crate) fn renew(&self, sent: Option<&HeaderValue>) -> bool {
-        let Some(Ok(now)) = self.source.as_ref().map(authorization) else {
+    pub(crate) fn on_accepted(&self) {
+        if let Some(mut token) = self.token() {
+            (token.has_worked, token.refused) = (true, None);
+        }
+    }
+
+    /// Whether the token's file has another token than the one that a node has refused. Waits until `end` at most.
+    pub(crate) async fn finds_another_token(&self, refused: &HeaderValue, end: Instant) -> bool {
+        let Some(file @ TokenSource::File(_)) = &self.given.token else {
             return false;
         };
-        let is_new = sent.is_some_and(|sent| *sent != now);
-        *self.authorization.write().unwrap_or_else(PoisonError::into_inner) = Some(now);
-        is_new
+        let since = self.token().filter(|token| token.has_worked);
+        let until = since.map(|mut token| end.min(*token.refused.get_or_insert_with(Instant::now) + REPLACEMENT_TIME));
+        loop {
+            let another = authorization(file).ok().filter(|now| now != refused);
+            if let Some((another, mut token)) = another.zip(self.token()) {
+                token.authorization = another;
+                return true;
+            }
+            if until.is_none_or(|until| until <= Instant::now() + READ_AGAIN) {
+                return false;
+            }
+            tokio::time::sleep(READ_AGAIN).await;
+        }
     }
+}
+
+fn config(roots: RootCertStore, certificate: Option<&Path>) -> Result<Arc<ClientConfig>, String> {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let builder = builder
+        .map_err(|error| error.to_string())?
+        .with_root_certificates(roots);
+    let mut config = match certificate {
+        None => builder.with_no_client_auth(),
+        Some(path) => {
+            let pem = read(path)?;
+            let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|_| {
+                unusable(path, "it has no unencrypted key; to trust a cluster without a certificate of one's own, name the file as the authority")
+            })?;
+            let with_key = builder.with_client_auth_cert(certificates(path, &pem)?, key);
+            with_key.map_err(|error| match error {
+                rustls::Error::InconsistentKeys(_) => {
+                    unusable(path, "its first certificate must be the one of its key")
+                }
+                error => unusable(path, error),
+            })?
+        }
+    };
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
 }
 
 /// The authorities in a file, or else those of the system, which `SSL_CERT_FILE` and `SSL_CERT_DIR` override. A client's own certificate file
@@ -159,11 +228,20 @@ fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>,
 
 fn authorization(source: &TokenSource) -> Result<HeaderValue, String> {
     let (token, place) = match source {
+        TokenSource::Text(text) if Path::new(text).is_file() => {
+            return Err(
+                "the token is the name of a file; give it as the token file, for example in ANNULUS_TOKEN_FILE"
+                    .to_owned(),
+            );
+        }
         TokenSource::Text(text) => (text.clone().into_bytes(), String::new()),
         TokenSource::File(path) => (read(path)?, format!(" in {}", path.display())),
     };
     let token = token.trim_ascii();
-    let is_one_word = !token.is_empty() && token.iter().all(u8::is_ascii_graphic);
+    if token.is_empty() {
+        return Err(format!("the token{place} is empty"));
+    }
+    let is_one_word = token.iter().all(u8::is_ascii_graphic);
     let value = HeaderValue::from_bytes(&[b"Bearer ", token].concat()).ok();
     let mut value = value
         .filter(|_| is_one_word)
@@ -186,7 +264,9 @@ fn unusable(path: &Path, why: impl fmt::Display) -> String {
 
 /// Says why the TLS handshake has failed, if that is the cause of this error. No request has reached the node then. With TLS 1.3, a client
 /// learns only after sending its request that its certificate was refused.
-pub(crate) fn failed_handshake(error: &(dyn StdError + 'static)) -> Option<String> {
+pub(crate) fn failed_handshake(error: &hyper_util::client::legacy::Error) -> Option<String> {
+    let is_connect = error.is_connect();
+    let error: &(dyn StdError + 'static) = error;
     // The source of an `io::Error` skips the error inside it.
     let chain = std::iter::successors(Some(error), |error| match error.downcast_ref::<io::Error>() {
         Some(error) => error.get_ref().map(|inner| inner as _),
@@ -197,7 +277,8 @@ pub(crate) fn failed_handshake(error: &(dyn StdError + 'static)) -> Option<Strin
             "its certificate is from an unknown authority; trust the cluster's ca.pem, for example with ANNULUS_AUTHORITY".to_owned()
         }
         error @ rustls::Error::InvalidCertificate(_) => error.to_string(),
-        rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType) => {
+        // A damaged answer causes the same error.
+        rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType) if is_connect => {
             "it does not speak TLS; use http://, or start the node with --certificate".to_owned()
         }
         rustls::Error::AlertReceived(alert) => match alert {

@@ -57,6 +57,7 @@ mod nodes;
 mod options;
 mod owners;
 mod path;
+mod pool;
 mod problem;
 mod regions;
 mod ring_change;

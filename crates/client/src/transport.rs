@@ -12,11 +12,6 @@ use http::{
 };
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper_rustls::HttpsConnector;
-use hyper_util::{
-    client::legacy::{Client, connect::HttpConnector},
-    rt::{TokioExecutor, TokioTimer},
-};
 use rand::RngExt;
 
 use crate::{
@@ -24,12 +19,11 @@ use crate::{
     error::{Cause, Error},
     nodes::{Node, Nodes},
     owners::Owners,
+    pool::Pool,
     problem::{Outcome, Problem},
     turns::Turns,
 };
 
-/// Idle connections are closed after this time. Nodes close them after 75 s, and a request sent at that moment would fail.
-const IDLE: Duration = Duration::from_secs(30);
 /// Maximum length of an answer. The largest regular one is 64 siblings of 1 MiB in base64, which is 86 MiB.
 pub(crate) const MAX_ANSWER_BYTES: usize = 256 << 20;
 /// Extra time for the node's own timeout error to arrive.
@@ -100,27 +94,19 @@ pub(crate) struct Transport {
     pub(crate) policy: RetryPolicy,
     pub(crate) update_turns: Turns,
     pub(crate) credentials: Arc<Credentials>,
-    http: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    pool: Pool,
 }
 
 impl Transport {
     pub(crate) fn new(nodes: Nodes, policy: RetryPolicy, credentials: Arc<Credentials>) -> Self {
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
-        connector.set_connect_timeout(Some(policy.attempt));
-        connector.enforce_http(false);
-        let connector = HttpsConnector::from((connector, Arc::clone(&credentials.tls)));
-        let http = Client::builder(TokioExecutor::new())
-            .pool_idle_timeout(IDLE)
-            .pool_timer(TokioTimer::new())
-            .build(connector);
+        let pool = Pool::new(credentials.tls.clone(), policy.attempt);
         Self {
             nodes,
             owners: Owners::default(),
             policy,
             update_turns: Turns::default(),
             credentials,
-            http,
+            pool,
         }
     }
 
@@ -183,27 +169,35 @@ impl Transport {
         self.nodes.healthy(owner)
     }
 
+    /// Sends the request again if its credentials are refused, and their files have new ones.
     async fn attempt(&self, node: &Node, call: &Call, end: Instant) -> Result<Reply, Cause> {
-        let limit = call.timeout.map_or(self.policy.attempt, |timeout| timeout + GRACE);
-        let limit = limit.min(end.saturating_duration_since(Instant::now()));
-        tokio::time::timeout(limit, self.send(node, call))
-            .await
-            .unwrap_or(Err(Cause::TimedOut(limit)))
-    }
-
-    /// Sends the request again if its token is refused, and the token's file has a new one.
-    async fn send(&self, node: &Node, call: &Call) -> Result<Reply, Cause> {
-        let is_private = node.is_private || self.credentials.is_network_private;
-        let authorization = || self.credentials.authorization().filter(|_| is_private);
-        let first = authorization();
-        let reply = self.send_as(node, call, first.clone()).await?;
-        if reply.status == StatusCode::UNAUTHORIZED && self.credentials.renew(first.as_ref()) {
-            return Box::pin(self.send_as(node, call, authorization())).await;
+        let is_private = node.is_private || self.credentials.given.is_network_private;
+        loop {
+            let limit = call.timeout.map_or(self.policy.attempt, |timeout| timeout + GRACE);
+            let limit = limit.min(end.saturating_duration_since(Instant::now()));
+            let token = self.credentials.authorization().filter(|_| is_private);
+            let reply = tokio::time::timeout(limit, self.send(node, call, token.clone())).await;
+            let reply = reply.unwrap_or(Err(Cause::TimedOut(limit)))?;
+            match reply.status {
+                StatusCode::UNAUTHORIZED if self.finds_other_credentials(token, end).await => continue,
+                StatusCode::UNAUTHORIZED => {}
+                // These say nothing about the token.
+                status if status.is_server_error() || call.kind == Kind::Probe => {}
+                _ => self.credentials.on_accepted(),
+            }
+            return Ok(reply);
         }
-        Ok(reply)
     }
 
-    async fn send_as(&self, node: &Node, call: &Call, authorization: Option<HeaderValue>) -> Result<Reply, Cause> {
+    async fn finds_other_credentials(&self, refused: Option<HeaderValue>, end: Instant) -> bool {
+        match refused {
+            _ if self.pool.renew(&self.credentials) => true,
+            Some(token) => self.credentials.finds_another_token(&token, end).await,
+            None => false,
+        }
+    }
+
+    async fn send(&self, node: &Node, call: &Call, authorization: Option<HeaderValue>) -> Result<Reply, Cause> {
         let mut request = Request::new(Full::new(call.body.clone()));
         *request.method_mut() = call.method.clone();
         *request.uri_mut() = node
@@ -214,11 +208,14 @@ impl Transport {
             .headers_mut()
             .extend(authorization.map(|value| (AUTHORIZATION, value)));
         let response = self
-            .http
+            .pool
             .request(request)
             .await
             .map_err(|error| match failed_handshake(&error) {
-                Some(why) => Cause::Unreachable(why),
+                Some(why) => {
+                    self.pool.renew(&self.credentials);
+                    Cause::Unreachable(why)
+                }
                 None if error.is_connect() => Cause::Unreachable(innermost(&error)),
                 None => Cause::Lost(innermost(&error)),
             })?;

@@ -6,11 +6,11 @@ use std::time::{Duration, SystemTime};
 use rand::RngExt as _;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PublicKeyData as _, SanType, SerialNumber,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData as _, SanType, SerialNumber,
 };
 use rustls::pki_types::DnsName;
 
-use crate::certificate::{Certificate, CertificateError, Holder, shown, without_mark};
+use crate::certificate::{Certificate, CertificateError, Holder, shown};
 
 /// A certificate is valid since this long before it was made, because other machines' clocks may be behind, also by a time zone.
 const BACKDATED: Duration = Duration::from_secs(24 * 3600);
@@ -30,6 +30,11 @@ pub enum AuthorityError {
     /// Nobody would accept what it signs.
     #[error("the authority expired at {}; replace it, as docs/security.md describes", shown(*.0))]
     Expired(SystemTime),
+    /// The library keeps only one value for each kind of attribute, so nobody would find the authority by the name that it writes.
+    #[error(
+        "annulus cannot sign for an authority whose name repeats an attribute, such as DC; use the tool that has made it"
+    )]
+    Name,
     /// A text is no host.
     #[error("{0:?} is neither an IP address nor a host name; leave out the scheme and the port")]
     Host(String),
@@ -43,6 +48,7 @@ pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     /// This authority, and others that its holders trust while one replaces the other.
     pem: String,
+    subject: Vec<u8>,
     expires: SystemTime,
 }
 
@@ -54,7 +60,7 @@ impl Authority {
         let mut parameters = parameters(&name, expires);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let pem = parameters.self_signed(&key)?.pem();
         Authority::open(pem.as_bytes(), key.serialize_pem().as_bytes())
     }
@@ -66,12 +72,14 @@ impl Authority {
             let parsed = x509_parser::parse_x509_certificate(&certificate.der);
             parsed.is_ok_and(|(_, parsed)| parsed.public_key().raw == key.subject_public_key_info())
         };
-        let own = Certificate::all_in(certificates)?.into_iter().find(has_key);
-        let own = own.ok_or(AuthorityError::WrongKey)?;
+        let all = Certificate::all_in(certificates)?;
+        let own = all.iter().find(|one| has_key(one)).ok_or(AuthorityError::WrongKey)?;
         Ok(Authority {
             issuer: Issuer::from_ca_cert_der(&own.der, key)?,
-            pem: String::from_utf8_lossy(without_mark(certificates)).into_owned(),
-            expires: own.expires,
+            // Not the text itself, which may have the key too.
+            pem: all.iter().map(Certificate::to_pem).collect(),
+            subject: own.subject.clone(),
+            expires: own.lasts_until(&all),
         })
     }
 
@@ -104,8 +112,11 @@ impl Authority {
         if let Holder::Node(_) = holder {
             parameters.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate = parameters.signed_by(&key, &self.issuer)?;
+        if Certificate::parse(certificate.der().clone())?.issuer != self.subject {
+            return Err(AuthorityError::Name);
+        }
         Ok([&key.serialize_pem(), &certificate.pem(), self.certificate_pem()].concat())
     }
 }

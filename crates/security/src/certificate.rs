@@ -66,6 +66,9 @@ pub enum CertificateError {
     /// The text is UTF-16, as Windows PowerShell writes it.
     #[error("it is UTF-16; save it as ASCII or UTF-8")]
     Utf16,
+    /// The text has a key that needs a password.
+    #[error("its key is encrypted; `openssl pkey` can decrypt it")]
+    Encrypted,
     /// PEM or DER is broken.
     #[error("a certificate is damaged or incomplete: {0}")]
     Malformed(String),
@@ -90,6 +93,10 @@ pub struct Certificate {
     pub expires: SystemTime,
     /// Whether it may sign other certificates.
     pub is_authority: bool,
+    /// The name of the authority that has signed it, as text.
+    pub signed_by: String,
+    /// Its own name, as text.
+    pub(crate) name: String,
     pub(crate) subject: Vec<u8>,
     pub(crate) issuer: Vec<u8>,
 }
@@ -100,8 +107,11 @@ impl Certificate {
         if pem.starts_with(b"\xff\xfe") || pem.starts_with(b"\xfe\xff") {
             return Err(CertificateError::Utf16);
         }
-        let all =
-            CertificateDer::pem_slice_iter(without_mark(pem)).map(|der| Certificate::parse(der.map_err(malformed)?));
+        let pem = tidy(pem);
+        if pem.contains("Proc-Type: 4,ENCRYPTED") {
+            return Err(CertificateError::Encrypted);
+        }
+        let all = CertificateDer::pem_slice_iter(pem.as_bytes()).map(|der| Certificate::parse(der.map_err(malformed)?));
         let all: Vec<Certificate> = all.collect::<Result<_, _>>()?;
         if all.is_empty() {
             return Err(CertificateError::Missing);
@@ -129,6 +139,8 @@ impl Certificate {
             begins: time(parsed.validity().not_before),
             expires: time(parsed.validity().not_after),
             is_authority: parsed.is_ca(),
+            signed_by: parsed.issuer().to_string(),
+            name: parsed.subject().to_string(),
             subject: parsed.subject().as_raw().to_vec(),
             issuer: parsed.issuer().as_raw().to_vec(),
             der: der.clone(),
@@ -148,11 +160,28 @@ impl Certificate {
     pub fn serial(&self) -> Option<&Serial> {
         self.serial.as_ref().filter(|_| !self.is_authority)
     }
+
+    /// Whether the other one names this one as its authority. Signatures are not checked.
+    pub(crate) fn has_signed(&self, other: &Certificate) -> bool {
+        self.subject == other.issuer && self.subject != other.subject
+    }
+
+    /// When it expires, or one of these authorities that it depends on. An authority that was renewed counts with its later end.
+    pub(crate) fn lasts_until(&self, authorities: &[Certificate]) -> SystemTime {
+        let issuer = |signed: &&Certificate| {
+            let issuers = authorities.iter().filter(|one| one.has_signed(signed));
+            issuers.max_by_key(|one| one.expires)
+        };
+        // Authorities can sign each other.
+        let chain = std::iter::successors(Some(self), issuer).take(authorities.len() + 1);
+        chain.fold(self.expires, |end, one| end.min(one.expires))
+    }
 }
 
-/// Editors on Windows begin a file with a byte order mark.
-pub(crate) fn without_mark(text: &[u8]) -> &[u8] {
-    text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
+/// Repairs what happens to PEM files: editors on Windows add a byte order mark, and `cat` joins files that end without a line break.
+pub(crate) fn tidy(pem: &[u8]) -> String {
+    let text = String::from_utf8_lossy(pem).replace('\u{feff}', "");
+    text.replace("----------BEGIN", "-----\n-----BEGIN")
 }
 
 /// A time as people read it, such as `2027-01-31T18:00:00Z`.

@@ -15,7 +15,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
 
-use crate::certificate::{Certificate, CertificateError, Holder, shown, without_mark};
+use crate::certificate::{Certificate, CertificateError, Holder, shown, tidy};
 
 /// Names the protocol of the peer port in the handshake (ALPN). So a client or node at the wrong port is refused at once.
 const PEER_PROTOCOL: &[u8] = b"annulus";
@@ -32,6 +32,9 @@ pub enum CredentialsError {
     /// The key belongs to another certificate.
     #[error("its key does not belong to its certificate")]
     WrongKey,
+    /// TLS cannot sign with the key.
+    #[error("its key is too weak, damaged, or of an unknown kind; use ECDSA, Ed25519, or RSA with at least 2048 bits")]
+    UnsupportedKey,
     /// The certificate is somebody else's.
     #[error("it belongs to {holder}, but this node is {name}; `annulus cert node {name}=ADDRESS` makes one for it")]
     WrongHolder {
@@ -42,7 +45,7 @@ pub enum CredentialsError {
     },
     /// The certificate has expired, or is not valid yet.
     #[error(
-        "it has expired or is not valid yet: it lasts from {} until {}; run `annulus cert renew`, or correct this machine's clock",
+        "it or its authority has expired or is not valid yet: it lasts from {} until {}; run `annulus cert renew`, or correct this machine's clock",
         shown(*begins), shown(*expires)
     )]
     OutOfTime {
@@ -61,6 +64,7 @@ pub enum CredentialsError {
 pub struct Credentials {
     pub(crate) certificate: Certificate,
     pub(crate) serial: Serial,
+    pub(crate) authorities: Vec<Certificate>,
     /// When the certificate or its authority expires.
     pub(crate) expires: SystemTime,
     pub(crate) is_limited_by_authority: bool,
@@ -82,10 +86,10 @@ impl Credentials {
         check_holder(&certificate, name)?;
         let serial = certificate.serial().cloned();
         let serial = serial.ok_or(CredentialsError::Missing("serial number"))?;
-        let issuers = authorities.iter().filter(|one| one.subject == certificate.issuer);
-        let issuer_expires = issuers.map(|issuer| issuer.expires).max();
-        let issuer_expires = issuer_expires.ok_or(CredentialsError::Missing("authority that has signed it"))?;
-        let (begins, expires) = (certificate.begins, certificate.expires);
+        if !authorities.iter().any(|one| one.has_signed(&certificate)) {
+            return Err(CredentialsError::Missing("authority that has signed it"));
+        }
+        let (begins, expires) = (certificate.begins, certificate.lasts_until(&authorities));
         if !(begins..=expires).contains(&SystemTime::now()) {
             return Err(CredentialsError::OutOfTime { begins, expires });
         }
@@ -98,7 +102,11 @@ impl Credentials {
             &provider,
         )?));
         let mut roots = RootCertStore::empty();
-        authorities.iter().try_for_each(|one| roots.add(one.der.clone()))?;
+        // A company's root has signed other authorities too, which must not make administrators of this cluster.
+        let is_lowest =
+            |one: &&Certificate| one.has_signed(&certificate) || !authorities.iter().any(|other| one.has_signed(other));
+        let mut trusted = authorities.iter().filter(is_lowest);
+        trusted.try_for_each(|one| roots.add(one.der.clone()))?;
         let roots = Arc::new(roots);
         let verifier = || WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
         let no_authority = |_| CredentialsError::Missing("authority");
@@ -133,8 +141,9 @@ impl Credentials {
             for_peers: server(&[&TLS13], Arc::clone(&required), &[PEER_PROTOCOL])?,
             for_dialling: Arc::new(for_dialling),
             verifier: required,
-            expires: expires.min(issuer_expires),
-            is_limited_by_authority: issuer_expires <= expires,
+            is_limited_by_authority: authorities.iter().any(|one| one.expires == expires),
+            expires,
+            authorities,
             source: blake3::hash(pem),
             serial,
             certificate,
@@ -172,12 +181,12 @@ fn certified_key(
     authorities: &[Certificate],
     provider: &CryptoProvider,
 ) -> Result<CertifiedKey, CredentialsError> {
-    let key = PrivateKeyDer::from_pem_slice(without_mark(pem)).map_err(|_| CredentialsError::Missing("key"))?;
+    let key = PrivateKeyDer::from_pem_slice(tidy(pem).as_bytes()).map_err(|_| CredentialsError::Missing("key"))?;
     let intermediate = authorities.iter().filter(|one| one.subject != one.issuer);
     let chain = [certificate].into_iter().chain(intermediate).map(|one| one.der.clone());
     CertifiedKey::from_der(chain.collect(), key, provider).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => CredentialsError::WrongKey,
-        error => error.into(),
+        _ => CredentialsError::UnsupportedKey,
     })
 }
 

@@ -79,7 +79,7 @@ pub struct Presented {
     pub holder: Holder,
     /// Its serial number.
     pub serial: Serial,
-    /// When it expires.
+    /// When it or its authority expires.
     pub expires: SystemTime,
     chain: Vec<CertificateDer<'static>>,
     at: UnixTime,
@@ -119,6 +119,9 @@ pub enum HandshakeError {
     /// The certificate is valid, but cannot be read.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
+    /// The certificate has outlasted its authority.
+    #[error("the authority of its certificate has expired")]
+    AuthorityExpired,
     /// The certificate is valid, but not for annulus.
     #[error("its certificate names neither one node nor one administrator")]
     NoHolder,
@@ -179,7 +182,7 @@ impl Security {
                 Port::Clients => &credentials.for_clients,
                 Port::Peers => &credentials.for_peers,
             };
-            opened(hello.into_stream(Arc::clone(config)).await?.into(), &credentials)
+            opened(hello.into_stream(Arc::clone(config)).await?.into(), port, &credentials)
         };
         let opened = Box::pin(handshake).await;
         self.handshakes[port as usize][usize::from(opened.is_err())].fetch_add(1, Relaxed);
@@ -194,7 +197,7 @@ impl Security {
         let address = ServerName::from(socket.peer_addr()?.ip());
         let connector = TlsConnector::from(Arc::clone(&credentials.for_dialling));
         match connector.connect(address, Port::Peers.buffered(socket)).await {
-            Ok(stream) => opened(stream.into(), &credentials),
+            Ok(stream) => opened(stream.into(), Port::Peers, &credentials),
             Err(error) => Err(match error.into() {
                 // Earlier versions close the connection.
                 HandshakeError::Io(_)
@@ -207,7 +210,11 @@ impl Security {
     }
 }
 
-fn opened(stream: TlsStream<BufReader<TcpStream>>, credentials: &Arc<Credentials>) -> Result<Opened, HandshakeError> {
+fn opened(
+    stream: TlsStream<BufReader<TcpStream>>,
+    port: Port,
+    credentials: &Arc<Credentials>,
+) -> Result<Opened, HandshakeError> {
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let presented = chain.first().map(|first| {
         let certificate = Certificate::parse(first.clone())?;
@@ -216,14 +223,19 @@ fn opened(stream: TlsStream<BufReader<TcpStream>>, credentials: &Arc<Credentials
         Ok::<_, HandshakeError>(Presented {
             holder,
             serial,
-            expires: certificate.expires,
+            expires: certificate.lasts_until(&credentials.authorities),
             chain: chain.to_vec(),
             at: UnixTime::now(),
             accepted_by: Mutex::new(Arc::downgrade(credentials)),
         })
     });
+    let presented = presented.transpose()?;
+    // rustls does not look at the dates of the authorities that it trusts. Clients are told so in the answer to their request.
+    if port == Port::Peers && presented.as_ref().is_some_and(|one| one.expires < SystemTime::now()) {
+        return Err(HandshakeError::AuthorityExpired);
+    }
     Ok(Opened {
-        presented: presented.transpose()?,
+        presented,
         stream: Stream::Tls(Box::new(stream)),
     })
 }

@@ -58,6 +58,8 @@ pub struct SecurityView {
     pub serial: Option<String>,
     /// When the certificate or its authority expires, as RFC 3339.
     pub expires: Option<String>,
+    /// The names of the authorities in its file.
+    pub authorities: Vec<String>,
     /// What an operator should do, in sentences.
     pub warnings: Vec<String>,
 }
@@ -198,7 +200,7 @@ impl Security {
     }
 
     /// Does the regular work: reads the certificate file again, logs warnings, and limits the audit log.
-    pub async fn keep(&self) -> Infallible {
+    pub async fn maintain(&self) -> Infallible {
         let (mut warned, mut warned_at) = (Vec::new(), tokio::time::Instant::now());
         loop {
             let warnings = self.view().warnings;
@@ -255,6 +257,7 @@ impl Security {
         if let Some(credentials) = &credentials {
             warnings.extend(self.warnings_of(credentials));
         }
+        let authorities = credentials.iter().flat_map(|own| &own.authorities);
         SecurityView {
             tls: self.has_tls(),
             plain: AllowPlain {
@@ -263,6 +266,7 @@ impl Security {
             },
             serial: credentials.as_ref().map(|own| own.serial.to_string()),
             expires: credentials.as_ref().map(|own| shown(own.expires).to_string()),
+            authorities: authorities.map(|one| one.name.clone()).collect(),
             warnings,
         }
     }
@@ -368,7 +372,17 @@ impl Security {
     }
 }
 
+/// Reads a file, or the three files of a Kubernetes secret in a directory.
 fn read(path: &Path) -> Result<Vec<u8>, String> {
+    if !path.is_dir() {
+        return read_file(path);
+    }
+    let part =
+        |name| read_file(&path.join(name)).map_err(|why| format!("it is a directory, so it needs {name}: {why}"));
+    Ok([part("tls.key")?, part("tls.crt")?, part("ca.crt")?].join(&b'\n'))
+}
+
+fn read_file(path: &Path) -> Result<Vec<u8>, String> {
     // Opening a pipe would block the node's thread.
     let about = std::fs::metadata(path).map_err(|error| error.to_string())?;
     if !about.is_file() || about.len() > MAX_FILE_BYTES {

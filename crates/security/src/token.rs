@@ -36,8 +36,8 @@ impl Token {
         hash(self.0.as_bytes())
     }
 
-    /// The hash of the token in the value of an `Authorization` header. `None` if the value has another scheme than `Bearer`, or no token
-    /// (RFC 6750 §2.1).
+    /// The hash of the token in the value of an `Authorization` header. `None` if the value has another scheme than `Bearer` (RFC 6750 §2.1).
+    /// An empty token is a wrong one, so that it never gets the rights of the connection's certificate.
     ///
     /// ```
     /// use annulus_security::Token;
@@ -48,9 +48,9 @@ impl Token {
     /// assert_eq!(Token::hash_in(b"Basic YTpi"), None);
     /// ```
     pub fn hash_in(authorization: &[u8]) -> Option<TokenHash> {
-        let (scheme, token) = authorization.split_at_checked("bearer ".len())?;
-        let token = token.trim_ascii();
-        (scheme.eq_ignore_ascii_case(b"bearer ") && !token.is_empty()).then(|| hash(token))
+        let (scheme, token) = authorization.split_at_checked("bearer".len())?;
+        let is_bearer = scheme.eq_ignore_ascii_case(b"bearer") && token.first().is_none_or(u8::is_ascii_whitespace);
+        is_bearer.then(|| hash(token.trim_ascii()))
     }
 }
 
