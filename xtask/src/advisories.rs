@@ -20,18 +20,22 @@ struct Package {
 pub(crate) fn check(root: &Path) -> Result<(), String> {
     let packages = packages(root)?;
     let mut problems = withdrawn(&packages)?;
-    match list(root)? {
-        Some(list) => {
-            for package in &packages {
-                problems.extend(vulnerabilities(&list, package)?);
-            }
+    let list = list(root)?;
+    if let Some(list) = &list {
+        for package in &packages {
+            problems.extend(vulnerabilities(list, package)?);
         }
-        None => println!(
-            "advisories: NOT CHECKED against the list, because {LIST} cannot be reached; {COPY} can name a copy"
-        ),
     }
     if problems.is_empty() {
-        println!("advisories: no problems in {} packages", packages.len());
+        match list {
+            Some(_) => println!(
+                "advisories: none of {} packages has a known vulnerability",
+                packages.len()
+            ),
+            None => println!(
+                "advisories: vulnerabilities were NOT CHECKED, because {LIST} cannot be reached; {COPY} can name a copy"
+            ),
+        }
         return Ok(());
     }
     Err(format!("advisories:\n  {}", problems.join("\n  ")))
