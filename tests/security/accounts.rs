@@ -338,6 +338,13 @@ fn limits_stop_one_account_and_not_the_others() {
         });
         assert_eq!(read(&other).status, 200);
     }
+    let hasty = cluster.add_account("hasty --read b --max-requests 100");
+    let hasty = [("authorization", &*format!("Bearer {hasty}"))];
+    let (mut connection, began) = (cluster.connect_as_stranger(0), Instant::now());
+    let statuses = std::iter::repeat_with(|| connection.request("GET", "/v1/kv/b/none", &hasty, b"").unwrap().status);
+    let statuses = statuses.take_while(|_| began.elapsed().as_secs() < 2);
+    let refusals = statuses.filter(|status| *status == 429).count();
+    assert!(refusals <= 21, "refusing has kept the node busy {refusals} times");
     drop(held);
     eventually("the connection is free again", || read(&connections).status == 200);
     let slow = cluster.add_account("slow --read b --max-requests 10");

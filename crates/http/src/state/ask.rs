@@ -25,7 +25,7 @@ use crate::{
     text,
 };
 
-/// A client whose credentials are refused again on the same connection waits this long for the answer. So it cannot keep the node busy.
+/// The least time between two refusals on one connection, for credentials or for limits. So a client cannot keep the node busy with them.
 const REFUSAL_DELAY: Duration = Duration::from_millis(100);
 
 /// A batch or feed that waits for its account's limits looks at them again after this time. They may have been raised.
@@ -72,7 +72,9 @@ impl<S: Service> Connection<S> {
         let taken = share.and_then(|share| self.take_request(&share, account));
         self.checks.is_counted.set(taken.is_ok());
         taken.map_err(|Reached { what, limit, wait }| {
-            self.checks.silence.set(Some(wait.min(LONGEST_SILENCE)));
+            self.checks
+                .silence
+                .set(Some(wait.clamp(REFUSAL_DELAY, LONGEST_SILENCE)));
             let name = &account.name;
             ACCOUNT_LIMIT
                 .because(format!(
