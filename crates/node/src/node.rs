@@ -407,7 +407,8 @@ impl Node {
                 }
                 core.silence.on_peer(from, silent);
                 core.room.on_peer(from, is_full);
-                core.region_lags.on_report(core.now.monotonic, from, regions);
+                core.region_lags
+                    .on_report(core.now.monotonic, from, regions.map(|report| *report));
                 core.compare_access(from, access_fingerprint);
                 self.on_gossip(from, gossip);
                 self.core.compare_consumers(from, consumers_fingerprint);

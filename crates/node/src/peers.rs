@@ -96,7 +96,7 @@ impl Node {
                     consumers_fingerprint: self.core.consumers.fingerprint(),
                     is_epoch_confirmed: Some(self.core.is_epoch_confirmed()),
                     is_full: self.core.is_full(),
-                    regions: self.core.region_report_for(to),
+                    regions: self.core.region_report_for(to).map(Box::new),
                     access_fingerprint: self.core.access.fingerprint(),
                 };
                 self.core.send(to, message);

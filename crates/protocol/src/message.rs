@@ -190,7 +190,7 @@ pub enum Message {
         /// Whether the sender's disk is too full for new values.
         is_full: bool,
         /// How far other regions are behind. A receiver in another region hears only about its own. `None` if there is only one region.
-        regions: Option<RegionReport>,
+        regions: Option<Box<RegionReport>>,
         /// The fingerprint of the sender's accounts and revoked certificates.
         access_fingerprint: u64,
     },

@@ -52,7 +52,7 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
             any::<u64>(),
             any::<Option<bool>>(),
             any::<bool>(),
-            option::of(region_report()),
+            option::of(region_report().prop_map(Box::new)),
             any::<u64>(),
         )
             .prop_map(

@@ -236,7 +236,7 @@ pub(crate) fn messages() -> Vec<Message> {
             is_epoch_confirmed: Some(true),
             is_full: true,
             access_fingerprint: 0x5566,
-            regions: Some(RegionReport {
+            regions: Some(Box::new(RegionReport {
                 is_recovering: true,
                 unheard: vec![NodeId(8)],
                 behind: vec![RegionLag {
@@ -244,7 +244,7 @@ pub(crate) fn messages() -> Vec<Message> {
                     age_millis: 1500,
                     bytes: 70_000,
                 }],
-            }),
+            })),
         },
         Message::Topology(Bytes::from_static(ENCODED_RING)),
         Message::Buckets(vec![
