@@ -1,5 +1,7 @@
 //! Certificates that another tool has made: with intermediate authorities, and with authorities that expire first.
 
+#![allow(clippy::unwrap_used)]
+
 use std::time::{Duration, SystemTime};
 
 use annulus_ring::NodeName;
@@ -26,35 +28,35 @@ fn parameters(name: &str, days: i64) -> CertificateParams {
 }
 
 fn authority(name: &str, days: i64, above: Option<&Signer>) -> Signer {
-    let (mut parameters, key) = (parameters(name, days), KeyPair::generate().expect("a key"));
+    let (mut parameters, key) = (parameters(name, days), KeyPair::generate().unwrap());
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let signed = match above {
         Some(above) => Signer::signed_by(parameters, key, above),
         None => Signer::self_signed(parameters, key),
     };
-    signed.expect("valid parameters")
+    signed.unwrap()
 }
 
 /// A node whose certificate the first of these has signed, and whose file has all of them.
 fn node(authorities: &[&Signer]) -> Result<Security, String> {
-    let (mut parameters, key) = (parameters("n1", 365), KeyPair::generate().expect("a key"));
-    parameters.subject_alt_names = vec![SanType::URI("urn:annulus:node:n1".try_into().expect("ASCII"))];
-    let own = parameters.signed_by(&key, authorities[0]).expect("valid parameters");
+    let (mut parameters, key) = (parameters("n1", 365), KeyPair::generate().unwrap());
+    parameters.subject_alt_names = vec![SanType::URI("urn:annulus:node:n1".try_into().unwrap())];
+    let own = parameters.signed_by(&key, authorities[0]).unwrap();
     let above: String = authorities.iter().map(|one| one.pem()).collect();
-    let file = tempfile::NamedTempFile::new().expect("a file");
-    std::fs::write(&file, key.serialize_pem() + &own.pem() + &above).expect("space");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, key.serialize_pem() + &own.pem() + &above).unwrap();
     Security::with_certificate(file.path(), &name(), AllowPlain::default())
 }
 
 fn name() -> NodeName {
-    NodeName::parse("n1").expect("a valid name")
+    NodeName::parse("n1").unwrap()
 }
 
 async fn accepts(node: &Security, peer: &Security) -> bool {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = listener.local_addr().expect("an address");
-    let dialled = TcpStream::connect(address).await.expect("a connection");
-    let (accepted, _) = listener.accept().await.expect("a connection");
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let dialled = TcpStream::connect(address).await.unwrap();
+    let (accepted, _) = listener.accept().await.unwrap();
     let (opened, _) = tokio::join!(node.accept(accepted, Port::Peers, address.ip()), peer.dial(dialled));
     opened.is_ok()
 }
