@@ -9,6 +9,7 @@
 use annulus_mutants::{Mutant, planted};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use crate::codec::{DecodeError, Reader, put_varint};
@@ -312,9 +313,9 @@ const LEAST_VERSION_BYTES: usize = 9;
 
 /// An entity tag. Two tags are equal exactly if the sets of visible values, with their types and metadata, are equal.
 pub fn etag(visible: &[&Version]) -> u128 {
-    let mut contents: Vec<u128> = visible.iter().map(|version| version.content_hash()).collect();
+    let contents = visible.iter().map(|version| version.content_hash().to_be_bytes());
+    let mut contents: SmallVec<[[u8; 16]; 2]> = contents.collect();
     contents.sort_unstable();
     contents.dedup();
-    let bytes: Vec<u8> = contents.into_iter().flat_map(u128::to_be_bytes).collect();
-    xxh3_128(&bytes)
+    xxh3_128(contents.as_flattened())
 }

@@ -21,6 +21,8 @@ const FORMAT: u8 = 1;
 
 /// Length of the authentication code at the end. A guess succeeds with probability 2⁻¹²⁸.
 const CODE_BYTES: usize = 16;
+/// Enough for the context of most keys.
+const USUAL_CONTEXT_BYTES: usize = 128;
 
 /// The cluster's secret key. It authenticates tokens.
 ///
@@ -60,7 +62,7 @@ impl TokenKey {
 
     /// Creates a token for a context. It is valid only for this scope, `bucket ‖ 0 ‖ key`.
     pub fn seal(&self, key_scope: &[u8], context: &CausalContext) -> String {
-        let mut content = Vec::new();
+        let mut content = Vec::with_capacity(USUAL_CONTEXT_BYTES);
         context.encode(&mut content);
         self.seal_bytes(key_scope, &content)
     }
@@ -68,7 +70,8 @@ impl TokenKey {
     /// Creates a token for any content. It is valid only for this scope. [`sealed_bytes`] returns how much content fits
     /// into a token of a given length.
     pub fn seal_bytes(&self, scope: &[u8], content: &[u8]) -> String {
-        let mut token = vec![FORMAT];
+        let mut token = Vec::with_capacity(1 + content.len() + CODE_BYTES);
+        token.push(FORMAT);
         token.extend_from_slice(content);
         let code = self.code(scope, &token);
         token.extend_from_slice(&code);

@@ -2,6 +2,7 @@
 
 use std::{
     convert::Infallible,
+    io::Write as _,
     pin::Pin,
     task::{Context, Poll},
     time::{Duration, SystemTime},
@@ -160,7 +161,10 @@ pub(crate) fn describe(version: &Version, headers: &mut HeaderMap) {
 
 /// Adds `Last-Modified` and `Annulus-Expires`.
 pub(crate) fn date(version: &Version, headers: &mut HeaderMap) {
-    if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(wall(version.modified))) {
+    let mut text = *b"Sun, 06 Nov 1994 08:49:37 GMT";
+    if write!(&mut text[..], "{}", httpdate::HttpDate::from(wall(version.modified))).is_ok()
+        && let Ok(date) = HeaderValue::from_bytes(&text)
+    {
         headers.insert(header::LAST_MODIFIED, date);
     }
     if let Some(expires) = expires(version) {
