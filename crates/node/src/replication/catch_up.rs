@@ -237,9 +237,14 @@ impl CatchUp {
     }
 
     /// Whether this partition cannot be requested from `peer` now: a request for it is pending, or another peer streams it.
+    ///
+    /// A stream goes on only while it is wanted. It may never reach its end, for example if the peer turns out to have nothing more.
     fn is_busy(&self, partition: PartitionId, peer: NodeId) -> bool {
         let mut pending = self.peers.values().flat_map(|peer| peer.pending.values());
-        self.streams.get(&partition).is_some_and(|from| *from != peer)
+        let goes_on = |from: NodeId| self.wanted(from, partition).is_some_and(|wanted| wanted.streamed);
+        self.streams
+            .get(&partition)
+            .is_some_and(|&from| from != peer && goes_on(from))
             || pending.any(|request| request.partitions.contains_key(&partition))
     }
 

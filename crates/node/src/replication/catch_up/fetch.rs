@@ -139,7 +139,7 @@ impl CatchUp {
         selected
     }
 
-    fn wanted(&self, peer: NodeId, partition: PartitionId) -> Option<&Wanted> {
+    pub(super) fn wanted(&self, peer: NodeId, partition: PartitionId) -> Option<&Wanted> {
         self.peers.get(&peer)?.wants.get(partition)
     }
 
