@@ -43,21 +43,21 @@ impl Builder {
         }
     }
 
-    /// Time limit for all attempts of a request together. [`Options::deadline`] overrides it. Default: 30 s.
+    /// Time limit for all attempts of a request together. [`Options::deadline`](crate::Options::deadline) overrides it. Default: 30 s.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.policy.deadline = deadline;
         self
     }
 
-    /// Time limit for one attempt, including the time to connect. [`Options::timeout`] overrides it. Default: 5 s.
+    /// Time limit for one attempt, including the time to connect. [`Options::timeout`](crate::Options::timeout) overrides it. Default: 5 s.
     #[must_use]
     pub fn attempt_limit(mut self, limit: Duration) -> Self {
         self.policy.attempt = limit;
         self
     }
 
-    /// Maximum number of attempts for a request, at least 1. [`Options::attempts`] overrides it. Default: 8.
+    /// Maximum number of attempts for a request, at least 1. [`Options::attempts`](crate::Options::attempts) overrides it. Default: 8.
     #[must_use]
     pub fn attempts(mut self, attempts: u32) -> Self {
         self.policy.attempts = attempts.max(1);
