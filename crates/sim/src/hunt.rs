@@ -97,6 +97,7 @@ fn scope(mutant: Mutant) -> Scope {
             Some(5),
         ),
         Mutant::ClosedUnequal => (&["crash", "isolate", "no-catch-up"], &["own-keys"], Some(3)),
+        Mutant::CountedInRecovery => (&["wipe", "crash", "no-catch-up"], &["own-keys"], Some(3)),
         Mutant::OverdueHintDropped => (&["isolate", "no-handoff"], &["registers"], Some(5)),
         Mutant::WholeKeyExpires => (&["slow-link", "isolate"], &["ttl"], None),
         Mutant::OwnClockTrusted => (&["clock-years"], &["lww"], None),
