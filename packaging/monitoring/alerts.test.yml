@@ -1,0 +1,334 @@
+# Cases for `promtool test rules`. Each one lists all alerts that fire, so it also fails on an alert too many.
+# There is one sample a minute. `0+60x30` means 0, 60, 120 and so on for 30 minutes, and `1x30` stays at 1.
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+tests:
+  - name: a busy and healthy cluster is quiet, also beside a job that is down
+    interval: 1m
+    input_series:
+      - {series: 'up{job="shop", instance="a"}', values: 1x90}
+      - {series: 'annulus_ready{job="shop", instance="a"}', values: 1x90}
+      - {series: 'up{job="printer", instance="x"}', values: 0x90}
+      - {series: 'annulus_http_requests_total{job="shop", instance="a", route="write_key", status="204"}', values: 0+6000x90}
+      - {series: 'annulus_http_requests_total{job="shop", instance="a", route="write_key", status="503"}', values: 0+6x90}
+      - {series: 'annulus_http_requests_total{job="shop", instance="a", route="read_key", status="404"}', values: 0+600x90}
+      - {series: 'annulus_http_requests_total{job="shop", instance="a", route="operations", status="503"}', values: 0+600x90}
+      - {series: 'annulus_shed_total{job="shop", instance="a"}', values: 0+1x90}
+      - {series: 'annulus_http_request_duration_seconds_bucket{job="shop", instance="a", route="write_key", le="1"}', values: 0+6000x90}
+      - {series: 'annulus_http_request_duration_seconds_bucket{job="shop", instance="a", route="write_key", le="5"}', values: 0+6006x90}
+      - {series: 'annulus_http_request_duration_seconds_bucket{job="shop", instance="a", route="write_key", le="+Inf"}', values: 0+6006x90}
+      - {series: 'annulus_http_request_duration_seconds_bucket{job="shop", instance="a", route="read_key", le="+Inf"}', values: 0+600x90}
+      - {series: 'annulus_peer_silent_seconds{job="shop", instance="a", peer="n2"}', values: 0x90}
+      - {series: 'annulus_replication_behind_writes{job="shop", instance="a", peer="n2"}', values: 40000+10x90}
+      - {series: 'annulus_writes_total{job="shop", instance="a"}', values: 0+600000x90}
+      - {series: 'annulus_partitions_under_replicated{job="shop", instance="a"}', values: 0x90}
+      - {series: 'annulus_region_away{job="shop", instance="a", region="us"}', values: 0x90}
+      - {series: 'annulus_region_behind_seconds{job="shop", instance="a", region="us"}', values: 2x90}
+      - {series: 'annulus_hints_lost_total{job="shop", instance="a"}', values: 0x90}
+      - {series: 'annulus_damaged_records_total{job="shop", instance="a"}', values: 3x90}
+      - {series: 'annulus_engine_set_aside{job="shop", instance="a"}', values: 0x90}
+      - {series: 'annulus_disk_full{job="shop", instance="a"}', values: 0x90}
+      - {series: 'annulus_disk_free_bytes{job="shop", instance="a"}', values: 100000000-1000x90}
+      - {series: 'annulus_disk_min_free_bytes{job="shop", instance="a"}', values: 1000x90}
+      - {series: 'annulus_consumer_updated_seconds{job="shop", instance="a", consumer="search"}', values: 0+60x90}
+      - {series: 'annulus_kafka_failures_total{job="shop", instance="a", bucket="carts"}', values: 0+1x90}
+      - {series: 'annulus_kafka_changes_total{job="shop", instance="a", bucket="carts"}', values: 0+100x90}
+      - {series: 'annulus_certificate_expiry_timestamp_seconds{job="shop", instance="a"}', values: 60000000x90}
+      - {series: 'annulus_certificate_file_unusable{job="shop", instance="a"}', values: 0x90}
+    promql_expr_test:
+      - expr: &firing 'count without (alertstate, severity) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples: []
+      - {expr: *firing, eval_time: 90m, exp_samples: []}
+
+  - name: a dead node causes one alert, and only in its own cluster
+    interval: 1m
+    input_series:
+      - {series: 'up{job="shop", instance="a"}', values: 1x60}
+      - {series: 'annulus_ready{job="shop", instance="a"}', values: 1x60}
+      - {series: 'up{job="shop", instance="b"}', values: 1x60}
+      - {series: 'annulus_ready{job="shop", instance="b"}', values: 1x60}
+      - {series: 'up{job="shop", instance="c"}', values: 1 0x59}
+      - {series: 'annulus_ready{job="shop", instance="c"}', values: 1 stale}
+      - {series: 'annulus_peer_silent_seconds{job="shop", instance="a", peer="n3"}', values: 0+60x60}
+      - {series: 'annulus_peer_silent_seconds{job="shop", instance="b", peer="n3"}', values: 0+60x60}
+      - {series: 'annulus_partitions_under_replicated{job="shop", instance="a"}', values: 0 1024x59}
+      - {series: 'annulus_partitions_under_replicated{job="shop", instance="b"}', values: 0 1024x59}
+      - {series: 'annulus_writes_total{job="shop", instance="a"}', values: 0+9000x60}
+      - {series: 'annulus_replication_behind_writes{job="shop", instance="a", peer="n3"}', values: 0+9000x60}
+      - {series: 'up{job="mail", instance="d"}', values: 1x60}
+      - {series: 'annulus_ready{job="mail", instance="d"}', values: 1x60}
+      - {series: 'annulus_peer_silent_seconds{job="mail", instance="d", peer="n3"}', values: 0x60}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="AnnulusNodeDown", job="shop", peer="n3"}', value: 1}
+      - expr: *firing
+        eval_time: 60m
+        exp_samples:
+          - {labels: '{alertname="AnnulusNodeDown", job="shop", peer="n3"}', value: 1}
+    alert_rule_test:
+      - alertname: AnnulusNodeDown
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {job: shop, peer: n3, severity: warning}
+            exp_annotations:
+              summary: No other node of shop hears n3.
+              description: >-
+                Its keys have one copy less. Start the node, or repair its network: `annulus status` says who cannot connect
+                to whom. It catches up by itself. If it will not return, run `annulus ring remove --lost n3`.
+
+  - name: the restart of another node does not end the alert for a dead one
+    interval: 1m
+    input_series:
+      - {series: 'annulus_peer_silent_seconds{job="shop", instance="a", peer="n3"}', values: 60+60x9 5+60x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="AnnulusNodeDown", job="shop", peer="n3"}', value: 1}
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="AnnulusNodeDown", job="shop", peer="n3"}', value: 1}
+
+  - name: a short restart is quiet
+    interval: 1m
+    input_series:
+      - {series: 'up{job="shop", instance="a"}', values: 1x60}
+      - {series: 'annulus_ready{job="shop", instance="a"}', values: 1x60}
+      - {series: 'up{job="shop", instance="b"}', values: 1 0 0 1x20}
+      - {series: 'annulus_ready{job="shop", instance="b"}', values: 1 stale _ 0 1x19}
+      - {series: 'annulus_peer_silent_seconds{job="shop", instance="a", peer="n2"}', values: 0 50 110 0x20}
+      - {series: 'annulus_partitions_under_replicated{job="shop", instance="a"}', values: 0 1024 1024 0x20}
+      - {series: 'annulus_http_requests_total{job="shop", instance="a", route="read_key", status="200"}', values: 0+600x20}
+      - {series: 'annulus_http_requests_total{job="shop", instance="a", route="read_key", status="503"}', values: 0 0 300x18}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 3m, exp_samples: []}
+      - {expr: *firing, eval_time: 6m, exp_samples: []}
+      - {expr: *firing, eval_time: 7m, exp_samples: []}
+      - {expr: *firing, eval_time: 8m, exp_samples: []}
+
+  - name: a node that is cut off does not report the others
+    interval: 1m
+    input_series:
+      - {series: 'up{job="shop", instance="a"}', values: 1x60}
+      - {series: 'annulus_ready{job="shop", instance="a"}', values: 1x60}
+      - {series: 'up{job="shop", instance="b"}', values: 1x60}
+      - {series: 'annulus_ready{job="shop", instance="b"}', values: 1x60}
+      - {series: 'up{job="shop", instance="c"}', values: 1x60}
+      - {series: 'annulus_ready{job="shop", instance="c"}', values: 0x60}
+      - {series: 'annulus_peer_silent_seconds{job="shop", instance="a", peer="n2"}', values: 0x60}
+      - {series: 'annulus_peer_silent_seconds{job="shop", instance="b", peer="n1"}', values: 0x60}
+      - {series: 'annulus_peer_silent_seconds{job="shop", instance="a", peer="n3"}', values: 0+60x60}
+      - {series: 'annulus_peer_silent_seconds{job="shop", instance="b", peer="n3"}', values: 0+60x60}
+      - {series: 'annulus_peer_silent_seconds{job="shop", instance="c", peer="n1"}', values: 0+60x60}
+      - {series: 'annulus_peer_silent_seconds{job="shop", instance="c", peer="n2"}', values: 0+60x60}
+      - {series: 'annulus_region_away{job="shop", instance="c", region="us"}', values: 1x60}
+      - {series: 'annulus_region_behind_seconds{job="shop", instance="c", region="us"}', values: 0+60x60}
+      - {series: 'annulus_partitions_under_replicated{job="shop", instance="c"}', values: 1024x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 60m
+        exp_samples:
+          - {labels: '{alertname="AnnulusNodeDown", job="shop", peer="n3"}', value: 1}
+          - {labels: '{alertname="AnnulusNodeNotReady", job="shop", instance="c"}', value: 1}
+
+  - name: a cluster that is down is remembered for more than a day
+    interval: 1m
+    input_series:
+      - {series: 'up{job="shop", instance="a"}', values: 1 0x1500}
+      - {series: 'up{job="shop", instance="b"}', values: 1 0x1500}
+      - {series: 'annulus_ready{job="shop", instance="a"}', values: 1 stale}
+      - {series: 'annulus_ready{job="shop", instance="b"}', values: 1 stale}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 2m, exp_samples: []}
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="AnnulusClusterDown", job="shop"}', value: 1}
+      - expr: *firing
+        eval_time: 25h
+        exp_samples:
+          - {labels: '{alertname="AnnulusClusterDown", job="shop"}', value: 1}
+
+  - name: a cluster in which no node is ready causes one alert
+    interval: 1m
+    input_series:
+      - {series: 'up{job="shop", instance="a"}', values: 1x60}
+      - {series: 'up{job="shop", instance="b"}', values: 1x60}
+      - {series: 'annulus_ready{job="shop", instance="a"}', values: 0x60}
+      - {series: 'annulus_ready{job="shop", instance="b"}', values: 0x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="AnnulusClusterDown", job="shop"}', value: 1}
+
+  - name: a live node cannot be scraped
+    interval: 1m
+    input_series:
+      - {series: 'up{job="shop", instance="a"}', values: 1x60}
+      - {series: 'annulus_ready{job="shop", instance="a"}', values: 1x60}
+      - {series: 'up{job="shop", instance="b"}', values: 0x60}
+      - {series: 'annulus_peer_silent_seconds{job="shop", instance="a", peer="n2"}', values: 0x60}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m, exp_samples: []}
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="AnnulusScrapeFailing", job="shop"}', value: 1}
+
+  - name: requests fail, are refused and are slow
+    interval: 1m
+    input_series:
+      - {series: 'up{job="shop", instance="a"}', values: 1x60}
+      - {series: 'annulus_ready{job="shop", instance="a"}', values: 1x60}
+      - {series: 'annulus_http_requests_total{job="shop", instance="a", route="write_key", status="204"}', values: 0+900x60}
+      - {series: 'annulus_http_requests_total{job="shop", instance="a", route="write_key", status="503"}', values: 0+50x60}
+      - {series: 'annulus_http_requests_total{job="shop", instance="a", route="write_key", status="429"}', values: 0+50x60}
+      - {series: 'annulus_shed_total{job="shop", instance="a"}', values: 0+50x60}
+      - {series: 'annulus_http_request_duration_seconds_bucket{job="shop", instance="a", route="write_key", le="1"}', values: 0+900x60}
+      - {series: 'annulus_http_request_duration_seconds_bucket{job="shop", instance="a", route="write_key", le="5"}', values: 0+1000x60}
+      - {series: 'annulus_http_request_duration_seconds_bucket{job="shop", instance="a", route="write_key", le="+Inf"}', values: 0+1000x60}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 5m, exp_samples: []}
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="AnnulusRequestsFailing", job="shop"}', value: 1}
+          - {labels: '{alertname="AnnulusOverloaded", job="shop"}', value: 1}
+          - {labels: '{alertname="AnnulusWritesSlow", job="shop"}', value: 1}
+
+  - name: a region that is away is not also behind
+    interval: 1m
+    input_series:
+      - {series: 'up{job="shop", instance="a"}', values: 1x60}
+      - {series: 'annulus_ready{job="shop", instance="a"}', values: 1x60}
+      - {series: 'up{job="shop", instance="b"}', values: 1x60}
+      - {series: 'annulus_ready{job="shop", instance="b"}', values: 1x60}
+      - {series: 'annulus_region_away{job="shop", instance="a", region="us"}', values: 1x60}
+      - {series: 'annulus_region_away{job="shop", instance="b", region="us"}', values: 1x60}
+      - {series: 'annulus_region_behind_seconds{job="shop", instance="a", region="us"}', values: 0+60x60}
+      - {series: 'annulus_partitions_under_replicated{job="shop", instance="a"}', values: 1024x60}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 1m, exp_samples: []}
+      - expr: *firing
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="AnnulusRegionAway", job="shop", region="us"}', value: 1}
+
+  - name: a region is behind
+    interval: 1m
+    input_series:
+      - {series: 'up{job="shop", instance="a"}', values: 1x60}
+      - {series: 'annulus_ready{job="shop", instance="a"}', values: 1x60}
+      - {series: 'annulus_region_away{job="shop", instance="a", region="us"}', values: 0x60}
+      - {series: 'annulus_region_behind_seconds{job="shop", instance="a", region="us"}', values: 0+30x60}
+      - {series: 'annulus_peer_silent_seconds{job="shop", instance="a", peer="n2"}', values: 0x60}
+      - {series: 'annulus_writes_total{job="shop", instance="a"}', values: 0+1000x60}
+      - {series: 'annulus_replication_behind_writes{job="shop", instance="a", peer="n2"}', values: 20000+1000x60}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 10m, exp_samples: []}
+      - expr: *firing
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="AnnulusRegionBehind", job="shop", region="us"}', value: 1}
+
+  - name: two nodes cannot reach each other
+    interval: 1m
+    input_series:
+      - {series: 'annulus_peer_silent_seconds{job="shop", instance="a", peer="n2"}', values: 0+60x60}
+      - {series: 'annulus_peer_silent_seconds{job="shop", instance="c", peer="n2"}', values: 0x60}
+      - {series: 'annulus_partitions_under_replicated{job="shop", instance="a"}', values: 1024x60}
+      - {series: 'annulus_partitions_under_replicated{job="shop", instance="b"}', values: 1024x60}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 29m, exp_samples: []}
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="AnnulusUnderReplicated", job="shop"}', value: 1}
+
+  - name: n2 falls behind, and n3 catches up
+    interval: 1m
+    input_series:
+      - {series: 'annulus_peer_silent_seconds{job="shop", instance="a", peer="n2"}', values: 0x60}
+      - {series: 'annulus_peer_silent_seconds{job="shop", instance="a", peer="n3"}', values: 0x60}
+      - {series: 'annulus_writes_total{job="shop", instance="a"}', values: 0+1000x60}
+      - {series: 'annulus_replication_behind_writes{job="shop", instance="a", peer="n2"}', values: 20000+1000x60}
+      - {series: 'annulus_replication_behind_writes{job="shop", instance="a", peer="n3"}', values: 900000-1000x60}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 20m, exp_samples: []}
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="AnnulusReplicaBehind", job="shop", peer="n2"}', value: 1}
+
+  - name: disks damage data
+    interval: 1m
+    input_series:
+      - {series: 'annulus_hints_lost_total{job="shop", instance="a"}', values: 0 0 1x90}
+      - {series: 'annulus_damaged_records_total{job="shop", instance="b"}', values: 0 0 4x90}
+      - {series: 'annulus_engine_set_aside{job="shop", instance="b"}', values: 0x90}
+      - {series: 'annulus_engine_set_aside{job="shop", instance="c"}', values: 0 0 1x90}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 1m, exp_samples: []}
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="AnnulusHintsLost", job="shop", instance="a"}', value: 1}
+          - {labels: '{alertname="AnnulusDataDamaged", job="shop", instance="b"}', value: 1}
+          - {labels: '{alertname="AnnulusDataDamaged", job="shop", instance="c"}', value: 1}
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - {labels: '{alertname="AnnulusDataDamaged", job="shop", instance="c"}', value: 1}
+
+  - name: a disk fills up, and is then full
+    interval: 1m
+    input_series:
+      - {series: 'annulus_disk_free_bytes{job="shop", instance="a"}', values: 10000-100x90 900x40}
+      - {series: 'annulus_disk_min_free_bytes{job="shop", instance="a"}', values: 1000x130}
+      - {series: 'annulus_disk_full{job="shop", instance="a"}', values: 0x90 1x40}
+      - {series: 'annulus_partitions_under_replicated{job="shop", instance="a"}', values: 0x90 1024x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 50m, exp_samples: []}
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - {labels: '{alertname="AnnulusDiskFillingUp", job="shop", instance="a"}', value: 1}
+      - expr: *firing
+        eval_time: 130m
+        exp_samples:
+          - {labels: '{alertname="AnnulusDiskFull", job="shop", instance="a"}', value: 1}
+
+  - name: a consumer stops, and Kafka fails
+    interval: 1m
+    input_series:
+      - {series: 'annulus_consumer_updated_seconds{job="shop", instance="a", consumer="search"}', values: 0x90}
+      - {series: 'annulus_consumer_updated_seconds{job="shop", instance="b", consumer="search"}', values: 0x90}
+      - {series: 'annulus_kafka_failures_total{job="shop", instance="a", bucket="carts"}', values: 0+2x90}
+      - {series: 'annulus_kafka_changes_total{job="shop", instance="a", bucket="carts"}', values: 7x90}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 10m, exp_samples: []}
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - {labels: '{alertname="AnnulusConsumerStalled", job="shop", consumer="search"}', value: 1}
+          - {labels: '{alertname="AnnulusKafkaFailing", job="shop", instance="a", bucket="carts"}', value: 1}
+
+  - name: certificates expire together, and a file is unusable
+    interval: 1m
+    input_series:
+      - {series: 'annulus_certificate_expiry_timestamp_seconds{job="shop", instance="a"}', values: 864000x10}
+      - {series: 'annulus_certificate_expiry_timestamp_seconds{job="shop", instance="b"}', values: 864000x10}
+      - {series: 'annulus_certificate_file_unusable{job="shop", instance="a"}', values: 1x10}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="AnnulusCertificateExpiring", job="shop"}', value: 1}
+          - {labels: '{alertname="AnnulusCertificateUnusable", job="shop", instance="a"}', value: 1}
