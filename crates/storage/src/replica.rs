@@ -271,7 +271,7 @@ impl<E: Engine> Replica<E> {
 
     /// Loads clocks, fingerprints and log. If they are damaged, rebuilds them from the objects.
     fn load_history(&mut self) -> Result<(), EngineError> {
-        match self.load_clocks() {
+        match self.load_clocks().and_then(|()| self.check_layout_of_clocks()) {
             Err(EngineError::Damaged { .. }) => self.rebuild(),
             loaded => loaded,
         }

@@ -6,7 +6,7 @@ use annulus_causality::put_varint;
 use annulus_ring::{Halving, Partitions};
 use bytes::Bytes;
 
-use super::Replica;
+use super::{CLOCKS, Replica};
 use crate::engine::{Engine, EngineError, Space};
 use crate::record;
 
@@ -110,6 +110,19 @@ impl<E: Engine> Replica<E> {
         Ok(())
     }
 
+    /// The clocks are stored in the same batch as the layout, so they belong to its partitions. Otherwise they count as damaged.
+    pub(super) fn check_layout_of_clocks(&self) -> Result<(), EngineError> {
+        let mut partitions = self.clocks.partitions();
+        match partitions.find(|partition| !partition.is_one_of(self.partitions)) {
+            None => Ok(()),
+            Some(partition) => Err(record::damaged(
+                Space::Meta,
+                CLOCKS,
+                format!("there is no partition {partition}"),
+            )),
+        }
+    }
+
     pub(super) fn stage_layout(&mut self) {
         let counts = [self.partitions.original(), self.partitions].map(|partitions| u64::from(partitions.count()));
         let frame = record::seal(Space::Meta, LAYOUT, |out| {
@@ -117,5 +130,42 @@ impl<E: Engine> Replica<E> {
         });
         self.staged.put(Space::Meta, Bytes::from_static(LAYOUT), frame);
         self.layout_known = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use annulus_causality::{Actor, CausalContext, ConflictPolicy, Timestamp, Version};
+    use annulus_ring::{Address, Bucket, Key, Placement};
+
+    use super::*;
+    use crate::engine::memory::MemoryEngine;
+
+    #[test]
+    fn clocks_of_another_layout_count_as_damaged() {
+        let (engine, partitions) = (MemoryEngine::new(), Partitions::new(8).unwrap());
+        let mut replica = Replica::open(engine.clone(), partitions).unwrap();
+        let (bucket, key) = (Bucket::parse("b").unwrap(), Key::parse("k").unwrap());
+        let address = Address::new(bucket, key, Placement::anywhere(3), partitions);
+        let actor = Actor {
+            node: 1,
+            incarnation: 1,
+        };
+        let dot = replica.next_dot(address.partition, actor);
+        let version = Version::new("v".into(), None, Vec::new(), Timestamp::default(), None);
+        let empty = replica.read(&address).unwrap();
+        let delta = empty.write(dot, Some(version), None, ConflictPolicy::Siblings);
+        let dots = CausalContext::from_iter([dot]);
+        replica.apply(&address, delta, &dots).unwrap();
+        let foreign = Partitions::default().id(Placement::anywhere(3), 1000);
+        replica.clocks.set(foreign, dots);
+        replica.checkpoint_wanted = true;
+        replica.commit().unwrap();
+
+        let replica = Replica::open(engine, partitions).unwrap();
+        assert!(replica.is_recovering(address.partition));
+        assert!(replica.scrub(None, usize::MAX).unwrap().damaged.is_empty());
+        assert_eq!(replica.read(&address).unwrap().versions().len(), 1);
     }
 }
