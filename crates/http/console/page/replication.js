@@ -1,0 +1,89 @@
+// The view "Replication": who lacks which writes.
+
+import { json } from "./api.js";
+import { label, toBytes } from "./bytes.js";
+import { byName } from "./cluster.js";
+import { count, date, duration, millis, size } from "./format.js";
+import { html } from "./lib.js";
+import { useLoad } from "./load.js";
+import { card, loaded, needsMonitor, note, status, table } from "./ui.js";
+
+const MATRIX_SIDE = 10;
+
+/** The lag of each pair. A large cluster shows the nodes with the largest lags. @param {Member[]} nodes */
+function matrix(nodes) {
+  const pairs = nodes.flatMap(({ name, report }) => report?.peers.map((peer) => ({ ...peer, from: name })) ?? []);
+  pairs.sort((a, b) => b.behind - a.behind);
+  const first = (/** @type {string[]} */ names) =>
+    [...new Set([...names, ...nodes.map((node) => node.name)])].slice(0, MATRIX_SIDE).sort(byName);
+  /** @param {string} from @param {string} to */
+  function cell(from, to) {
+    const report = nodes.find((node) => node.name === from)?.report;
+    const behind = report && (report.peers.find((peer) => peer.name === to)?.behind ?? 0);
+    return from !== to && html`<span class=${behind ? "lag" : "muted"}>${count(behind)}</span>`;
+  }
+  /** @type {Column<string>[]} */
+  const columns = first(pairs.map((pair) => pair.name)).map((to) => [
+    `${to} lacks`,
+    (from) => cell(from, to),
+    "number",
+  ]);
+  return [
+    note("Under load, small numbers that come and go are normal. A dash means that the node sent no report."),
+    table(first(pairs.map((pair) => pair.from)), ["Writes on", (from) => html`<b>${from}</b>`], ...columns),
+    nodes.length > MATRIX_SIDE && note(`These are the largest lags among ${nodes.length} nodes.`),
+  ];
+}
+
+/** @param {Member[]} nodes */
+function hints(nodes) {
+  const rows = nodes.flatMap(({ name, report }) => report?.hints.map((hint) => ({ ...hint, at: name })) ?? []);
+  if (!rows.length) return note("No node keeps writes for an owner that is away.");
+  return table(
+    rows,
+    ["Kept by", (hint) => hint.at],
+    ["For", (hint) => hint.for],
+    ["Writes", (hint) => count(hint.count), "number"],
+    ["Size", (hint) => size(hint.bytes), "number"],
+  );
+}
+
+/** @param {{regions: Region[]}} answer */
+const regionTable = ({ regions }) =>
+  table(
+    regions,
+    ["Region", (row) => html`<b>${row.region}</b>`],
+    [
+      "State",
+      (row) =>
+        row.state === "away" ? status("critical", `Away since ${date(row.away_since)}`) : status("good", "Reachable"),
+    ],
+    ["Nodes", (row) => row.nodes.length, "number wide"],
+    ["Round trip", (row) => millis(row.round_trip_ms), "number wide"],
+    ["Behind", (row) => duration(row.behind_seconds), "number"],
+    ["Missing", (row) => size(row.behind_bytes), "number"],
+  );
+
+/** @param {{consumers: Consumer[]}} answer */
+const consumerTable = ({ consumers }) =>
+  consumers.length
+    ? table(
+        consumers,
+        ["Consumer", (row) => html`<b>${row.consumer}</b>`],
+        ["Reads", (row) => `${row.bucket}/${label(toBytes(row.prefix))}*`, "wrap"],
+        ["Part", (row) => row.part, "wide"],
+        ["Position stored", (row) => date(row.updated), "wide"],
+        ["Behind", (row) => (row.token ? size(row.behind_bytes) : "not begun"), "number"],
+      )
+    : note("There are no named consumers of change feeds, or none that this account may see.");
+
+/** @param {{cluster: Cluster}} props */
+export function Replication({ cluster: { load, node, nodes } }) {
+  const regions = useLoad(() => json("regions"), [], 2000);
+  const consumers = useLoad(() => json("consumers"), [], 2000);
+  return html`<h1>Replication</h1>
+    ${load ? card("Lag between nodes", matrix(nodes)) : needsMonitor("the lag between nodes, and hints")}
+    ${card(html`Regions <small>Compared with the region of ${node}</small>`, loaded(regions, regionTable))}
+    ${load && card("Hints", hints(nodes))}
+    ${card("Consumers", loaded(consumers, consumerTable))}`;
+}

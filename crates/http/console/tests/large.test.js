@@ -1,0 +1,70 @@
+// A cluster that is too large to start, and what the page asks of its node.
+
+import assert from "node:assert/strict";
+import { after, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { go, keep, launch, see, tour, visit } from "./browser.js";
+import { startMock } from "./mock.js";
+import { eventually } from "./nodes.js";
+
+const mock = await startMock();
+const browser = await launch();
+const asked = (/** @type {string} */ path) => mock.requests.filter((other) => other === path).length;
+
+after(() => browser.close().then(mock.stop));
+
+test("100 nodes, 10,000 buckets and 65,536 partitions stay readable", () =>
+  visit(browser, mock.url, {}, async (page) => {
+    await see(page, "db-42 is down");
+    await see(page, "<b>hello</b>");
+    await tour(page, "large");
+    assert.equal(await page.locator("tbody tr").count(), 100);
+    await page.getByLabel("Name").fill("bucket-9999");
+    await page.getByRole("link", { name: "bucket-9999" }).waitFor();
+
+    await go(page, "Ring");
+    const before = asked("ring");
+    await page.getByRole("link", { name: "db-7", exact: true }).click();
+    await see(page, "256 with a copy away or recovering");
+    await keep(page, "large-ring-selected");
+    await page.locator("[name=kind]").selectOption("set");
+    await page.locator("[name=node]").selectOption("db-9");
+    await page.getByLabel("Zone", { exact: true }).fill("half");
+    await page.waitForResponse(/overview/);
+    assert.equal(asked("ring"), before);
+    mock.overview.epoch++;
+    await page.waitForResponse(/v1\/ring/);
+    await page.keyboard.type("way");
+    assert.equal(await page.getByLabel("Zone", { exact: true }).inputValue(), "halfway");
+    assert.equal(await page.locator("[name=node]").inputValue(), "db-9");
+  }));
+
+test("polls never overlap, pause in a hidden tab, and report a failed disk", () =>
+  visit(browser, mock.url, { refusals: /503/ }, async (page) => {
+    /** @param {boolean} value */
+    const hide = (value) =>
+      page.evaluate((value) => {
+        Object.defineProperty(document, "hidden", { value, configurable: true });
+        document.dispatchEvent(new Event("visibilitychange"));
+      }, value);
+    await see(page, "Live from db-1");
+
+    // Hold one poll, so that no other is on its way while the test counts.
+    let open = () => {};
+    mock.gate = new Promise((resolve) => {
+      open = () => resolve(null);
+    });
+    const held = asked("overview") + 1;
+    await eventually(() => asked("overview") >= held);
+    await sleep(1200);
+    await hide(true);
+    open();
+    await sleep(1200);
+    assert.equal(asked("overview"), held);
+
+    mock.diskFailed = true;
+    await hide(false);
+    await see(page.getByRole("alert"), /The disk has failed.*r-17/);
+    mock.diskFailed = false;
+    await see(page, "Live from db-1");
+  }));

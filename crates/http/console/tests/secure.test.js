@@ -1,0 +1,67 @@
+// Signing in, and what accounts with few rights see.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { go, keep, launch, press, see, VIEWS, visit } from "./browser.js";
+import { Nodes } from "./nodes.js";
+
+const nodes = new Nodes({ base: 21300, size: 1, secure: true });
+const browser = await launch();
+// The browser does not know the test's authority.
+const options = { ignoreHTTPSErrors: true, refusals: /status of 40[134]/ };
+
+/** @param {...string} words */
+const account = (...words) => nodes.command("account", "add", ...words).match(/annulus_[\w-]+/)?.[0] ?? "";
+
+/** @param {import("playwright-core").Page} page @param {string} token */
+async function signIn(page, token) {
+  await page.getByLabel("Token").fill(token);
+  await page.keyboard.press("Enter");
+}
+
+before(async () => {
+  await nodes.up();
+  nodes.command("put", "carts", "eu/eve", "bread");
+});
+after(() => Promise.all([browser.close(), nodes.down()]));
+
+test("a token signs in until it is removed or its user signs out", () =>
+  visit(browser, `${nodes.url()}/#/ring`, options, async (page) => {
+    await signIn(page, "annulus_wrong");
+    await page.getByRole("alert").waitFor();
+    await keep(page, "sign-in");
+    const token = account("watcher", "--monitor");
+    await signIn(page, token);
+    await page.locator("[name=kind]").selectOption("grow");
+    await press(page, "Show the plan");
+    await see(page, "Not available to this account");
+
+    await page.reload();
+    await press(page, "Sign out");
+    await see(page, "Only this tab keeps the token");
+    assert.equal(await page.evaluate(() => sessionStorage.length + localStorage.length), 0);
+
+    await signIn(page, token);
+    await see(page, "Live from n1");
+    nodes.command("account", "remove", "watcher");
+    await see(page, "Only this tab keeps the token");
+  }));
+
+test("an account that may only read meets no errors", () =>
+  visit(browser, nodes.url(), options, async (page) => {
+    await signIn(page, account("reader", "--read", "carts/eu/"));
+    await see(page, "needs the monitor right");
+    for (const view of VIEWS) {
+      await go(page, view);
+      await keep(page, `reader-${view.toLowerCase()}`);
+      assert.equal(await page.getByRole("alert").count(), 0);
+    }
+    await page.getByRole("link", { name: "carts" }).click();
+    await see(page, "enter that prefix");
+    await page.getByLabel("Prefix").fill("eu/");
+    await press(page, "List keys");
+    await page.getByRole("link", { name: "eu/eve" }).click();
+    await see(page, "bread");
+    await see(page, "current");
+    assert.equal(await page.getByRole("alert").count(), 0);
+  }));

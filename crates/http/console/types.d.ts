@@ -1,0 +1,178 @@
+// The documents of the HTTP API, and the types that several modules share. They are here, and not in page/, because
+// the binary embeds every byte of page/.
+
+type Bytes = Uint8Array<ArrayBuffer>;
+/** Text, or bytes that are not UTF-8. */
+type Encoded = string | { base64: string };
+type Tone = "good" | "note" | "warning" | "critical";
+type Failure = import("./page/api.js").Failure;
+
+interface Load {
+  requests_per_second: number;
+  errors_per_second: number;
+  p50_ms: number | null;
+  p99_ms: number | null;
+}
+
+interface NodeReport {
+  not_ready: string | null;
+  uptime_seconds: number;
+  load: Load;
+  storage: { keys: number | null; bytes: number; free_bytes: number; min_free_bytes: number; is_full: boolean };
+  partitions_recovering: number;
+  recovering: number[];
+  peers: { name: string; behind: number; ahead: number; partitions: number }[];
+  hints: { for: string; count: number; bytes: number }[];
+  warnings: string[];
+}
+
+/** A node. `/v1/cluster` lacks the last three members. */
+interface Member {
+  name: string;
+  state: "alive" | "suspect" | "down";
+  http: string;
+  region: string;
+  zone: string;
+  capacity: number;
+  votes: boolean;
+  version: string;
+  problem?: string;
+  in_ring?: boolean;
+  silent_seconds?: number;
+  report?: NodeReport | null;
+}
+
+interface Attention {
+  severity: Tone;
+  kind: string;
+  nodes: string[];
+  what: string;
+  advice: string;
+}
+
+interface Overview {
+  node: string;
+  cluster: string;
+  epoch: number;
+  attention: Attention[];
+  /** Missing if the account lacks the monitor right. */
+  load?: Load;
+  nodes: Member[];
+}
+
+interface Sample extends Load {
+  time: number;
+}
+
+/** An overview, when it arrived, and the load until then. */
+interface Cluster extends Overview {
+  time: number;
+  history: Sample[];
+}
+
+interface Ring {
+  epoch: number;
+  partitions: number;
+  n: number;
+  owners: string[][];
+}
+
+interface Share {
+  node: Member;
+  copies: number;
+  coordinates: number;
+}
+
+interface Plan {
+  epoch: number;
+  moves: { copies: number; bytes: number; share: number };
+  nodes: { name: string; copies_before: number; copies_after: number; bytes_in: number }[];
+  estimated_seconds: number;
+  warnings: string[];
+}
+
+interface Change {
+  id: string;
+  state: "copying" | "joint" | "settled" | "cancelled";
+  copies_moved: number;
+  copies: number;
+  bytes_moved: number;
+  bytes: number;
+  waiting_for: { node: string; reachable: boolean; why: string }[];
+}
+
+interface Region {
+  region: string;
+  nodes: string[];
+  state: "reachable" | "away";
+  away_since: string | null;
+  behind_seconds: number;
+  behind_bytes: number;
+  round_trip_ms: number | null;
+}
+
+interface Consumer {
+  consumer: string;
+  bucket: string;
+  prefix: Encoded;
+  part: string;
+  token: string | null;
+  updated: string;
+  behind_bytes: number | null;
+}
+
+interface Bucket {
+  bucket: string;
+  n: number;
+  regions?: Record<string, number>;
+  home?: string;
+  r: string | number;
+  w: string | number;
+  sloppy: boolean;
+  durability: string;
+  conflicts: string;
+  ttl: string | null;
+  max_siblings: number;
+  declared?: boolean;
+}
+
+interface Explanation {
+  partition: number;
+  owners: {
+    node: string;
+    region: string;
+    state: "current" | "behind" | "recovering" | "unreachable";
+    versions: { id: string; modified: string; bytes: number; written_by: string; state: string }[];
+    missing: number;
+  }[];
+  hints: { at: string; for: string }[];
+  summary: string;
+}
+
+interface Value {
+  /** Only the beginning of the value if there are fewer than `size`. */
+  bytes: Bytes;
+  size: number;
+  content_type: string;
+  meta: Record<string, string>;
+  modified: string | null;
+  expires?: string | null;
+}
+
+/** The result of reading a key. */
+interface Reading {
+  /** Empty if the key has no value, or if its siblings are too large to load without being asked. */
+  values: Value[];
+  siblings: number;
+  /** The size of the siblings that were not loaded. */
+  withheld?: number;
+  headers: Headers;
+}
+
+/** The class `number` aligns a column to the right, `wide` hides it on a phone, and `wrap` lets it wrap. */
+type Column<Row> = [title: string, cell: (row: Row) => unknown, classes?: string];
+
+interface Loaded<T> {
+  data?: T;
+  error?: Failure;
+}
