@@ -202,6 +202,25 @@ tests:
           - {labels: '{alertname="AnnulusOverloaded", job="shop"}', value: 1}
           - {labels: '{alertname="AnnulusWritesSlow", job="shop"}', value: 1}
 
+  - name: an account at its limit is no overload
+    interval: 1m
+    input_series:
+      - {series: 'up{job="shop", instance="a"}', values: 1x60}
+      - {series: 'annulus_ready{job="shop", instance="a"}', values: 1x60}
+      - {series: 'annulus_http_requests_total{job="shop", instance="a", route="write_key", status="429"}', values: 0+500x60}
+      - {series: 'annulus_shed_total{job="shop", instance="a"}', values: 0+500x60}
+      - {series: 'annulus_account_limited_total{job="shop", instance="a", account="import"}', values: 0+500x60}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 20m, exp_samples: []}
+
+  - name: one large import does not fill the disk
+    interval: 1m
+    input_series:
+      - {series: 'annulus_disk_free_bytes{job="shop", instance="a"}', values: 10000x30 3000x120}
+      - {series: 'annulus_disk_min_free_bytes{job="shop", instance="a"}', values: 1000x150}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 95m, exp_samples: []}
+
   - name: a region that is away is not also behind
     interval: 1m
     input_series:

@@ -57,9 +57,13 @@ groups:
             Run `annulus status`, and bring back the nodes that are away or have full disks. The body of each failed
             response names the reason.
 
+      # annulus_shed_total includes the requests that exceed the limits of an account. Those are refused on purpose.
       - alert: AnnulusOverloaded
         expr: |
-          sum by (job) (rate(annulus_shed_total[5m])) / sum by (job) (rate(annulus_http_requests_total[5m])) > 0.01
+          (
+            sum by (job) (rate(annulus_shed_total[5m]))
+            - (sum by (job) (rate(annulus_account_limited_total[5m])) or 0 * job:annulus_targets:count)
+          ) / sum by (job) (rate(annulus_http_requests_total[5m])) > 0.01
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -205,16 +209,18 @@ groups:
             Enlarge the disk, or delete other files on it. Deleting keys does not free space at once. If more disks fill up,
             writes fail.
 
+      # The shorter window keeps one large import from looking like a trend.
       - alert: AnnulusDiskFillingUp
         expr: |
           predict_linear(annulus_disk_free_bytes[6h], 24 * 3600) < annulus_disk_min_free_bytes
+          and predict_linear(annulus_disk_free_bytes[30m], 24 * 3600) < annulus_disk_min_free_bytes
           unless annulus_disk_full == 1
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} of {{ $labels.job }} will be full within a day."
           description: >-
-            Enlarge the disk, or add nodes. The estimate follows the last six hours.
+            Enlarge the disk, or add nodes. The estimate follows the last six hours, and the disk is still filling.
 
       # --- readers of changes ----------------------------------------------------------------------------------------
 
