@@ -14,6 +14,7 @@ export class Failure extends Error {
     super([problem.title ?? fallback, problem.detail].filter(Boolean).join(": "));
     this.status = response?.status ?? 0;
     this.id = response?.headers.get("x-request-id");
+    this.headers = response?.headers;
     this.detail = problem.detail;
     this.outcome = response ? problem.outcome : "unknown";
   }

@@ -21,7 +21,11 @@ export const copiesView = ({ summary, owners, hints, partition }) => [
   html`<p>${prose(summary)}</p>`,
   table(
     owners,
-    ["Owner", ({ node, region }) => html`<a href="#/ring/${node}">${node}</a> <span class="muted">${region}</span>`],
+    [
+      "Owner",
+      ({ node, region }) =>
+        html`<a href="#/ring/${node}">${node}</a> <span class="muted">${region !== "default" && region}</span>`,
+    ],
     [
       "Copy",
       ({ state, missing }) => [

@@ -39,7 +39,8 @@ function Contents({ path, typed }) {
         ${button("Download", () => run(download))}</div>`;
   }
 
-  const { siblings = 0, headers } = state.data ?? {};
+  const siblings = state.data?.siblings ?? 0;
+  const headers = (state.data ?? state.error)?.headers;
   return html`<section class="card">
       <div class="row title"><h2>${siblings > 1 ? `${siblings} siblings` : "Value"}</h2>${button("Read again", again)}</div>
       ${written && html`<p role="status">${status("good", "The merged value was written.")}</p>`}
@@ -47,7 +48,7 @@ function Contents({ path, typed }) {
     </section>
     ${state.error?.status !== 403 && card("Where it lives", loaded(copies, copiesView))}
     ${written && card("Steps of the write", waterfall(written))}
-    ${headers && card("Steps of the read", waterfall(headers))}`;
+    ${headers?.has("server-timing") && card("Steps of the read", waterfall(headers))}`;
 }
 
 /** @param {{bucket: string, name: string, conflicts?: string}} props `name` is percent-encoded. */

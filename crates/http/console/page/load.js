@@ -3,9 +3,12 @@
 import { toFailure } from "./api.js";
 import { useEffect, useState } from "./lib.js";
 
+const RETRY_MS = 2000;
+
 /**
  * Loads when `inputs` change, and then every `interval` ms, if given. Requests never overlap, and none begins while
- * the tab is hidden. After a failure, the last data stays. A refusal ends the polling.
+ * the tab is hidden. After a failure, the last data stays. A refusal ends the polling. A request without an
+ * answer is always retried.
  * @template T
  * @param {(previous?: T) => Promise<T>} load @param {unknown[]} inputs
  * @returns {Loaded<T>}
@@ -22,13 +25,14 @@ export function useLoad(load, inputs, interval = 0) {
           await new Promise((resume) => document.addEventListener("visibilitychange", resume, { once: true }));
           continue;
         }
-        const pause = new Promise((resume) => setTimeout(resume, interval));
+        const pause = new Promise((resume) => setTimeout(resume, interval || RETRY_MS));
         last = await load(last.data).then(
           (data) => ({ data }),
           (error) => ({ data: last.data, error: toFailure(error) }),
         );
         if (active) setState(last);
-        if (!interval || [401, 403].includes(last.error?.status ?? 0)) return;
+        const status = last.error?.status;
+        if (status === 401 || status === 403 || (!interval && status !== 0)) return;
         await pause;
       }
     })();

@@ -66,7 +66,9 @@ function App() {
   const link = (/** @type {string} */ view) =>
     html`<a href="#/${view.toLowerCase()}" aria-current=${view === name && "page"}>${view}
       ${view === "Now" && !!urgent && html`<b title="Needs attention">${urgent}</b>`}</a>`;
-  const view = cluster ? html`<${View} cluster=${cluster} path=${path} query=${query} />` : !error && note("Loading…");
+  const view = cluster
+    ? html`<${View} cluster=${cluster} path=${path} query=${query} old=${!!error} />`
+    : !error && note("Loading…");
   return html`<header>
       <strong><img src="console/icon.svg" alt="" />annulus</strong>
       <nav>${Object.keys(VIEWS).map(link)}</nav>

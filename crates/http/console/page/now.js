@@ -9,9 +9,13 @@ import { useAction } from "./load.js";
 import { button, card, failure, needsMonitor, note, prose, status, table } from "./ui.js";
 
 /** @param {Attention} item */
-const finding = ({ severity, what, advice }) => html`<div class="box finding ${severity}">
-  ${status(severity, severity)}<div><h2>${prose(what)}</h2><p>${prose(advice)}</p></div>
-</div>`;
+function finding({ severity, what, advice }) {
+  const [headline = "", ...details] = what.split(/(?<=\.) /);
+  return html`<div class="box finding ${severity}">
+    ${status(severity, severity)}
+    <div><h2>${prose(headline)}</h2><p>${prose(details.join(" "))}</p><p>${prose(advice)}</p></div>
+  </div>`;
+}
 
 /** @param {Member} node */
 function remarks({ problem, report, state, silent_seconds }) {
@@ -42,8 +46,8 @@ function nodeTable(nodes, withFigures) {
   );
 }
 
-/** @param {{cluster: Cluster}} props */
-export function Now({ cluster: { attention, history, load, node, nodes } }) {
+/** @param {{cluster: Cluster, old: boolean}} props */
+export function Now({ cluster: { attention, history, load, node, nodes }, old }) {
   const { error, run } = useAction();
   const urgent = attention.filter((item) => item.severity !== "note").length;
   const regions = [...new Set(nodes.map((node) => node.region))];
@@ -53,7 +57,7 @@ export function Now({ cluster: { attention, history, load, node, nodes } }) {
   /** @param {string} title @param {unknown} figure @param {...keyof Load} fields */
   const tile = (title, figure, ...fields) =>
     html`<section class="card tile"><h2>${title}</h2><p>${figure}</p><${Chart} ...${{ history, fields, title }} /></section>`;
-  const calm = load ? "All is well" : "All nodes are up";
+  const calm = old ? "Last known state" : load ? "All is well" : "All nodes are up";
 
   return html`<div class="row title">
       <h1 aria-live="polite">${urgent ? `${plural(urgent, "thing needs", "things need")} attention` : calm}</h1>

@@ -23,7 +23,8 @@ export function shareRing(shares, total, selected) {
   const arcs = shares.map(({ node, copies }) => {
     if (!copies) return null;
     const [from, length] = [turn, copies / total];
-    const zone = [node.region, node.zone].filter((name) => name !== "default").join("/");
+    const place = [node.region, node.zone].filter((name) => name !== "default").join("/");
+    const zone = place === node.zone && place.length < 5 ? `zone ${place}` : place;
     turn += length;
     zones.set(zone, { from: zones.get(zone)?.from ?? from, to: turn });
     const [tone, state] = health(node);
@@ -33,7 +34,7 @@ export function shareRing(shares, total, selected) {
     </g>`;
   });
   return html`<svg viewBox="-180 -145 360 290" role="img" aria-label="The shares of the nodes. The table has the figures.">
-    ${arcs}${[...zones].map(([zone, { from, to }]) => zone && arc(114, from, to - from, zone, 138))}
+    ${arcs}${[...zones].map(([zone, { from, to }]) => zone && arc(114, from, to - from, zone, 142))}
     <text>${count(total)} copies</text>
   </svg>`;
 }
@@ -84,7 +85,7 @@ export function Partitions({ cluster, ring, selected }) {
     setPointed(Math.floor((offsetY / clientHeight) * rows) * columns + Math.floor((offsetX / clientWidth) * columns));
   }
   const owners = ring.owners[pointed];
-  return html`<canvas ref=${canvas} width="1024" height="512" onPointerMove=${point}
+  return html`<canvas ref=${canvas} class=${selected && "picked"} width="1024" height="512" onPointerMove=${point}
       role="img" aria-label="The state of each partition" />
     <p class="row">${Object.entries(STATES).map(
       ([state, text]) =>

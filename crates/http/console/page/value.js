@@ -86,7 +86,7 @@ export function ValueView({ value, typed }) {
       facts({
         Type: typed || content_type,
         Size: size(value.size),
-        Modified: date(modified),
+        Modified: modified && date(modified),
         Expires: expires && date(expires),
       }),
       facts(meta),

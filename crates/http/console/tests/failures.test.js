@@ -28,23 +28,27 @@ test("every view works while a node is killed, and Now names it", () =>
 
     await nodes.kill(3);
     for (let i = 0; i < 20; i++) await nodes.send("PUT", `kv/carts/${i}`, "bread");
-    await see(page.locator(".finding"), /n3 is down/);
     await see(page.locator("tr", { hasText: /^n3/ }), "Connection refused");
     await go(page, "Replication");
     await page.locator(".lag").first().waitFor();
     await see(page, "search");
-    await tour(page, "killed");
-    await page.getByRole("link", { name: "carts" }).click();
-    await page.getByRole("link", { name: "17" }).click();
-    await see(page, "bread");
-    await see(page.locator("tr", { hasText: /^n3/ }), "unreachable");
-    await keep(page, "killed-key");
 
     await page.emulateMedia({ colorScheme: "dark" });
     await page.setViewportSize(PHONE.viewport);
     assert.equal(await page.evaluate(() => getComputedStyle(document.body).backgroundColor), "rgb(16, 19, 25)");
-    await keep(page, "phone-key");
     await tour(page, "phone");
+    await page.getByRole("link", { name: "carts" }).click();
+    await page.getByRole("link", { name: "17" }).click();
+    await see(page, "bread");
+    await see(page.locator("tr", { hasText: /^n3/ }), "unreachable");
+    await keep(page, "phone-key");
+
+    await page.emulateMedia({ colorScheme: "light" });
+    await page.setViewportSize({ width: 1280, height: 800 });
+    await keep(page, "killed-key");
+    await go(page, "Now");
+    await see(page.locator(".finding"), /n3 is down/);
+    await tour(page, "killed");
 
     nodes.start(3);
     await go(page, "Now");
