@@ -8,13 +8,14 @@ export const setToken = (token) => (token ? sessionStorage.setItem(TOKEN, token)
 
 /** A failed request. `status` is 0 if no response came. */
 export class Failure extends Error {
-  /** @param {Response} [response] @param {Record<string, string>} [problem] */
-  constructor(response, problem = {}) {
+  /** @param {Response} [response] @param {Record<string, string>} [problem] @param {string} [right] What a 403 lacks. */
+  constructor(response, problem = {}, right = "") {
     const fallback = response ? `The response was ${response.status}` : "The node did not answer";
     super([problem.title ?? fallback, problem.detail].filter(Boolean).join(": "));
     this.status = response?.status ?? 0;
     this.id = response?.headers.get("x-request-id");
     this.headers = response?.headers;
+    this.right = right;
     this.detail = problem.detail;
     this.outcome = response ? problem.outcome : "unknown";
   }
@@ -34,7 +35,9 @@ export async function request(path, { accept = [], timeout = 60_000, ...init } =
   const signal = AbortSignal.timeout(timeout);
   const response = await fetch(`v1/${path}`, { ...init, headers, signal, cache: "no-store" });
   if (response.status < 400 || accept.includes(response.status)) return response;
-  throw new Failure(response, await response.json().catch(() => ({})));
+  const bucket = path.match(/^(?:kv|explain|buckets)\/([^/?]+)/)?.[1];
+  const right = bucket && `--${init.method === "PUT" ? "write" : "read"} ${bucket}`;
+  throw new Failure(response, await response.json().catch(() => ({})), right);
 }
 
 /** @param {string} path @param {Options} [options] */

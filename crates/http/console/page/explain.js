@@ -1,6 +1,6 @@
 // Explains where a key lives, and where the time of a request went.
 
-import { date, millis, plural, size } from "./format.js";
+import { exactDate, millis, plural, size } from "./format.js";
 import { html } from "./lib.js";
 import { note, prose, status, table } from "./ui.js";
 
@@ -12,12 +12,12 @@ function versions({ versions, state }) {
   if (!versions.length) return state === "unreachable" ? "unknown" : "nothing";
   return versions.map(
     ({ id, bytes, written_by, modified, state }) =>
-      html`<div title=${id}>${size(bytes)} by ${written_by}, ${date(modified)}${state !== "live" && ` (${state})`}</div>`,
+      html`<div title=${id}>${size(bytes)} by ${written_by}, ${exactDate(modified)}${state !== "live" && ` (${state})`}</div>`,
   );
 }
 
 /** @param {Explanation} explanation */
-export const copiesView = ({ summary, owners, hints, partition }) => [
+export const copiesView = ({ summary, owners, partition }) => [
   html`<p>${prose(summary)}</p>`,
   table(
     owners,
@@ -35,10 +35,7 @@ export const copiesView = ({ summary, owners, hints, partition }) => [
     ],
     ["Has", versions, "wrap"],
   ),
-  note([
-    `The key's hash puts it in partition ${partition}.`,
-    hints.map((hint) => ` ${hint.at} keeps a hint for ${hint.for}.`),
-  ]),
+  note(`The key's hash puts it in partition ${partition}.`),
 ];
 
 /** The steps in a `Server-Timing` header. Quoted text may have commas and semicolons. @param {string} header */

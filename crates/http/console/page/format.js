@@ -27,5 +27,8 @@ export const duration = known((seconds) => {
 /** Local time, as in 2027-01-31 18:00:00. @param {string | number | null} time */
 export const date = (time) => (time ? new Date(time).toLocaleString("sv") : "–");
 
+/** Like `date`, with milliseconds if `time` has them. @param {string} time */
+export const exactDate = (time) => date(time) + (time.match(/\.\d{3}/)?.[0] ?? "");
+
 /** @param {number} n @param {string} one */
 export const plural = (n, one, many = `${one}s`) => `${count(n)} ${n === 1 ? one : many}`;

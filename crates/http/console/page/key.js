@@ -33,7 +33,7 @@ function Contents({ path, typed }) {
     if (reading.withheld)
       return [note("These siblings are large. Load them to compare and merge them."), loadAll(reading.withheld)];
     if (!value) return note("This key has no value.");
-    if (second) return html`<${Siblings} key=${reading.headers.get("etag")} ...${{ path, reading, onWrite }} />`;
+    if (second) return null;
     return html`<${ValueView} value=${value} typed=${typed} />
       <div class="row">${value.bytes.length < value.size && (typed || imageType(value)) && loadAll(value.size)}
         ${button("Download", () => run(download))}</div>`;
@@ -44,7 +44,7 @@ function Contents({ path, typed }) {
   return html`<section class="card">
       <div class="row title"><h2>${siblings > 1 ? `${siblings} siblings` : "Value"}</h2>${button("Read again", again)}</div>
       ${written && html`<p role="status">${status("good", "The merged value was written.")}</p>`}
-      ${loaded(state, show)}${failure(error)}
+      ${loaded(state, show)}<${Siblings} ...${{ path, reading: state.data, onWrite }} />${failure(error)}
     </section>
     ${state.error?.status !== 403 && card("Where it lives", loaded(copies, copiesView))}
     ${written && card("Steps of the write", waterfall(written))}

@@ -1,6 +1,6 @@
 // The view "Now": what needs attention, the load, and the nodes.
 
-import { request, save } from "./api.js";
+import { getToken, request, save } from "./api.js";
 import { Chart } from "./chart.js";
 import { health } from "./cluster.js";
 import { count, duration, millis, plural, rate, size } from "./format.js";
@@ -30,8 +30,8 @@ function nodeTable(nodes, withFigures) {
   /** @type {Column<Member>[]} */
   const figures = [
     ["Requests/s", ({ report }) => rate(report?.load.requests_per_second), "number"],
-    ["p50", ({ report }) => millis(report?.load.p50_ms), "number wide"],
-    ["p99", ({ report }) => millis(report?.load.p99_ms), "number wide"],
+    ["≈ p50", ({ report }) => millis(report?.load.p50_ms), "number wide"],
+    ["≈ p99", ({ report }) => millis(report?.load.p99_ms), "number wide"],
     ["Errors/s", ({ report }) => rate(report?.load.errors_per_second), "number wide"],
     ["Stored", ({ report }) => size(report?.storage.bytes), "number wide"],
     ["Disk free", ({ report }) => size(report?.storage.free_bytes), "number wide"],
@@ -57,6 +57,7 @@ export function Now({ cluster: { attention, history, load, node, nodes }, old })
   /** @param {string} title @param {unknown} figure @param {...keyof Load} fields */
   const tile = (title, figure, ...fields) =>
     html`<section class="card tile"><h2>${title}</h2><p>${figure}</p><${Chart} ...${{ history, fields, title }} /></section>`;
+  const limits = getToken() ? " Only an administrator can download it. A node sends at most two at a time." : "";
   const calm = old ? "Last known state" : load ? "All is well" : "All nodes are up";
 
   return html`<div class="row title">
@@ -71,7 +72,7 @@ export function Now({ cluster: { attention, history, load, node, nodes }, old })
       load
         ? html`<div class="grid">
       ${tile("Requests per second", rate(load.requests_per_second), "requests_per_second")}
-      ${tile("Latency", html`${millis(load.p99_ms)} <small class="note">p99</small> ${millis(load.p50_ms)} <small>p50</small>`, "p99_ms", "p50_ms")}
+      ${tile("Latency, estimated", html`${millis(load.p99_ms)} <small class="note">p99</small> ${millis(load.p50_ms)} <small>p50</small>`, "p99_ms", "p50_ms")}
       ${tile("Errors per second", rate(load.errors_per_second), "errors_per_second")}
     </div>`
         : needsMonitor("load, disks and advice")
@@ -81,6 +82,6 @@ export function Now({ cluster: { attention, history, load, node, nodes }, old })
       const title = regions.length > 1 ? html`Region ${region} <small>${up(members)}</small>` : "Nodes";
       return card(title, html`<div class="nodes">${nodeTable(members, !!load)}</div>`);
     })}
-    ${load && html`<div class="row">${button("Download flight recording", () => run(download))}${note(`The last decisions of ${node}, without values.`)}</div>`}
+    ${load && html`<div class="row">${button("Download flight recording", () => run(download))}${note(`The last decisions of ${node}, without values.${limits}`)}</div>`}
     ${failure(error)}`;
 }

@@ -27,8 +27,8 @@ function describe({ kind, node = "", spare, capacity, zone }, ring) {
   return [`Give ${node} ${words || "the same settings"}`, { set: { [node]: settings } }];
 }
 
-/** @param {Plan} plan @param {string[]} warnings */
-const planView = ({ moves, nodes, estimated_seconds }, warnings) => [
+/** @param {Plan} plan */
+const planView = ({ moves, nodes, estimated_seconds, warnings }) => [
   note("This is the plan. Nothing has changed yet."),
   facts({
     Moves: plural(moves.copies, "copy", "copies"),
@@ -56,12 +56,10 @@ function Planner({ cluster, ring }) {
     const [title, change] = describe(fields, ring);
     /** @type {Plan} */
     const plan = await post("cluster/plan", change);
-    const lost =
-      kind === "lost" ? ["Make sure that its process has ended. Writes that only this node has are lost."] : [];
     // With the epoch, the node refuses the change if the plan is no longer true.
     const action = () => post("cluster/changes", { ...change, if_epoch: plan.epoch });
     setDialog(html`<${Confirm} title=${title} verb="Start the change" action=${action} close=${() => setDialog(null)}>
-      ${planView(plan, [...lost, ...plan.warnings])}<//>`);
+      ${planView(plan)}<//>`);
   }
   /** @param {string} title @param {string} name @param {Member[]} nodes */
   const choice = (title, name, nodes) => html`<label key=${name}>${title}<select name=${name} required>

@@ -45,12 +45,18 @@ const STATES = {
   critical: "without a majority",
 };
 
-/** One cell for each partition. @param {{cluster: Cluster, ring: Ring, selected: string}} props */
+const WORST_FIRST = ["critical", "warning", "healthy", "line"];
+/** More cells would be too small to see on a phone. */
+const MAX_CELLS = 8192;
+
+/** Each cell shows the worst of its partitions. @param {{cluster: Cluster, ring: Ring, selected: string}} props */
 export function Partitions({ cluster, ring, selected }) {
   const canvas = useRef(/** @type {any} */ (null));
   const [pointed, setPointed] = useState(-1);
-  const columns = 2 ** Math.ceil(Math.log2(ring.owners.length * 2) / 2);
-  const rows = ring.owners.length / columns;
+  const cells = Math.min(ring.owners.length, MAX_CELLS);
+  const perCell = ring.owners.length / cells;
+  const columns = 2 ** Math.ceil(Math.log2(cells * 2) / 2);
+  const rows = cells / columns;
   /** For each node: true if it is away, or else the partitions that it recovers. */
   const gaps = cluster.nodes.map((node) => [node.name, node.state !== "alive" || (node.report?.recovering ?? [])]);
   const states = useMemo(() => {
@@ -64,15 +70,22 @@ export function Partitions({ cluster, ring, selected }) {
     });
   }, [ring, selected, JSON.stringify(gaps)]);
 
+  /** The partition that a cell shows. @param {number} cell */
+  function worst(cell) {
+    const ranks = states.slice(cell * perCell, (cell + 1) * perCell).map((state) => WORST_FIRST.indexOf(state));
+    return cell * perCell + ranks.indexOf(Math.min(...ranks));
+  }
+
   useEffect(() => {
     const context = canvas.current.getContext("2d");
     const style = getComputedStyle(canvas.current);
     const [width, height] = [1024 / columns, 512 / rows];
-    const gap = width > 4 ? 2 : 0;
+    const gap = width > 8 ? 2 : 0;
     context.clearRect(0, 0, 1024, 512);
-    for (const state of [...Object.keys(STATES), "line"]) {
+    const shown = Array.from({ length: cells }, (_, cell) => states[worst(cell)]);
+    for (const state of WORST_FIRST) {
       context.fillStyle = style.getPropertyValue(`--${state}-fill`);
-      states.forEach((other, i) => {
+      shown.forEach((other, i) => {
         if (other === state)
           context.fillRect((i % columns) * width, Math.floor(i / columns) * height, width - gap, height - gap);
       });
@@ -82,7 +95,8 @@ export function Partitions({ cluster, ring, selected }) {
   /** @param {PointerEvent} event */
   function point({ offsetX, offsetY }) {
     const { clientWidth, clientHeight } = canvas.current;
-    setPointed(Math.floor((offsetY / clientHeight) * rows) * columns + Math.floor((offsetX / clientWidth) * columns));
+    const row = Math.floor((offsetY / clientHeight) * rows);
+    setPointed(worst(row * columns + Math.floor((offsetX / clientWidth) * columns)));
   }
   const owners = ring.owners[pointed];
   return html`<canvas ref=${canvas} class=${selected && "picked"} width="1024" height="512" onPointerMove=${point}
@@ -91,5 +105,6 @@ export function Partitions({ cluster, ring, selected }) {
       ([state, text]) =>
         html`<span class="legend ${state}">${count(states.filter((other) => other === state).length)} ${text}</span>`,
     )}</p>
-    ${note(owners ? `Partition ${pointed} is on ${owners.join(", ")}.` : "Point at a partition to see its owners.")}`;
+    ${note(owners ? `Partition ${pointed} is on ${owners.join(", ")}.` : "Point at a partition to see its owners.")}
+    ${perCell > 1 && note(`Each cell shows the worst of ${perCell} partitions.`)}`;
 }

@@ -32,7 +32,10 @@ export const facts = (pairs) =>
 /** A missing right is no fault, so it gets a calm note. @param {Failure} [error] */
 export function failure(error) {
   if (!error) return null;
-  if (error.status === 403) return note(`Not available to this account: ${error.detail}.`);
+  if (error.status === 403) {
+    const advice = error.right && prose(` Ask an administrator for \`${error.right}\`.`);
+    return note([prose(`Not available to this account: ${error.detail}.`), advice]);
+  }
   return html`<p class="box critical" role="alert">${prose(error.message)}.
     ${error.id && html`<small>Request ID <code>${error.id}</code></small>`}</p>`;
 }

@@ -1,7 +1,7 @@
 // Shows a value. Its bytes become text or the source of an <img>, and never markup.
 
 import { hex, label, toBinary, toBytes, toText } from "./bytes.js";
-import { date, size } from "./format.js";
+import { date, exactDate, size } from "./format.js";
 import { html, useEffect, useMemo } from "./lib.js";
 import { PREVIEW_BYTES } from "./read.js";
 import { facts, note, table } from "./ui.js";
@@ -86,7 +86,7 @@ export function ValueView({ value, typed }) {
       facts({
         Type: typed || content_type,
         Size: size(value.size),
-        Modified: modified && date(modified),
+        Modified: modified && exactDate(modified),
         Expires: expires && date(expires),
       }),
       facts(meta),

@@ -7,7 +7,7 @@ import { createServer } from "node:http";
 import { after, before, test } from "node:test";
 import { POLICY } from "../tools/disk.js";
 import { keep, launch, PHONE, press, see, visit } from "./browser.js";
-import { Nodes } from "./nodes.js";
+import { eventually, Nodes } from "./nodes.js";
 
 const nodes = new Nodes({ base: 21200, size: 3 });
 const browser = await launch();
@@ -87,7 +87,7 @@ test("large values are loaded only on request, and merged whole", async () => {
     await see(first, "These are the first 64 KiB");
     assert.equal(await first.getByRole("button", { name: "Edit" }).count(), 0);
     await press(page, "Keep this one");
-    await press(page, "Write back");
+    await press(page, "Replace the siblings");
     await see(page, "The merged value was written");
     assert.equal(await (await stored("b/large")).text(), "1".repeat(300_000));
 
@@ -105,6 +105,7 @@ test("a merge replaces the siblings that it has seen, and no later write", async
   await visit(browser, at("b/cart"), {}, async (page) => {
     await press(page, "Edit");
     await page.getByLabel("Merged value").fill('["bread","milk","tea"]');
+    for (const place of ["article", "td"]) await see(page.locator(place), /\d\d:\d\d:\d\d\.\d{3}/);
     await keep(page, "siblings");
     await page.setViewportSize(PHONE.viewport);
     await keep(page, "phone-siblings");
@@ -115,16 +116,109 @@ test("a merge replaces the siblings that it has seen, and no later write", async
 
     const context = (await stored("b/cart")).headers.get("annulus-context") ?? "";
     await nodes.send("PUT", "kv/b/cart", '["late"]', { "annulus-context": context });
-    await press(page, "Write back");
+    await press(page, "Replace the siblings");
     await see(page.locator("article"), "late");
-    await see(page.locator("section", { hasText: "Steps of the write" }), "coordinated by");
+    await page.locator("section", { hasText: "Steps of the write" }).locator("li").first().waitFor();
     await page.getByRole("button", { name: "Keep this one" }).last().click();
-    await press(page, "Write back");
+    await press(page, "Replace the siblings");
     await page.getByRole("heading", { name: "Value", exact: true }).waitFor();
     await keep(page, "merged");
     const merged = await stored("b/cart");
     assert.equal(await merged.text(), '["bread","milk","tea"]');
     for (const [name, value] of Object.entries(headers)) assert.equal(merged.headers.get(name), value);
+  });
+});
+
+/** Writes a sibling for each `ttl`. @param {string} path @param {string[]} ttls */
+async function expiring(path, ttls) {
+  const missing = await fetch(`${nodes.url()}/v1/kv/${path}`, { method: "HEAD" });
+  const context = { "annulus-context": missing.headers.get("annulus-context") ?? "" };
+  for (const [i, ttl] of ttls.entries()) await nodes.send("PUT", `kv/${path}?w=all&ttl=${ttl}`, `value ${i}`, context);
+}
+
+/**
+ * Edits the first of two siblings, opens the dialog, and waits until that sibling has expired. The second has the
+ * same `ttl` unless `other` is given. If the page loads too slowly to see both, it tries a longer `ttl`.
+ * @param {import("playwright-core").Page} page @param {string} name @param {string} [other]
+ */
+async function mergeTooLate(page, name, other) {
+  for (let seconds = 4; ; seconds *= 2) {
+    const path = `${name}-${seconds}`;
+    await expiring(path, [`${seconds}s`, other ?? `${seconds}s`]);
+    await page.goto(at(path));
+    await see(page.locator("h1"), `-${seconds}`);
+    await see(page, "Steps of the read");
+    if ((await page.locator("article").count()) < 2 && seconds < 32) continue;
+    await press(page, "Edit");
+    await page.getByLabel("Merged value").fill("merged");
+    await press(page, "Merge…");
+    await eventually(async () => (await fetch(`${nodes.url()}/v1/kv/${path}`)).status === (other ? 200 : 404));
+    return path;
+  }
+}
+
+test("a merge never expires if one sibling never does, also in a bucket with a ttl", async () => {
+  await nodes.send("PUT", "buckets/brief", '{"ttl":"1h"}');
+  await visit(browser, at("b"), { refusals: /404/ }, async (page) => {
+    const path = await mergeTooLate(page, "brief/mixed", "never");
+    const dialog = await page.getByRole("dialog").innerText();
+    await page.locator("dialog .primary").click();
+    await see(page, "The merged value was written");
+    const merged = await stored(path);
+    assert.equal(await merged.text(), "merged");
+    assert.equal(merged.headers.get("annulus-expires"), null);
+    assert.match(dialog, /never expires/);
+  });
+});
+
+test("a kept sibling lasts as long as the longest-lived one", async () => {
+  await expiring("b/longest", ["1h", "3h", "2h"]);
+  const { siblings } = await (await stored("b/longest")).json();
+  await visit(browser, at("b/longest"), {}, async (page) => {
+    await press(page, "Keep this one");
+    await see(page.getByRole("dialog"), /It expires at \d{4}-/);
+    await press(page, "Replace the siblings");
+    await see(page, "The merged value was written");
+    assert.equal((await stored("b/longest")).headers.get("annulus-expires"), siblings[1].expires);
+  });
+});
+
+test("nothing is written after all siblings have expired, even if the browser's clock is behind", () =>
+  visit(browser, at("b"), { refusals: /404/ }, async (page) => {
+    await page.clock.setFixedTime(new Date("2020-01-01"));
+    let writes = 0;
+    page.on("request", (request) => {
+      if (request.method() === "PUT") writes++;
+    });
+    await mergeTooLate(page, "b/gone");
+    await press(page, "Replace the siblings");
+    await see(page.getByRole("alert"), "Nothing was written");
+    await press(page, "Go back");
+    assert.equal(await page.getByLabel("Merged value").inputValue(), "merged");
+    assert.equal(writes, 0);
+  }));
+
+test("a draft survives reading again, whatever has become of the siblings", async () => {
+  await nodes.siblings("b/draft", ["one", "two"]);
+  await visit(browser, at("b/draft"), { refusals: /404/ }, async (page) => {
+    await press(page, "Edit");
+    await page.getByLabel("Merged value").fill("my draft");
+    /** @param {string} shown */
+    async function readAgain(shown) {
+      await press(page, "Read again");
+      await see(page, shown);
+      assert.equal(await page.getByLabel("Merged value").inputValue(), "my draft");
+    }
+    await nodes.send("DELETE", "kv/b/draft?w=all");
+    await readAgain("This key has no value");
+    await nodes.siblings("b/draft", ["three", "four", "five"]);
+    await readAgain("3 siblings");
+    await see(page, "The key has changed since you began this draft");
+    await keep(page, "draft-outdated");
+    await press(page, "Merge…");
+    await press(page, "Replace the siblings");
+    await page.getByLabel("Merged value").waitFor({ state: "detached" });
+    assert.equal(await (await stored("b/draft")).text(), "my draft");
   });
 });
 
@@ -135,7 +229,7 @@ test("siblings that a text field would alter cannot be edited, and are kept byte
     await see(page, "2 siblings");
     assert.equal(await page.getByRole("button", { name: "Edit" }).count(), 0);
     await press(page, "Keep this one");
-    await press(page, "Write back");
+    await press(page, "Replace the siblings");
     await see(page, "The merged value was written");
     assert.deepEqual(new Uint8Array(await (await stored("b/binary")).arrayBuffer()), binary);
   });

@@ -23,6 +23,14 @@ test("100 nodes, 10,000 buckets and 65,536 partitions stay readable", () =>
     await page.getByRole("link", { name: "bucket-9999" }).waitFor();
 
     await go(page, "Ring");
+    // 3 % of the partitions lack a copy. Each must colour a whole cell of eight.
+    await see(page, "the worst of 8 partitions");
+    await page.waitForFunction(() => {
+      const data = document.querySelector("canvas")?.getContext("2d")?.getImageData(0, 0, 1024, 512).data ?? [];
+      let amber = 0;
+      for (let i = 0; i < data.length; i += 4) if ((data[i] ?? 0) > (data[i + 2] ?? 0)) amber++;
+      return amber > 0.1 * 1024 * 512;
+    });
     const before = asked("ring");
     await page.getByRole("link", { name: "db-7", exact: true }).click();
     await see(page, "256 with a copy away or recovering");

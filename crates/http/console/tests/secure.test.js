@@ -36,6 +36,9 @@ test("a token signs in until it is removed or its user signs out", () =>
     await press(page, "Show the plan");
     await see(page, "Not available to this account");
 
+    await go(page, "Now");
+    await see(page, "Only an administrator can download it");
+
     await page.reload();
     await press(page, "Sign out");
     await see(page, "Only this tab keeps the token");
@@ -46,6 +49,21 @@ test("a token signs in until it is removed or its user signs out", () =>
     nodes.command("account", "remove", "watcher");
     await see(page, "Only this tab keeps the token");
   }));
+
+test("a refused merge names the right to write", async () => {
+  const sibling = { content_type: "text/plain", value: "b25l", meta: {}, modified: null };
+  await visit(browser, `${nodes.url()}/#/data/carts/eu%2Feve`, options, async (page) => {
+    await page.route(/v1\/kv\//, (route) =>
+      route.request().method() === "GET"
+        ? route.fulfill({ status: 300, json: { siblings: [sibling, sibling] } })
+        : route.continue(),
+    );
+    await signIn(page, account("viewer", "--read", "carts"));
+    await press(page, "Keep this one");
+    await press(page, "Replace the siblings");
+    await see(page.locator("dialog code"), "--write carts");
+  });
+});
 
 test("an account that may only read meets no errors", () =>
   visit(browser, nodes.url(), options, async (page) => {
@@ -58,6 +76,8 @@ test("an account that may only read meets no errors", () =>
     }
     await page.getByRole("link", { name: "carts" }).click();
     await see(page, "enter that prefix");
+    await see(page.locator("code"), "--read carts");
+    await keep(page, "reader-refused");
     await page.getByLabel("Prefix").fill("eu/");
     await press(page, "List keys");
     await page.getByRole("link", { name: "eu/eve" }).click();

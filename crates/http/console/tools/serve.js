@@ -1,12 +1,12 @@
 // Serves page/ from the disk and forwards the API to a node without a certificate, so that a change needs no build.
-// Usage: npm run serve -- NODE_URL PORT
+// Usage: npm run serve NODE_URL PORT
 
 import { createServer, request } from "node:http";
 import { fromDisk } from "./disk.js";
 
 const [node, port] = process.argv.slice(2);
 if (!node || !port) {
-  console.error("Usage: npm run serve -- NODE_URL PORT");
+  console.error("Usage: npm run serve NODE_URL PORT");
   process.exit(2);
 }
 
