@@ -6,6 +6,7 @@ use super::{
     failure::Failure,
     put::{Guard, acknowledge},
     target::{Place, Target, WriteOptions},
+    waterfall::Waterfall,
 };
 
 #[derive(clap::Args)]
@@ -20,12 +21,14 @@ pub(crate) struct Delete {
     #[command(flatten)]
     options: WriteOptions,
     #[command(flatten)]
+    waterfall: Waterfall,
+    #[command(flatten)]
     target: Target,
 }
 
 impl Delete {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let client = self.target.client()?;
+        let client = self.waterfall.apply(self.target.client()?);
         let context = self.guard.context();
         let condition = if self.if_absent {
             Condition::Absent

@@ -13,6 +13,7 @@ use super::{
     failure::Failure,
     output,
     target::{Place, ReadOptions, Target},
+    waterfall::Waterfall,
 };
 
 #[derive(clap::Args)]
@@ -31,12 +32,14 @@ pub(crate) struct Get {
     #[command(flatten)]
     options: ReadOptions,
     #[command(flatten)]
+    waterfall: Waterfall,
+    #[command(flatten)]
     target: Target,
 }
 
 impl Get {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let client = self.target.client()?;
+        let client = self.waterfall.apply(self.target.client()?);
         let read = client
             .get(&self.place.bucket, self.place.key(), &self.options.options())
             .await?;

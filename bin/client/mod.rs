@@ -17,6 +17,7 @@ mod consumer;
 mod delete;
 mod each;
 mod etag;
+mod explain;
 mod export;
 mod failure;
 mod get;
@@ -24,6 +25,7 @@ mod import;
 mod keys;
 mod list;
 mod output;
+mod overview;
 mod partial;
 mod patience;
 mod put;
@@ -38,6 +40,7 @@ mod table;
 mod target;
 mod touch;
 mod tree;
+mod waterfall;
 
 use std::process::ExitCode;
 
@@ -55,6 +58,10 @@ pub(crate) enum Command {
     Touch(touch::Touch),
     /// Delete a key
     Delete(delete::Delete),
+    /// Show what each owner has of a key, who is behind, and why there are siblings
+    ///
+    /// MISSING is the number of writes that an owner lacks, at least. Unlike a read, this repairs nothing.
+    Explain(explain::Explain),
     /// List a bucket's keys, in key order
     List(list::List),
     // The help of this is longer, and is defined in its module.
@@ -87,6 +94,10 @@ pub(crate) enum Command {
     ///
     /// MISSING is the number of writes that other nodes have and this node lacks. It should fall to 0 within seconds.
     Status(status::Status),
+    /// Show what needs attention and what to do, and the load of each node
+    Overview(overview::Overview),
+    /// Print the last events of each node in --url, as JSON lines; they have no values
+    Recording(overview::Recording),
     /// Show how far each region is behind
     ///
     /// The writes of each region are compared with those of the region whose node answers. BEHIND is the age of the oldest write that a region
@@ -122,6 +133,9 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
         Command::Put(put) => put.run().await,
         Command::Touch(touch) => touch.run().await,
         Command::Delete(delete) => delete.run().await,
+        Command::Explain(explain) => explain.run().await,
+        Command::Overview(overview) => overview.run().await,
+        Command::Recording(recording) => recording.run().await,
         Command::List(list) => list.run().await,
         Command::Changes(changes) => changes.run().await,
         Command::Consumer(consumer) => consumer.run().await,

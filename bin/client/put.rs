@@ -16,6 +16,7 @@ use super::{
     failure::Failure,
     output,
     target::{Place, Target, WriteOptions},
+    waterfall::Waterfall,
 };
 
 #[derive(clap::Args)]
@@ -47,6 +48,8 @@ pub(crate) struct Put {
     #[command(flatten)]
     options: WriteOptions,
     #[command(flatten)]
+    waterfall: Waterfall,
+    #[command(flatten)]
     target: Target,
 }
 
@@ -76,7 +79,7 @@ impl Guard {
 
 impl Put {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let client = self.target.client()?;
+        let client = self.waterfall.apply(self.target.client()?);
         let (bytes, usual_type) = self.source()?;
         let size = bytes.len() as u64;
         let request = Request {

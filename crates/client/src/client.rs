@@ -20,6 +20,7 @@ use crate::{
     path,
     problem::Problem,
     ring_change::{RingChange, RingChangeStatus, RingChanges, RingPlan},
+    timing::{Listener, Timing},
     touch::lifetime,
     transport::{Call, Kind, Reply, Transport},
     value::{Condition, Context, Head, Listing, Put, Read, Written},
@@ -31,6 +32,8 @@ pub struct Client {
     pub(crate) transport: Arc<Transport>,
     /// The latest session token. The lock is held during a whole request, because the next request needs the new token.
     session: Option<Arc<Mutex<HeaderValue>>>,
+    listener: Option<Listener>,
+    traceparent: Option<HeaderValue>,
 }
 
 impl Client {
@@ -38,6 +41,8 @@ impl Client {
         Client {
             transport: Arc::new(transport),
             session: None,
+            listener: None,
+            traceparent: None,
         }
     }
 
@@ -87,9 +92,40 @@ impl Client {
 
     fn with_session(&self, token: HeaderValue) -> Client {
         Client {
-            transport: Arc::clone(&self.transport),
             session: Some(Arc::new(Mutex::new(token))),
+            ..self.clone()
         }
+    }
+
+    /// A client that asks for the steps of each request about a key, and gives them to `listener`. It does so for failed requests too. After
+    /// a retry, the steps are those of the last attempt.
+    ///
+    /// ```no_run
+    /// # use annulus_client::{Client, Options};
+    /// # async fn example(client: Client) -> Result<(), annulus_client::Error> {
+    /// let explaining = client.explaining(|timing| eprintln!("{:#?}", timing.steps));
+    /// explaining.get("carts", "alice", &Options::default()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn explaining(&self, listener: impl Fn(Timing) + Send + Sync + 'static) -> Client {
+        Client {
+            listener: Some(Arc::new(listener)),
+            ..self.clone()
+        }
+    }
+
+    /// A client whose requests about keys belong to a distributed trace. It sends this `traceparent` (W3C Trace Context).
+    ///
+    /// # Errors
+    /// If the text cannot be sent as a header.
+    pub fn in_trace(&self, traceparent: &str) -> Result<Client, Error> {
+        let traceparent = header("traceparent", traceparent).map_err(|why| Error::invalid("trace", why))?;
+        Ok(Client {
+            traceparent: Some(traceparent),
+            ..self.clone()
+        })
     }
 
     /// The current session token, with which another client can [continue](Self::in_session). `None` outside of a session.
@@ -117,10 +153,7 @@ impl Client {
 
     fn follow_ring(&self) {
         if self.transport.owners.is_due() {
-            let client = Client {
-                transport: Arc::clone(&self.transport),
-                session: None,
-            };
+            let client = self.clone();
             tokio::spawn(async move {
                 // After an error, the client keeps what it knows, and nodes forward what others own.
                 let _ = client.find_owners().await;
@@ -130,6 +163,19 @@ impl Client {
 
     async fn call(&self, mut call: Call) -> Result<Reply, Error> {
         self.follow_ring();
+        if let Some(traceparent) = &self.traceparent {
+            call.headers.insert("traceparent", traceparent.clone());
+        }
+        let Some(listener) = &self.listener else {
+            return self.call_in_session(call).await;
+        };
+        path::parameter(&mut call.path, "explain", "true");
+        let reply = self.call_in_session(call).await?;
+        listener(Timing::of(&reply.headers));
+        Ok(reply)
+    }
+
+    async fn call_in_session(&self, mut call: Call) -> Result<Reply, Error> {
         let Some(session) = &self.session else {
             return self.transport.call(call).await;
         };
