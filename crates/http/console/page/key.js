@@ -1,6 +1,7 @@
 // One key: its value, its copies, and the steps of reading and writing it.
 
 import { json, request, save } from "./api.js";
+import { toBytes, toUrl } from "./bytes.js";
 import { copiesView, waterfall } from "./explain.js";
 import { size } from "./format.js";
 import { html, useState } from "./lib.js";
@@ -39,6 +40,10 @@ function Contents({ path, typed }) {
         ${button("Download", () => run(download))}</div>`;
   }
 
+  if (copies.data && `${copies.data.bucket}/${toUrl(toBytes(copies.data.key))}` !== path) {
+    const advice = "The node has answered about another key. The proxy must pass paths on as they are.";
+    return card("A proxy has changed the key", note(advice));
+  }
   const siblings = state.data?.siblings ?? 0;
   const headers = (state.data ?? state.error)?.headers;
   return html`<section class="card">

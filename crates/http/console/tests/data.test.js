@@ -21,6 +21,17 @@ before(async () => {
 });
 after(() => Promise.all([browser.close(), nodes.down()]));
 
+test("a proxy that changes the path cannot make the page show another key", async () => {
+  await nodes.send("PUT", "kv/proxied/s%2Fk", "neighbour");
+  await visit(browser, at(""), { refusals: /404.*buckets/ }, async (page) => {
+    // nginx does this if `proxy_pass` has a path.
+    await page.route(/%2F%2F/, (route) => route.continue({ url: route.request().url().replace("%2F%2F", "/") }));
+    await page.goto(at("proxied/s%2F%2Fk"));
+    await see(page, "A proxy has changed the key");
+    assert.equal(await page.getByText("neighbour").count(), 0);
+  });
+});
+
 test("keys and values are shown as text, whatever they contain", async () => {
   const markup = "<img src=x onerror=alert(1)><script>alert(2)</script>";
   const cases = [
