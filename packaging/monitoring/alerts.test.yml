@@ -200,7 +200,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="AnnulusRequestsFailing", job="shop"}', value: 1}
           - {labels: '{alertname="AnnulusOverloaded", job="shop"}', value: 1}
-          - {labels: '{alertname="AnnulusWritesSlow", job="shop"}', value: 1}
+          - {labels: '{alertname="AnnulusRequestsSlow", job="shop"}', value: 1}
 
   - name: an account at its limit is no overload
     interval: 1m

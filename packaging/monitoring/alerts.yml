@@ -71,16 +71,15 @@ groups:
           description: >-
             Find the clients that send so much, and limit their accounts with `annulus account set`. Or add nodes.
 
-      # Reads do not count, because those with `wait` take up to 45 seconds on purpose.
-      - alert: AnnulusWritesSlow
+      - alert: AnnulusRequestsSlow
         expr: |
           histogram_quantile(0.99,
-            sum by (job, le) (rate(annulus_http_request_duration_seconds_bucket{route=~"write_key|delete_key"}[5m]))
+            sum by (job, le) (rate(annulus_http_request_duration_seconds_bucket{route=~"read_key|write_key|delete_key"}[5m]))
           ) > 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "More than 1% of the writes to {{ $labels.job }} take longer than a second."
+          summary: "More than 1% of the reads and writes at {{ $labels.job }} take longer than a second."
           description: >-
             Look for a slow disk or a full link between regions: see "Time per sync" and "Wait for the link" on the dashboard.
 
@@ -119,7 +118,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Prometheus cannot scrape {{ $value }} of the targets of {{ $labels.job }} that the cluster does not miss."
+          summary: "Prometheus cannot scrape {{ $value }} of the targets of {{ $labels.job }}, although the cluster does not report them as down."
           description: >-
             These nodes have no alerts now. The targets page of Prometheus shows the error. If a node has left the cluster,
             remove its target.
