@@ -18,6 +18,7 @@ use serde::Serialize;
 use crate::engine::EngineKind;
 use crate::kafka::{Schema, parse_route};
 use crate::logs;
+use crate::otlp::OtlpEndpoint;
 use crate::security::Plain;
 
 pub(crate) use layers::Arguments;
@@ -136,6 +137,9 @@ options! {
         /// Append the audit log to this file [default: stderr with --certificate, and none without]
         #[arg(value_name = "FILE")]
         audit_log: PathBuf,
+        /// Send traces to this OpenTelemetry collector, by OTLP over HTTP, such as http://localhost:4318
+        #[arg(value_name = "URL")]
+        otlp_endpoint: OtlpEndpoint,
         /// Storage engine [default: the one that the data directory has, and `append` for a new one]
         engine: EngineKind,
         /// Threads that serve clients; with 0, the node's thread does that too [default: one for every four processors, 3 at most]
@@ -247,6 +251,12 @@ options! {
         /// How long requests in progress may take to finish when the node stops
         #[arg(value_name = "TIME")]
         drain_timeout: Span = "20s",
+        /// Log requests for data that take at least this long, with their steps; 0s logs none
+        #[arg(value_name = "TIME")]
+        slow_request: Span = "500ms",
+        /// Memory for the flight recorder, which keeps the node's last events
+        #[arg(value_name = "SIZE")]
+        recorder_bytes: Size = "8MiB",
         /// What to log: off, error, warn, info, debug or trace, and levels for single modules, as in info,annulus_http=debug
         #[arg(value_name = "FILTER", value_parser = parse_filter)]
         log: String = "info,fjall=warn,lsm_tree=warn,rskafka=error",
@@ -408,6 +418,13 @@ impl Config {
                 self.max_value_bytes
             );
             return Err(ConfigError::new("max-value-bytes", &detail));
+        }
+        if self.recorder_bytes > Size(1 << 30) {
+            let detail = format!(
+                "{} is more than 1GiB; the node pauses while it copies a recording",
+                self.recorder_bytes
+            );
+            return Err(ConfigError::new("recorder-bytes", &detail));
         }
         let rates = [
             ("catch-up-rate", self.catch_up_rate),

@@ -71,6 +71,7 @@ pub(crate) fn start(filter: &str, format: LogFormat) {
         let backtrace = std::backtrace::Backtrace::capture();
         let text = panic.payload_as_str().unwrap_or("panic without a message");
         tracing::error!(place, %backtrace, "internal error, please report it: {text}");
+        crate::runtime::note_panic();
     }));
 }
 

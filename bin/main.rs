@@ -7,6 +7,7 @@ mod engine;
 mod kafka;
 mod logs;
 mod migrate;
+mod otlp;
 mod runtime;
 mod security;
 mod serve;

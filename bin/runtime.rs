@@ -16,8 +16,10 @@ mod health;
 mod inbox;
 mod incarnation;
 mod links;
+mod measures;
 mod metrics;
 mod outbox;
+mod post_mortem;
 mod repeats;
 mod service;
 mod syncer;
@@ -35,6 +37,7 @@ pub(crate) use files::Files;
 pub(crate) use incarnation::{Incarnation, OpenFailure};
 pub(crate) use links::RegionLinks;
 pub(crate) use metrics::Gauges;
+pub(crate) use post_mortem::note_panic;
 pub(crate) use service::{Clients, Service};
 
 /// The parts of a node that connections and metrics need, independent of its engine.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use annulus_coordinator::Request;
-use annulus_http::Limits;
+use annulus_http::{Limits, Telemetry};
 use annulus_membership::ClusterId;
 use annulus_node::Settings;
 use annulus_ring::NodeName;
@@ -27,6 +27,7 @@ use crate::config::{Config, ConfigError, Endpoint};
 use crate::engine::{EngineKind, EngineSizes};
 use crate::kafka::Copying;
 use crate::logs;
+use crate::otlp::{self, Exporter, Resource};
 use crate::runtime::{Clients, Clock, Ended, Files, Gauges, Incarnation, OpenFailure, RegionLinks, Service};
 use crate::signals::{Signals, Stop};
 
@@ -176,6 +177,7 @@ struct Server<'a> {
     clients: Rc<Clients>,
     gauges: Rc<Gauges>,
     security: Arc<Security>,
+    telemetry: Arc<Telemetry>,
     clock: Clock,
     /// Kept between incarnations, as data on a disk would be.
     memory: MemoryEngine,
@@ -208,6 +210,7 @@ impl<'a> Server<'a> {
         Ok(Server {
             config,
             engine,
+            telemetry: telemetry(config, &settings)?,
             settings,
             directory: RefCell::new(directory),
             peer: Rc::new(peer),
@@ -231,7 +234,12 @@ impl<'a> Server<'a> {
         let (stop, stopping) = watch::channel(false);
         let (scrapes, asked) = mpsc::unbounded_channel();
         tokio::task::spawn_local(Rc::clone(&self.gauges).answer(asked));
-        let service = Service::new(&self.clients, scrapes, Arc::clone(&self.security));
+        let service = Service::new(
+            &self.clients,
+            scrapes,
+            Arc::clone(&self.security),
+            Arc::clone(&self.telemetry),
+        );
         let own_token = self.security.own_token().cloned();
         tokio::task::spawn_local(service.clone().watch());
         let security = Arc::clone(&self.security);
@@ -430,6 +438,7 @@ impl<'a> Server<'a> {
             clients: Rc::clone(&self.clients),
             gauges: Rc::clone(&self.gauges),
             security: Arc::clone(&self.security),
+            telemetry: Arc::clone(&self.telemetry),
             clock: self.clock,
         };
         // The node must refuse writes before the engine does. An engine that runs out of space has to be reopened, and until then reads
@@ -516,8 +525,29 @@ fn settings(config: &Config, http: String, peer: String) -> Settings {
         scrub_bytes_per_second: config.scrub_rate.0,
         catch_up_bytes_per_second: config.catch_up_rate.0,
         heartbeat: config.heartbeat.0,
+        recorder_bytes: usize::try_from(config.recorder_bytes.0).unwrap_or(usize::MAX),
+        slow_request: Some(config.slow_request.0).filter(|slow| !slow.is_zero()),
         ..Settings::new(config.name.clone(), http, peer)
     }
+}
+
+/// Also starts to export traces, if the configuration says where to.
+fn telemetry(config: &Config, settings: &Settings) -> Result<Arc<Telemetry>, ServeError> {
+    let new = |traces| Arc::new(Telemetry::new(config.name.as_str(), settings.slow_request, traces));
+    let Some(endpoint) = config.otlp_endpoint.clone() else {
+        return Ok(new(None));
+    };
+    let (traces, queue) = mpsc::channel(otlp::QUEUE);
+    let telemetry = new(Some(traces));
+    let scheme = if config.certificate.is_some() { "https" } else { "http" };
+    let exporter = Exporter {
+        endpoint,
+        headers: otlp::headers_from_environment().map_err(ServeError::Refused)?,
+        resource: Resource::new(settings, scheme).map_err(ServeError::Refused)?,
+        telemetry: Arc::clone(&telemetry),
+    };
+    exporter.start(queue).map_err(ServeError::Refused)?;
+    Ok(telemetry)
 }
 
 fn limits(config: &Config) -> Limits {

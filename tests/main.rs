@@ -9,6 +9,7 @@ mod client;
 mod damage;
 mod disks;
 mod examples;
+mod explanations;
 mod failures;
 mod hostile;
 mod import;

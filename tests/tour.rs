@@ -106,6 +106,11 @@ fn run_document(document: &str, least: usize) {
 }
 
 #[test]
+fn explanations_work_as_documented() {
+    run_document("docs/explanations.md", 6);
+}
+
+#[test]
 fn relative_links_are_valid() {
     for (path, text) in documents() {
         for target in links(&text) {

@@ -249,6 +249,7 @@ mod tests {
                 "allow-origins" => "https://shop.example",
                 "bootstrap-expect" | "http-threads" => "3",
                 "engine" => "fjall",
+                "otlp-endpoint" => "http://localhost:4318",
                 _ => value.as_deref().unwrap_or("n1"),
             };
             let flag = format!("--{option}={value}");

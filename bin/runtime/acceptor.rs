@@ -179,6 +179,7 @@ impl Acceptor {
                 actor: Actor::new(address, presented.as_ref()),
                 port: Port::Peers.as_str(),
                 request: None,
+                request_id: None,
                 reason: error.to_string(),
             });
         }

@@ -19,7 +19,9 @@ use super::NodeView;
 use super::clock::Clock;
 use super::inbox::Inbox;
 use super::links::Links;
+use super::measures::Meter;
 use super::metrics::Counters;
+use super::post_mortem;
 use super::service::Clients;
 use super::syncer::{Report, SyncThread};
 
@@ -81,6 +83,7 @@ pub(crate) struct Driver<'a> {
     pub(crate) reports: mpsc::UnboundedReceiver<Report>,
     pub(crate) directory: &'a RefCell<DataDirectory>,
     pub(crate) counters: &'a Counters,
+    pub(crate) meter: Meter,
     /// The accounts and revocations that connections are checked against.
     pub(crate) published: Arc<Access>,
     /// The newest batch for which a sync was requested.
@@ -102,6 +105,9 @@ impl Driver<'_> {
             if disk_checked_at.is_none_or(|at| now >= at + DISK_CHECK_INTERVAL) {
                 disk_checked_at = Some(now);
                 inputs.extend(self.check_disk());
+                let measures = self.meter.read(&self.links.security, self.counters.set_aside.get() > 0);
+                inputs.push(Input::Measured(Box::new(measures)));
+                self.record_if_panicked();
             }
             if let Err(ended) = self.round(&mut inputs) {
                 return ended;
@@ -231,6 +237,15 @@ impl Driver<'_> {
         }
     }
 
+    /// Writes out the flight recorder if this thread is panicking, or another part of the process has panicked.
+    fn record_if_panicked(&self) {
+        if (post_mortem::take_panic() || std::thread::panicking())
+            && let (Ok(node), Ok(directory)) = (self.cell.node.try_borrow(), self.directory.try_borrow())
+        {
+            post_mortem::write(&node, directory.path());
+        }
+    }
+
     fn check_disk(&self) -> Option<Input> {
         let directory = self.directory.borrow();
         if let Err(error) = directory.place().check() {
@@ -243,5 +258,11 @@ impl Driver<'_> {
         let bytes = directory.free_bytes().ok()?;
         self.counters.free_bytes.set(bytes);
         Some(Input::FreeSpace { bytes })
+    }
+}
+
+impl Drop for Driver<'_> {
+    fn drop(&mut self) {
+        self.record_if_panicked();
     }
 }

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulus_http::Telemetry;
 use annulus_node::{Node, Settings};
 use annulus_security::Security;
 use annulus_storage::directory::{DataDirectory, DirectoryError};
@@ -19,6 +20,7 @@ use super::clock::Clock;
 use super::driver::{Driver, Ended, NodeCell};
 use super::inbox::Inbox;
 use super::links::{Links, RegionLinks};
+use super::measures::Meter;
 use super::metrics::{Gauges, Observed};
 use super::service::Clients;
 use super::syncer::SyncThread;
@@ -81,6 +83,7 @@ pub(crate) struct Incarnation<'a> {
     pub(crate) clients: Rc<Clients>,
     pub(crate) gauges: Rc<Gauges>,
     pub(crate) security: Arc<Security>,
+    pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) clock: Clock,
 }
 
@@ -144,6 +147,7 @@ impl Incarnation<'_> {
             reports,
             directory: self.directory,
             counters,
+            meter: Meter::new(Arc::clone(&self.telemetry)),
             published: Arc::default(),
             requested: 0,
             synced: 0,

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use annulus_coordinator::{Failure, Outcome, Reply, Request};
+use annulus_http::Telemetry;
 use annulus_node::{ClientId, Input};
 use annulus_security::Security;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -143,13 +144,20 @@ fn writes(request: &Request) -> bool {
         }
         Request::Access(request) => request.writes(),
         Request::WithRights(both) => writes(&both.1),
+        Request::Explained(request) => writes(request),
         _ => false,
     }
 }
 
 /// Whether the request may wait for a change. Thousands of idle readers must not make the node look busy.
 fn waits(request: &Request) -> bool {
-    matches!(request, Request::Changes(request) if !request.wait.is_zero())
+    match request {
+        Request::Changes(request) => !request.wait.is_zero(),
+        Request::Explained(request) => waits(request),
+        // It waits for nodes that hang.
+        Request::Overview => true,
+        _ => false,
+    }
 }
 
 /// A request for the text of `/metrics`.
@@ -163,16 +171,23 @@ pub(crate) struct Service {
     health: Arc<Health>,
     scrapes: mpsc::UnboundedSender<Scrape>,
     security: Arc<Security>,
+    telemetry: Arc<Telemetry>,
 }
 
 impl Service {
-    pub(crate) fn new(clients: &Clients, scrapes: mpsc::UnboundedSender<Scrape>, security: Arc<Security>) -> Service {
+    pub(crate) fn new(
+        clients: &Clients,
+        scrapes: mpsc::UnboundedSender<Scrape>,
+        security: Arc<Security>,
+        telemetry: Arc<Telemetry>,
+    ) -> Service {
         Service {
             queue: Arc::clone(&clients.queue),
             admission: Admission::new(Instant::now()),
             health: Arc::default(),
             scrapes,
             security,
+            telemetry,
         }
     }
 
@@ -253,6 +268,10 @@ impl annulus_http::Service for Service {
     fn security(&self) -> Arc<Security> {
         Arc::clone(&self.security)
     }
+
+    fn telemetry(&self) -> Arc<Telemetry> {
+        Arc::clone(&self.telemetry)
+    }
 }
 
 #[cfg(test)]
@@ -264,7 +283,7 @@ mod tests {
 
     fn start() -> (Clients, Service) {
         let clients = Clients::new("opening");
-        let service = Service::new(&clients, mpsc::unbounded_channel().0, Arc::default());
+        let service = Service::new(&clients, mpsc::unbounded_channel().0, Arc::default(), Arc::default());
         (clients, service)
     }
 

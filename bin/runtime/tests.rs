@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod panic;
 mod regions;
 
 use std::rc::Rc;

@@ -34,7 +34,7 @@ fn a_stranger_learns_only_whether_the_node_is_ready() {
         .chain(["GET /nothing"])
     {
         let (method, path) = line.split_once(' ').unwrap();
-        let is_public = ["/health", "/ready", "/openapi.json"].contains(&path);
+        let is_public = ["/", "/health", "/ready", "/openapi.json"].contains(&path);
         let expected = if is_public { 200 } else { 401 };
         let without = cluster.connect_as_stranger(0).request(method, path, &[], b"").unwrap();
         assert_eq!(without.status, expected, "{line}");
@@ -119,6 +119,7 @@ fn an_account_without_rights_may_only_find_the_nodes() {
     }
     allowed.sort();
     let expected = [
+        "/",
         "/health",
         "/openapi.json",
         "/ready",

@@ -7,14 +7,18 @@ mod access;
 mod account;
 mod changes;
 mod consumer;
+mod explanation;
 mod failure;
 mod feed_position;
+mod overview;
 mod quorum;
 mod read;
+mod recording;
 mod request;
 mod rights;
 mod ring_change;
 mod session;
+mod timeline;
 mod traffic;
 mod write;
 
@@ -27,10 +31,13 @@ pub use changes::{
     ChangesPage, ChangesRequest, Event, KeyEvent, KeyState, MAX_CHANGES, Part, Removal, Rendered, Since, Values,
 };
 pub use consumer::{Consumer, ConsumerName, ConsumerNameError, ConsumerSpec, ConsumerView};
+pub use explanation::{CopyState, Explanation, HintView, OwnerCopy, VersionState, VersionView};
 pub use failure::{Failure, Outcome};
 pub use feed_position::{FeedPosition, Place};
+pub use overview::{Attention, HintsFor, Load, LoadView, NodeOverview, NodeReport, Overview, Urgency};
 pub use quorum::{Quorum, Verdict};
 pub use read::{ReadRound, ReadStep, ReadVerdict};
+pub use recording::{EventKind, RecordedEvent, Recording};
 pub use request::{
     Answer, BucketConfig, BucketSpec, BucketView, BucketsView, ClusterView, Condition, Counted, Durability, FOREVER,
     Found, KeyRequest, Level, LevelError, ListRequest, LocateView, MAX_PAGE, MemberView, Mode, NewValue, Operation,
@@ -42,5 +49,6 @@ pub use ring_change::{
     MemberSettings, MovesView, NodeMovesView, RingChangeSpec, RingChangeView, RingPlanView, WaitingView,
 };
 pub use session::{MAX_SESSION_BYTES, Session, Spread};
+pub use timeline::{Micros, Step, Timeline};
 pub use traffic::{Traffic, TrafficView};
 pub use write::{FurtherOwners, Participants, WriteRound, WriteStep};

@@ -16,10 +16,14 @@ use serde::{Serialize, Serializer};
 use crate::account::{AccessAnswer, AccessRequest};
 use crate::changes::{ChangesPage, ChangesRequest};
 use crate::consumer::{ConsumerName, ConsumerSpec, ConsumerView};
+use crate::explanation::Explanation;
 use crate::failure::Failure;
+use crate::overview::Overview;
+use crate::recording::Recording;
 use crate::rights::Rights;
 use crate::ring_change::{RingChangeSpec, RingChangeView, RingPlanView};
 use crate::session::Spread;
+use crate::timeline::Timeline;
 use crate::traffic::TrafficView;
 
 /// How many owners must answer a read (`?r=`) or a write (`?w=`).
@@ -416,6 +420,14 @@ pub enum Request {
     Access(Box<AccessRequest>),
     /// A change of a consumer by a client with these rights. Only the node knows which keys the consumer reads.
     WithRights(Box<(Rights, Request)>),
+    /// `GET /v1/explain/{bucket}/{key}`.
+    ExplainKey(Bucket, Key),
+    /// `GET /v1/overview`.
+    Overview,
+    /// `GET /v1/recording`.
+    Recording,
+    /// A request whose steps are wanted. Its reply comes in an [`Answer::Explained`].
+    Explained(Box<Request>),
 }
 
 /// The result of a read.
@@ -679,6 +691,14 @@ pub enum Answer {
     RingChanges(Vec<RingChangeView>),
     /// The answer to a [`Request::Access`].
     Access(Box<AccessAnswer>),
+    /// The answer to `/v1/explain/{bucket}/{key}`.
+    Explanation(Box<Explanation>),
+    /// The answer to `/v1/overview`. Requests at about the same time share it.
+    Overview(Arc<Overview>),
+    /// The answer to `/v1/recording`.
+    Recording(Box<Recording>),
+    /// A reply with the steps that led to it. The answer to a [`Request::Explained`], and to some requests that were slow.
+    Explained(Box<(Timeline, Reply)>),
     /// The node is ready to serve requests.
     Ready {
         /// What its operator should know.

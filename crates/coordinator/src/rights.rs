@@ -63,7 +63,7 @@ impl Rights {
                 let may = if writes { May::Write } else { May::Read };
                 self.need_key(may, &request.bucket, request.key.as_bytes())
             }
-            Request::Locate(bucket, key) => self.need_key(May::Read, bucket, key.as_bytes()),
+            Request::Locate(bucket, key) | Request::ExplainKey(bucket, key) => self.need_key(May::Read, bucket, key.as_bytes()),
             Request::List(request) => self.need_prefix(&request.bucket, &request.prefix),
             Request::Changes(request) => self.need_prefix(&request.bucket, &request.prefix),
             Request::GetBucket(bucket) => need(self.sees(bucket), || format!("a right in bucket {bucket}")),
@@ -74,7 +74,7 @@ impl Rights {
             Request::ListBuckets | Request::ListConsumers | Request::GetConsumer(_) => Ok(()),
             // Client libraries need these to find the owners of keys.
             Request::Cluster | Request::Ring | Request::Regions | Request::Ready => Ok(()),
-            Request::Replication | Request::Traffic | Request::RingChanges | Request::RingChange(_) => {
+            Request::Overview | Request::Replication | Request::Traffic | Request::RingChanges | Request::RingChange(_) => {
                 self.need_monitor()
             }
             Request::PutConsumer(..)
@@ -86,7 +86,11 @@ impl Rights {
             | Request::ChangeRing(_)
             | Request::CancelRingChange(_)
             | Request::Access(_)
-            | Request::WithRights(_) => self.need_admin(),
+            // Its log lines can name keys.
+            | Request::Recording
+            // These are made after the check.
+            | Request::WithRights(_)
+            | Request::Explained(_) => self.need_admin(),
         }?;
         Ok(request)
     }
@@ -97,7 +101,11 @@ impl Rights {
             Answer::Buckets(all) => all.buckets.retain(|view| self.sees(&view.bucket)),
             Answer::Consumers(all) => all.retain_mut(|view| self.filter_consumer(&mut view.consumer).is_ok()),
             Answer::Consumer(view) => self.filter_consumer(&mut view.consumer)?,
-            Answer::Found(_)
+            Answer::Explained(both) => return self.filter_answer(both.1.clone()?),
+            Answer::Explanation(_)
+            | Answer::Overview(_)
+            | Answer::Recording(_)
+            | Answer::Found(_)
             | Answer::Written(_)
             | Answer::InSession { .. }
             | Answer::Page(_)

@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use annulus_coordinator::Load;
 use annulus_metrics::Text;
 
 use crate::{activity::Overdue, gate::Gate};
@@ -25,6 +26,15 @@ pub(crate) enum Route {
     Operations,
     None,
 }
+
+/// The routes that read and write keys.
+const FOR_DATA: [Route; 5] = [
+    Route::ReadKey,
+    Route::WriteKey,
+    Route::DeleteKey,
+    Route::List,
+    Route::Batch,
+];
 
 const ROUTES: [&str; 12] = [
     "read_key",
@@ -47,8 +57,9 @@ const STATUSES: [u16; 22] = [
 ];
 
 /// Upper bounds of the histogram buckets, in microseconds.
-const BOUNDS: [u64; 13] = [
-    250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 5_000_000,
+const BOUNDS: [u64; 15] = [
+    100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
+    5_000_000,
 ];
 
 const OVERDUE: [&str; 4] = ["idle", "request", "response", "stranger"];
@@ -63,11 +74,20 @@ struct Histogram {
 pub(crate) struct Metrics {
     requests: [[AtomicU64; STATUSES.len() + 1]; ROUTES.len()],
     durations: [Histogram; ROUTES.len()],
+    /// Requests for data that failed through no fault of their client.
+    failed: AtomicU64,
+    pub(crate) slow: AtomicU64,
+    pub(crate) traces_dropped: AtomicU64,
     feed_events: AtomicU64,
     pub(crate) accepted: AtomicU64,
     pub(crate) refused: AtomicU64,
     pub(crate) accept_errors: AtomicU64,
     overdue: [AtomicU64; OVERDUE.len()],
+}
+
+/// Whether a request has failed through no fault of its client.
+fn is_failure(status: u16) -> bool {
+    status >= 500 || status == 429
 }
 
 /// Counts one more event, and returns its number.
@@ -76,12 +96,39 @@ pub(crate) fn increment(counter: &AtomicU64) -> u64 {
 }
 
 impl Metrics {
-    pub(crate) fn request(&self, route: Route, status: u16, took: Duration) {
+    pub(crate) fn request(&self, route: Route, status: u16) {
         let status_at = STATUSES
             .iter()
             .position(|&known| known == status)
             .unwrap_or(STATUSES.len());
         increment(&self.requests[route as usize][status_at]);
+        if is_failure(status) && (FOR_DATA.contains(&route) || route == Route::None) {
+            increment(&self.failed);
+        }
+    }
+
+    /// All requests for data so far, which came in this time. Those that were refused as too many have no route, and no latency.
+    pub(crate) fn load(&self, window: Duration) -> Load {
+        let count = |counter: &AtomicU64| counter.load(Relaxed);
+        let answered = FOR_DATA.iter().flat_map(|route| &self.requests[*route as usize]);
+        let unrouted = STATUSES.iter().zip(&self.requests[Route::None as usize]);
+        let refused = unrouted.filter(|(status, _)| is_failure(**status));
+        let in_bucket = |at: usize| {
+            FOR_DATA
+                .iter()
+                .map(|route| count(&self.durations[*route as usize].counts[at]))
+                .sum()
+        };
+        let bounds = BOUNDS.into_iter().chain([u64::MAX]).enumerate();
+        Load {
+            window,
+            errors: count(&self.failed),
+            requests: answered.chain(refused.map(|(_, counter)| counter)).map(count).sum(),
+            latencies: bounds.map(|(at, bound)| (bound, in_bucket(at))).collect(),
+        }
+    }
+
+    pub(crate) fn duration(&self, route: Route, took: Duration) {
         let micros = took.as_micros() as u64;
         let histogram = &self.durations[route as usize];
         increment(&histogram.counts[BOUNDS.partition_point(|&bound| bound < micros)]);
@@ -113,9 +160,16 @@ impl Metrics {
             .value(self.feed_events.load(Relaxed));
         text.counter(
             "shed_total",
-            "Requests refused with 429 because the node was overloaded.",
+            "Requests refused with 429, because the node was overloaded or an account had reached its limit.",
         )
         .value(self.refused_requests());
+        text.counter(
+            "http_slow_requests_total",
+            "Requests for data that took longer than --slow-request.",
+        )
+        .value(self.slow.load(Relaxed));
+        text.counter("traces_dropped_total", "Traces that did not reach --otlp-endpoint.")
+            .value(self.traces_dropped.load(Relaxed));
         text.gauge("http_body_bytes", "Bytes of request bodies in memory.")
             .value(gate.bytes());
         text.counter("http_accepted_total", "Connections accepted.")

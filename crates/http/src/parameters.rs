@@ -17,6 +17,22 @@ const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::
 /// then take the node for broken, and refuse other clients.
 pub(crate) const LONGEST_POLL: Duration = Duration::from_secs(45);
 
+/// The parameter that every request has. [`explain`] parses it, and the routes skip it.
+const EXPLAIN: &str = "explain";
+
+/// Parses `?explain=`, and ignores all other parameters.
+pub(crate) fn explain(query: Option<&str>) -> Result<bool, Problem> {
+    let Some(query) = query else { return Ok(false) };
+    let pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    let mut values = pairs.filter(|(name, _)| decode_query(name).is_ok_and(|name| *name == *EXPLAIN.as_bytes()));
+    match (values.next().map(|(_, value)| value), values.next()) {
+        (None | Some("false"), None) => Ok(false),
+        (Some("true"), None) => Ok(true),
+        (_, None) => Err(invalid(EXPLAIN, "it must be `true` or `false`")),
+        (_, Some(_)) => Err(invalid(EXPLAIN, "it is given more than once")),
+    }
+}
+
 /// Parses a query in which only the `known` parameters are allowed. Returns their values in the order of `known`.
 pub(crate) fn parse<'q, const N: usize>(
     query: Option<&'q str>,
@@ -26,6 +42,9 @@ pub(crate) fn parse<'q, const N: usize>(
     for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let name = decode_query(name).map_err(|bad| bad_escape(bad, name))?;
+        if *name == *EXPLAIN.as_bytes() {
+            continue;
+        }
         let at = known
             .iter()
             .position(|known| known.as_bytes() == &*name)

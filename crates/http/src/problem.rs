@@ -81,7 +81,6 @@ kinds! {
     ACCOUNT_LIMIT = "account-limit", TOO_MANY_REQUESTS, "The account has reached a limit";
     DAMAGED_RECORD = "damaged-record", INTERNAL_SERVER_ERROR, "A stored record is damaged";
     UNEXPECTED_ANSWER = "unexpected-answer", INTERNAL_SERVER_ERROR, "The node gave an unexpected answer";
-    NOT_IMPLEMENTED = "not-implemented", NOT_IMPLEMENTED, "This is not implemented yet";
     QUORUM_UNREACHABLE = "quorum-unreachable", SERVICE_UNAVAILABLE, "The quorum cannot be met";
     SESSION_BEHIND = "session-behind", SERVICE_UNAVAILABLE, "The replicas are behind the session";
     NOT_READY = "not-ready", SERVICE_UNAVAILABLE, "The node is not ready";

@@ -107,13 +107,17 @@ pub(crate) fn token(token: String) -> HeaderValue {
 
 /// A strong entity tag (RFC 9110 §8.8.3).
 pub(crate) fn etag(etag: u128) -> HeaderValue {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let mut text = [b'"'; 34];
-    for (at, byte) in etag.to_be_bytes().into_iter().enumerate() {
-        text[1 + 2 * at] = DIGITS[usize::from(byte >> 4)];
-        text[2 + 2 * at] = DIGITS[usize::from(byte & 15)];
-    }
+    write_hexadecimal(&etag.to_be_bytes(), &mut text[1..33]);
     HeaderValue::from_bytes(&text).expect("hexadecimal digits between quotes")
+}
+
+/// Writes two digits for each byte. This is several times faster than `write!`.
+pub(crate) fn write_hexadecimal(bytes: &[u8], out: &mut [u8]) {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    for (byte, pair) in bytes.iter().zip(out.chunks_exact_mut(2)) {
+        pair.copy_from_slice(&[DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]);
+    }
 }
 
 /// The value of `Annulus-Replicas`, such as `2/3`.
@@ -195,8 +199,9 @@ fn wall(stamp: Timestamp) -> SystemTime {
     at(stamp.millis)
 }
 
-/// Capped at the end of 9999, because HTTP dates have years of four digits.
+/// Later times are shown as this one, because dates have years of four digits.
+pub(crate) const LAST_MILLISECOND_OF_9999: u64 = 253_402_300_799_999;
+
 fn at(millis: u64) -> SystemTime {
-    const LAST_MILLISECOND_OF_9999: u64 = 253_402_300_799_999;
     SystemTime::UNIX_EPOCH + Duration::from_millis(millis.min(LAST_MILLISECOND_OF_9999))
 }

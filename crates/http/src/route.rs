@@ -18,8 +18,8 @@ use crate::{
     request_head,
     response::{Body, CONTEXT, META_PREFIX, Response, SESSION},
     routes::{
-        accounts, batch, buckets, certificates, change, cluster, consumers, feed, kv, list, operations, regions,
-        replication, ring_changes, traffic,
+        accounts, batch, buckets, certificates, change, cluster, consumers, feed, inspect, kv, list, operations,
+        regions, replication, ring_changes, traffic,
     },
     state::{Connection, Service},
     target::{Target, Verb, not_allowed, refuse_dots},
@@ -33,6 +33,7 @@ pub(crate) const LONGEST_SILENCE: Duration = Duration::from_secs(2);
 pub(crate) async fn answer<S: Service>(connection: Rc<Connection<S>>, request: http::Request<Incoming>) -> Response {
     let began = Instant::now();
     let (head, body) = request.into_parts();
+    connection.trace.begin(&head, began);
     let is_read = Verb::of(&head.method) == Verb::Get;
     let start_of_events = feed::start_of_events(&head);
     let version = head.version;
@@ -67,10 +68,16 @@ pub(crate) async fn answer<S: Service>(connection: Rc<Connection<S>>, request: h
         // Otherwise hyper adds `keep-alive` if an HTTP/1.0 client has sent it.
         *response.version_mut() = version;
     }
-    connection
-        .server
-        .metrics
-        .request(route, status.as_u16(), began.elapsed());
+    let took = began.elapsed();
+    connection.finish_trace(&mut response, took);
+    // A read that waits for a change says nothing about how long reads take.
+    let timed_as = if connection.trace.has_waited() {
+        Route::Changes
+    } else {
+        route
+    };
+    connection.server.metrics.request(route, status.as_u16());
+    connection.server.metrics.duration(timed_as, took);
     // A body that is produced while it is sent sets the phase itself.
     if !matches!(connection.activity.phase(), Phase::Stream | Phase::Waiting) {
         connection.activity.enter(Phase::Answering);
@@ -110,6 +117,15 @@ async fn check_and_dispatch<S: Service>(
         Ok(target) => target,
         Err(problem) => return (Route::None, Err(problem)),
     };
+    // Strangers must not be able to fill the collector of traces.
+    let is_stranger = target.is_public() && connection.identify().is_err();
+    if !is_stranger
+        && let Err(problem) = connection
+            .trace
+            .set_target(&target, &head, &connection.server.telemetry)
+    {
+        return (Route::None, Err(problem));
+    }
     connection.note_request((!target.is_about_data()).then_some(&head));
     if let Target::Operation(operation) = target {
         // These routes have no limit: operators need them most when the node is overloaded.
@@ -242,6 +258,12 @@ async fn dispatch<S: Service>(
         (Target::RingPath(rest), Verb::Get) => {
             (Route::Cluster, Box::pin(cluster::locate(connection, rest, head)).await)
         }
+        (Target::Explain(bucket, key), Verb::Get) => (
+            Route::Cluster,
+            Box::pin(inspect::key(connection, bucket, key, head)).await,
+        ),
+        (Target::Overview, Verb::Get) => (Route::Cluster, Box::pin(inspect::overview(connection, head)).await),
+        (Target::Recording, Verb::Get) => (Route::Cluster, Box::pin(inspect::recording(connection, head)).await),
         (Target::Regions, Verb::Get) => (Route::Cluster, Box::pin(regions::all(connection, head)).await),
         (Target::Traffic, Verb::Get) => (Route::Cluster, Box::pin(traffic::all(connection, head)).await),
         (Target::Replication, Verb::Get) => (

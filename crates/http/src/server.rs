@@ -82,7 +82,7 @@ pub async fn serve<S: Service>(
     limits: Limits,
     shutdown: impl Future<Output = ()>,
 ) {
-    let shared = Shared::new(limits, service.security());
+    let shared = Shared::new(limits, &*service);
     let server = Rc::new(Server::new(service, shared));
     let accept = async {
         accept(
@@ -108,7 +108,7 @@ pub async fn serve_on_threads<S: Service + Clone + Send>(
     threads: NonZeroUsize,
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<()> {
-    let shared = Shared::new(limits, service.security());
+    let shared = Shared::new(limits, &service);
     let (mut streams, mut workers) = (Vec::new(), JoinSet::new());
     for _ in 0..threads.get() {
         let (give, given) = mpsc::unbounded_channel();

@@ -28,6 +28,8 @@ use crate::{
     limits::Limits,
     metrics::Metrics,
     shares::Shares,
+    telemetry::Telemetry,
+    trace::Trace,
 };
 
 /// How long clients can still use an idle connection after the node has begun to stop.
@@ -60,13 +62,19 @@ pub trait Service: 'static {
     fn security(&self) -> Arc<Security> {
         Arc::default()
     }
+
+    /// Where to report requests. It is asked once.
+    fn telemetry(&self) -> Arc<Telemetry> {
+        Arc::default()
+    }
 }
 
 /// What all threads that serve clients share.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) limits: Limits,
-    pub(crate) metrics: Metrics,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) gate: Arc<Gate>,
     pub(crate) security: Arc<Security>,
     pub(crate) shares: Shares,
@@ -91,18 +99,21 @@ pub(crate) struct Connection<S> {
     pub(crate) server: Rc<Server<S>>,
     pub(crate) activity: Rc<Activity>,
     pub(crate) caller: Caller,
+    pub(crate) trace: Rc<Trace>,
     checks: ask::Checks,
     number: u64,
     _connected: Connected,
 }
 
 impl Shared {
-    pub(crate) fn new(limits: Limits, security: Arc<Security>) -> Arc<Self> {
+    pub(crate) fn new(limits: Limits, service: &impl Service) -> Arc<Self> {
+        let telemetry = service.telemetry();
         Arc::new(Self {
-            metrics: Metrics::default(),
+            metrics: Arc::clone(&telemetry.metrics),
+            telemetry,
             gate: Gate::new(&limits),
             limits,
-            security,
+            security: service.security(),
             shares: Shares::default(),
         })
     }
@@ -146,6 +157,7 @@ impl<S: Service> Server<S> {
             server: Rc::clone(self),
             activity,
             caller: Caller::new(from, &self.security),
+            trace: Rc::default(),
             checks: ask::Checks::default(),
             number,
             _connected: connected,
@@ -235,6 +247,7 @@ impl<S: Service> Connection<S> {
     /// Waits for a reply that may take minutes. Returns `None` as soon as the node begins to stop.
     pub(crate) async fn wait_for<T>(&self, reply: impl Future<Output = T>) -> Option<T> {
         self.activity.enter(Phase::Waiting);
+        self.trace.note_wait();
         let mut reply = pin!(reply);
         // `drain` wakes the task of every connection.
         let reply = poll_fn(|cx| {

@@ -59,6 +59,9 @@ pub(crate) enum Target {
     Traffic,
     Replication,
     Repair,
+    Explain(Bucket, Key),
+    Overview,
+    Recording,
     Operation(Operation),
 }
 
@@ -73,8 +76,8 @@ impl Target {
 
     /// Whether clients need no credentials for it.
     pub(crate) fn is_public(&self) -> bool {
-        use Operation::{Dashboard, Health, OpenApi, Ready};
-        matches!(self, Target::Operation(Health | Ready | OpenApi | Dashboard))
+        use Operation::{Console, Health, OpenApi, Ready};
+        matches!(self, Target::Operation(Health | Ready | OpenApi | Console))
     }
 
     pub(crate) fn of(path: &str) -> Result<Target, Problem> {
@@ -102,6 +105,10 @@ impl Target {
             let serial = serial.map_err(|error: SerialError| invalid("serial", &error.to_string()));
             return serial.map(Target::Revocation);
         }
+        if let Some(rest) = path.strip_prefix("/v1/explain/") {
+            let (name, rest) = rest.split_once('/').ok_or_else(no_such_route)?;
+            return Ok(Target::Explain(bucket(name)?, key(rest)?));
+        }
         if let Some(rest) = path.strip_prefix("/v1/ring/") {
             return Ok(Target::RingPath(rest.to_owned()));
         }
@@ -122,8 +129,58 @@ impl Target {
             "/v1/regions" => Ok(Target::Regions),
             "/v1/traffic" => Ok(Target::Traffic),
             "/v1/replication" => Ok(Target::Replication),
+            "/v1/overview" => Ok(Target::Overview),
+            "/v1/recording" => Ok(Target::Recording),
             "/v1/repair" => Ok(Target::Repair),
             _ => Operation::of(path).map(Target::Operation).ok_or_else(no_such_route),
+        }
+    }
+
+    /// Its path in the OpenAPI description.
+    pub(crate) fn template(&self) -> &'static str {
+        match self {
+            Target::Key(..) => "/v1/kv/{bucket}/{key}",
+            Target::List(_) => "/v1/kv/{bucket}",
+            Target::Changes(_) => "/v1/changes/{bucket}",
+            Target::Batch => "/v1/batch",
+            Target::Bucket(_) => "/v1/buckets/{bucket}",
+            Target::Buckets => "/v1/buckets",
+            Target::Consumer(_) => "/v1/consumers/{consumer}",
+            Target::Consumers => "/v1/consumers",
+            Target::Account(_) => "/v1/accounts/{account}",
+            Target::Accounts => "/v1/accounts",
+            Target::Revocation(_) => "/v1/revocations/{serial}",
+            Target::Revocations => "/v1/revocations",
+            Target::Security => "/v1/security",
+            Target::Cluster => "/v1/cluster",
+            Target::Ring => "/v1/ring",
+            Target::RingPath(_) => "/v1/ring/{bucket}/{key}",
+            Target::RingPlan => "/v1/cluster/plan",
+            Target::RingChanges => "/v1/cluster/changes",
+            Target::RingChange(_) => "/v1/cluster/changes/{id}",
+            Target::Regions => "/v1/regions",
+            Target::Traffic => "/v1/traffic",
+            Target::Replication => "/v1/replication",
+            Target::Repair => "/v1/repair",
+            Target::Explain(..) => "/v1/explain/{bucket}/{key}",
+            Target::Overview => "/v1/overview",
+            Target::Recording => "/v1/recording",
+            Target::Operation(Operation::Health) => "/health",
+            Target::Operation(Operation::Ready) => "/ready",
+            Target::Operation(Operation::Metrics) => "/metrics",
+            Target::Operation(Operation::OpenApi) => "/openapi.json",
+            Target::Operation(Operation::Console) => "/",
+        }
+    }
+
+    pub(crate) fn bucket(&self) -> Option<&Bucket> {
+        match self {
+            Target::Key(bucket, _)
+            | Target::Explain(bucket, _)
+            | Target::List(bucket)
+            | Target::Changes(bucket)
+            | Target::Bucket(bucket) => Some(bucket),
+            _ => None,
         }
     }
 
@@ -148,6 +205,9 @@ impl Target {
             | Target::Regions
             | Target::Traffic
             | Target::Replication
+            | Target::Explain(..)
+            | Target::Overview
+            | Target::Recording
             | Target::Operation(_) => "GET, HEAD",
         }
     }
@@ -160,7 +220,7 @@ pub(crate) enum Operation {
     Ready,
     Metrics,
     OpenApi,
-    Dashboard,
+    Console,
 }
 
 impl Operation {
@@ -170,7 +230,7 @@ impl Operation {
             "/ready" => Some(Operation::Ready),
             "/metrics" => Some(Operation::Metrics),
             "/openapi.json" => Some(Operation::OpenApi),
-            "/" => Some(Operation::Dashboard),
+            _ if path == "/" || path.starts_with("/console/") => Some(Operation::Console),
             _ => None,
         }
     }
@@ -238,40 +298,6 @@ mod tests {
     use super::*;
     use crate::routes::operations::OPENAPI;
 
-    /// A path for each kind of target. The compiler asks for a new one here.
-    fn path(target: &Target) -> &'static str {
-        match target {
-            Target::Key(..) => "/v1/kv/{bucket}/{key}",
-            Target::List(_) => "/v1/kv/{bucket}",
-            Target::Changes(_) => "/v1/changes/{bucket}",
-            Target::Batch => "/v1/batch",
-            Target::Bucket(_) => "/v1/buckets/{bucket}",
-            Target::Buckets => "/v1/buckets",
-            Target::Consumer(_) => "/v1/consumers/{consumer}",
-            Target::Consumers => "/v1/consumers",
-            Target::Account(_) => "/v1/accounts/{account}",
-            Target::Accounts => "/v1/accounts",
-            Target::Revocation(_) => "/v1/revocations/{serial}",
-            Target::Revocations => "/v1/revocations",
-            Target::Security => "/v1/security",
-            Target::Cluster => "/v1/cluster",
-            Target::Ring => "/v1/ring",
-            Target::RingPath(_) => "/v1/ring/{bucket}/{key}",
-            Target::RingPlan => "/v1/cluster/plan",
-            Target::RingChanges => "/v1/cluster/changes",
-            Target::RingChange(_) => "/v1/cluster/changes/{id}",
-            Target::Regions => "/v1/regions",
-            Target::Traffic => "/v1/traffic",
-            Target::Replication => "/v1/replication",
-            Target::Repair => "/v1/repair",
-            Target::Operation(Operation::Health) => "/health",
-            Target::Operation(Operation::Ready) => "/ready",
-            Target::Operation(Operation::Metrics) => "/metrics",
-            Target::Operation(Operation::OpenApi) => "/openapi.json",
-            Target::Operation(Operation::Dashboard) => "/",
-        }
-    }
-
     #[test]
     fn the_openapi_description_has_every_path_and_method() {
         let description: Value = serde_json::from_str(OPENAPI).expect("valid JSON");
@@ -287,7 +313,7 @@ mod tests {
             let Ok(target) = Target::of(&example) else {
                 panic!("{template} is described, but does not exist");
             };
-            assert_eq!(path(&target), template);
+            assert_eq!(target.template(), template);
             let described = entry.as_object().expect("an entry").keys();
             let described = described
                 .filter(|key| *key != "parameters")
@@ -299,8 +325,8 @@ mod tests {
                 "{template}"
             );
         }
-        // All targets but the dashboard, which is not implemented yet.
-        assert_eq!(paths.len(), 27);
+        // One for each kind of target.
+        assert_eq!(paths.len(), 31);
     }
 
     #[test]

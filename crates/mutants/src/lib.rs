@@ -121,11 +121,13 @@ pub enum Mutant {
     RestartForgetsLag,
     /// An edit of an account's rights restores a token that was replaced at the same time.
     EditRestoresToken,
+    /// The explanation of a key calls an owner current that has missed a delete.
+    MissedDeleteUnexplained,
 }
 
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Mutant; 57] = [
+    pub const ALL: [Mutant; 58] = [
         Mutant::AcknowledgeBeforeSync,
         Mutant::FailedSyncIgnored,
         Mutant::HintCountsForRead,
@@ -183,6 +185,7 @@ impl Mutant {
         Mutant::CrossesForEachOwner,
         Mutant::RestartForgetsLag,
         Mutant::EditRestoresToken,
+        Mutant::MissedDeleteUnexplained,
     ];
 }
 

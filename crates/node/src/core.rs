@@ -18,6 +18,7 @@ pub(crate) mod heard;
 mod holds;
 pub(crate) mod pace;
 pub(crate) mod participants;
+pub(crate) mod recorder;
 pub(crate) mod records;
 mod region_lag;
 pub(crate) mod regions;
@@ -33,6 +34,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_causality::{HybridClock, Instant, TokenKey, Version};
+use annulus_coordinator::EventKind;
 use annulus_membership::{MemberRecord, Membership, Secret, next_incarnation};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{BucketRecord, ConsumerRecord, Message, PROTOCOL_MIN};
@@ -44,11 +46,12 @@ use rand::{RngExt, SeedableRng};
 use crate::core::access::AccessRecords;
 use crate::core::cluster_time::ClusterTime;
 use crate::core::confirmation::Confirmation;
-use crate::core::durable::Durable;
+use crate::core::durable::{Completion, Durable};
 use crate::core::epoch::EpochConfirmation;
 use crate::core::full_links::FullLinks;
 use crate::core::heard::HeardClocks;
 use crate::core::holds::Holds;
+use crate::core::recorder::Recorder;
 use crate::core::records::{Cluster, DurableTopology, Memory, OpenError};
 use crate::core::region_lag::RegionLags;
 use crate::core::regions::RoundTrips;
@@ -64,6 +67,7 @@ use crate::replication::closing::Frozen;
 use crate::replication::handoff;
 use crate::replication::recovery::Recovery;
 use crate::request::registry::Registry;
+use crate::request::task::TaskId;
 use crate::ring_change::votes::Votes;
 use crate::settings::{Now, Settings};
 
@@ -124,6 +128,7 @@ pub(crate) struct Core {
     reservations: Reservations,
     pub(crate) frozen: Frozen,
     pub(crate) counters: Counters,
+    pub(crate) recorder: Recorder,
     pub(crate) rng: StdRng,
     /// This node is about to stop, and begins no more requests for its peers.
     pub(crate) is_leaving: bool,
@@ -218,6 +223,7 @@ impl Core {
             reservations: Reservations::default(),
             frozen: Frozen::default(),
             counters: Counters::default(),
+            recorder: Recorder::with_bytes(settings.recorder_bytes),
             rng,
             is_leaving: false,
             failed: None,
@@ -278,15 +284,24 @@ impl Core {
             "The disk failed: {reason}. The node keeps running and answers 503. It reopens its data directory as soon \
              as it can."
         );
-        self.out.push(Effect::Log {
-            severity: Severity::Error,
-            text,
-        });
+        self.log(Severity::Error, text);
         self.failed = Some(reason);
     }
 
     pub(crate) fn send(&mut self, to: NodeId, message: Message) {
+        self.record_message(EventKind::Sent, to, &message);
         self.out.push(Effect::Send { to, message });
+    }
+
+    /// Lets a task wait until what is staged is on this node's disk.
+    pub(crate) fn await_own_sync(&mut self, id: TaskId, then: fn(TaskId) -> Completion) {
+        self.record(EventKind::Sent, "sync", id, self.me.0);
+        self.durable.after_sync(then(id));
+    }
+
+    pub(crate) fn log(&mut self, severity: Severity, text: String) {
+        self.recorder.note(self.now.monotonic, &text);
+        self.out.push(Effect::Log { severity, text });
     }
 
     /// Makes this node's next timestamp later than those of these versions. Ignores timestamps that are too far ahead.
@@ -301,10 +316,7 @@ impl Core {
         let now = self.now.monotonic;
         if self.warned.get(kind).is_none_or(|&last| last + WARN_AGAIN <= now) {
             self.warned.insert(kind, now);
-            self.out.push(Effect::Log {
-                severity: Severity::Warn,
-                text,
-            });
+            self.log(Severity::Warn, text);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use annulus_coordinator::{Reply, Request};
+use annulus_coordinator::{Load, Reply, Request};
 use annulus_membership::{Contact, Hello};
 use annulus_protocol::{Heartbeat, Message};
 use annulus_ring::NodeId;
@@ -86,6 +86,19 @@ pub enum Input {
         /// Free bytes.
         bytes: u64,
     },
+    /// The runtime has new figures of the process.
+    Measured(Box<Measures>),
+}
+
+/// What the runtime knows and the node does not. The node puts it in its reports.
+#[derive(Clone, Debug, Default)]
+pub struct Measures {
+    /// For how long the process has run.
+    pub uptime: Duration,
+    /// The clients' requests in the last seconds.
+    pub load: Load,
+    /// What an operator should know. Each says what is wrong and, after a semicolon, what to do.
+    pub warnings: Vec<String>,
 }
 
 /// Something that the runtime must do for a node.

@@ -5,6 +5,7 @@
 
 mod core;
 mod feeds;
+mod inspect;
 mod io;
 mod metrics;
 mod node;
@@ -16,7 +17,7 @@ mod settings;
 
 pub use crate::core::Replica;
 pub use crate::core::records::OpenError;
-pub use io::{ClientId, Effect, Input, Severity};
+pub use io::{ClientId, Effect, Input, Measures, Severity};
 pub use metrics::{Figures, Usage};
 pub use node::Node;
 pub use settings::{Now, Settings};

@@ -218,6 +218,8 @@ pub struct Usage {
     pub requests: usize,
     /// Requests that have not replied yet. [`crate::Settings::max_tasks`] is the limit.
     pub waited_for: usize,
+    /// Requests whose steps are being collected. They have not replied yet.
+    pub followed: usize,
     /// Bytes staged for the next batch.
     pub staged_bytes: usize,
     /// Hints for all owners.
@@ -244,6 +246,7 @@ pub(crate) fn usage(node: &Node) -> Usage {
         serves: node.core.readiness().is_ok(),
         requests: node.requests.tasks.len(),
         waited_for: node.requests.tasks.waited_for(),
+        followed: node.core.recorder.followed(),
         staged_bytes: node.core.replica.staged_bytes(),
         hints: waiting.values().map(|waiting| waiting.hints).sum(),
         largest_hint_bytes: waiting.values().map(|waiting| waiting.bytes).max().unwrap_or(0),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::{Access, Place};
+use annulus_coordinator::{Access, EventKind, Place, Recording};
 use annulus_membership::{Action, Contact, Hello, HelloError, MemberRecord, WallClock};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Message, Refusal};
@@ -16,6 +16,7 @@ use crate::core::epoch::{self, HeardEpoch};
 use crate::core::records::{DurableTopology, OpenError};
 use crate::core::{Core, Replica};
 use crate::feeds::Feeds;
+use crate::inspect::Overviews;
 use crate::io::{Effect, Input};
 use crate::metrics::{Figures, Usage};
 use crate::replication::catch_up::CatchUp;
@@ -53,6 +54,7 @@ pub struct Node {
     pub(crate) ring_changes: RingChanges,
     pub(crate) leftovers: Leftovers,
     pub(crate) feeds: Feeds,
+    pub(crate) overviews: Overviews,
     /// When [`Node::each_second`] is due.
     next_second: Instant,
     /// A reused buffer for the actions that membership returns.
@@ -77,6 +79,7 @@ impl Node {
             ring_changes: RingChanges::default(),
             leftovers: Leftovers::starting(now.monotonic),
             feeds: Feeds::default(),
+            overviews: Overviews::default(),
             next_second: now.monotonic + SECOND,
             actions: Vec::new(),
             core,
@@ -104,6 +107,7 @@ impl Node {
     /// Handles one input. Call [`Node::finish`] after each round of inputs.
     pub fn step(&mut self, now: Now, input: Input) {
         self.core.set_time(now);
+        self.core.record_input(&input);
         match input {
             Input::Client { id, request } => self.on_client(id, request),
             Input::Message { from, message } => self.on_message(from, message),
@@ -126,6 +130,7 @@ impl Node {
             Input::StorageFailed { .. } if planted(Mutant::FailedSyncIgnored) => self.on_synced(u64::MAX),
             Input::StorageFailed { reason } => self.core.on_storage_failed(reason),
             Input::FreeSpace { bytes } => self.core.on_free_space(bytes),
+            Input::Measured(measures) => self.overviews.measures = *measures,
         }
         self.follow_up();
     }
@@ -134,6 +139,7 @@ impl Node {
     fn follow_up(&mut self) {
         self.requests.end_requests_if_failed(&mut self.core);
         self.feeds.end_if_failed(&mut self.core);
+        self.end_overview_if_failed();
         self.requests.follow_halving(&self.core);
         self.catch_up.follow_recoveries(&mut self.core);
         self.catch_up.follow_epoch(&mut self.core);
@@ -167,6 +173,7 @@ impl Node {
                     self.feeds.on_written(core);
                 }
                 if let Some(batch) = core.durable.on_applied(batch) {
+                    core.record(EventKind::Sync, "begun", batch, 0);
                     core.out.push(Effect::Sync { batch });
                 }
                 self.run_completions();
@@ -259,6 +266,7 @@ impl Node {
                 Work::Declare(_) => self.requests.on_declare_timer(&mut self.core, id, task),
                 Work::Changes(_) => self.on_changes_timer(task),
                 Work::Buckets(_) => self.requests.on_buckets_timer(&mut self.core, id, task),
+                Work::Survey(_) => self.finish_survey(task),
             }
         }
     }
@@ -362,6 +370,11 @@ impl Node {
         crate::metrics::usage(self)
     }
 
+    /// A copy of the flight recorder's content.
+    pub fn recording(&self) -> Recording {
+        self.core.recording()
+    }
+
     /// The node's counters and gauges.
     pub fn figures(&self) -> Figures {
         Figures::of(self)
@@ -447,9 +460,24 @@ impl Node {
                 result: Err(_),
             } => requests.on_write_failure(core, request, from),
             Message::Read(read) => core.on_peer_read(from, &read),
-            Message::ReadDone { request, result } => requests.on_read_done(core, request, from, result),
+            Message::ReadDone { request, result } => match requests.tasks.kind(request) {
+                Some(Work::Survey(_)) => self.on_read_for_survey(request, from, result),
+                _ => requests.on_read_done(core, request, from, result),
+            },
+            Message::Inspect { request, question } => self.on_inspect(from, request, &question),
+            Message::Inspected { request, finding } => self.on_inspected(request, from, Some(finding)),
             Message::Forward(forward) => requests.on_forward(core, from, forward),
-            Message::Forwarded { number, attempt, reply } => requests.on_forwarded(core, number, from, attempt, reply),
+            Message::Forwarded {
+                number,
+                attempt,
+                reply,
+                timeline,
+            } => {
+                if let Some(timeline) = timeline {
+                    core.recorder.on_timeline(number, from, *timeline);
+                }
+                requests.on_forwarded(core, number, from, attempt, reply);
+            }
             Message::List(list) => core.on_peer_list(from, &list),
             Message::Listed { request, result } => requests.on_listed(core, request, from, result),
             Message::ListBuckets { request, after } => core.on_list_buckets(from, request, after.as_ref()),
@@ -517,6 +545,9 @@ impl Node {
                 feeds,
                 ..
             } = &mut *self;
+            if let Completion::Write(id) | Completion::Declare(id) = completion {
+                core.record(EventKind::Received, "done", id, core.me.0);
+            }
             match completion {
                 Completion::Write(id) => requests.on_write_answer(core, id, core.me),
                 Completion::PeerWrite { peer, request } => {

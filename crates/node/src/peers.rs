@@ -1,6 +1,7 @@
 //! Reacts to peers: links that come up or break, gossip, new rings, and the first formation of the cluster.
 
 use annulus_causality::{Instant, TokenKey};
+use annulus_coordinator::EventKind;
 use annulus_membership::{Action, Advertised, ClusterId, Gossip, Hello, Liveness, Secret, Witnessed, next_incarnation};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Heartbeat, Message};
@@ -106,10 +107,7 @@ impl Node {
             Action::MemberAdded { record } => {
                 self.core.persist_members();
                 let text = format!("Discovered member {} at {}.", record.member.name, record.peer);
-                self.core.out.push(Effect::Log {
-                    severity: Severity::Info,
-                    text,
-                });
+                self.core.log(Severity::Info, text);
             }
             Action::Persist { vote } => {
                 records::put_vote(&mut self.core.replica, &vote);
@@ -138,10 +136,7 @@ impl Node {
                 });
             }
             Action::Outlived { seen } => self.take_incarnation(seen),
-            Action::Problem { text } => self.core.out.push(Effect::Log {
-                severity: Severity::Warn,
-                text,
-            }),
+            Action::Problem { text } => self.core.log(Severity::Warn, text),
         }
     }
 
@@ -155,7 +150,7 @@ impl Node {
             let problem = self.core.membership.problem(node);
             let problem = problem.map_or_else(String::new, |problem| format!(" {problem}."));
             let text = format!("{} is {}.{problem}", self.core.name_of(node), liveness.as_str());
-            self.core.out.push(Effect::Log { severity, text });
+            self.core.log(severity, text);
         }
         if self.core.is_reachable(node) {
             self.core.settle();
@@ -169,11 +164,14 @@ impl Node {
     /// Ends all waiting for answers from `peer`. Requests ask other nodes instead.
     fn on_unreachable(&mut self, peer: NodeId) {
         self.core.note_away_regions();
+        self.overviews.on_unreachable();
         self.handoff.on_link_down(peer);
         self.catch_up.drop_co_owner(&mut self.core, peer);
         self.closing.interrupt(peer);
         self.feeds.forget_peer(peer);
         for id in self.requests.tasks.awaiting(peer) {
+            self.core
+                .record(EventKind::Received, "cannot be reached any more", id, peer.0);
             match self.requests.tasks.kind(id) {
                 Some(Work::Write(_)) => self.requests.on_write_failure(&mut self.core, id, peer),
                 Some(Work::Read(_)) => self.requests.on_read_peer_lost(&mut self.core, id, peer),
@@ -182,6 +180,7 @@ impl Node {
                 Some(Work::Declare(_)) => self.requests.on_declared(&mut self.core, id, peer, Stored::No),
                 Some(Work::Changes(_)) => self.on_source_lost(id),
                 Some(Work::Buckets(_)) => self.requests.on_buckets_peer_lost(&mut self.core, id, peer),
+                Some(Work::Survey(_)) => self.on_inspected(id, peer, None),
                 None => {}
             }
         }
@@ -197,10 +196,7 @@ impl Node {
         let text = "A peer has seen a later incarnation of this node than its data directory knows. The directory was \
                     restored from a backup or cloned. The node continues with a new incarnation. Its partitions are \
                     recovering: they answer no reads until it has caught up with the other owners.";
-        self.core.out.push(Effect::Log {
-            severity: Severity::Warn,
-            text: text.into(),
-        });
+        self.core.log(Severity::Warn, text.into());
     }
 
     /// Takes a far later incarnation if this node is about to serve although nobody has confirmed what its disk knows.
@@ -301,10 +297,7 @@ impl Core {
                     "The cluster's first ring cannot be planned: {error}. Correct the founders' settings and restart \
                      them."
                 );
-                self.out.push(Effect::Log {
-                    severity: Severity::Error,
-                    text,
-                });
+                self.log(Severity::Error, text);
             }
         }
     }
@@ -331,10 +324,7 @@ impl Core {
             topology.ring().members().len(),
             stage_in_words(&topology),
         );
-        self.out.push(Effect::Log {
-            severity: Severity::Info,
-            text,
-        });
+        self.log(Severity::Info, text);
         self.note_reservations(&topology);
         let before = self.cluster.take().map(|cluster| cluster.topology);
         let is_first = before.is_none();
@@ -400,18 +390,12 @@ impl Core {
             let text = "This node was declared lost, and the ring has changed without it. It serves requests, but stores no data for the \
                         cluster any more. The data in its directory is kept. To use the node again, stop it, empty its directory, and add it \
                         to the ring.";
-            self.out.push(Effect::Log {
-                severity: Severity::Warn,
-                text: text.into(),
-            });
+            self.log(Severity::Warn, text.into());
         }
         if before.is_lost(self.me) && is_member && !is_lost {
-            self.out.push(Effect::Log {
-                severity: Severity::Info,
-                text:
-                    "This node belongs to the ring again, because the change that would have removed it was cancelled."
-                        .into(),
-            });
+            let text =
+                "This node belongs to the ring again, because the change that would have removed it was cancelled.";
+            self.log(Severity::Info, text.into());
         }
         let held = self.held();
         // If this node is now the only owner, there is nobody left to catch up with.
@@ -483,7 +467,7 @@ impl Core {
                 _ => (Severity::Info, ""),
             };
             let text = format!("{option} {asked} has no effect: the ring keeps the value {holds}.{advice}");
-            self.out.push(Effect::Log { severity, text });
+            self.log(severity, text);
         }
     }
 

@@ -23,7 +23,8 @@ pub(crate) mod write;
 use std::collections::BTreeMap;
 
 use annulus_causality::CausalContext;
-use annulus_coordinator::{Failure, Outcome, Reply};
+use annulus_coordinator::{Answer, Failure, Outcome, Reply};
+use annulus_protocol::Message;
 use annulus_ring::{PartitionId, Partitions};
 
 use crate::core::Core;
@@ -85,7 +86,9 @@ impl Requests {
         for id in self.tasks.matching(|_| true) {
             let Some(task) = self.tasks.take(id) else { continue };
             let failure = match task.work {
-                Work::Read(_) | Work::List(_) | Work::Changes(_) | Work::Buckets(_) => core.readiness().err(),
+                Work::Read(_) | Work::List(_) | Work::Changes(_) | Work::Buckets(_) | Work::Survey(_) => {
+                    core.readiness().err()
+                }
                 _ => Some(Failure::QuorumUnreachable {
                     required: 1,
                     answered: 0,
@@ -102,15 +105,25 @@ impl Requests {
     /// Sends a reply to the client, peer or task that made the request.
     pub(crate) fn reply(&mut self, core: &mut Core, requester: Requester, reply: Reply) {
         core.counters.count_reply(&reply);
+        let timeline = core.record_reply(requester, &reply);
         match requester {
-            Requester::Client(id) => {
+            Requester::Client(id, _) => {
                 core.traffic.on_reply(id, &reply);
-                let reply = self.in_session(core, id, reply);
+                let mut reply = self.in_session(core, id, reply);
+                if let Some(timeline) = timeline {
+                    reply = Ok(Answer::Explained(Box::new((timeline, reply))));
+                }
                 core.out.push(Effect::Reply { id, reply });
             }
-            Requester::Peer(id, attempt) => {
+            Requester::Peer(id, attempt, _) => {
                 self.recent.finish(id, &reply);
-                core.answer_attempt(id, attempt, Some(reply));
+                let message = Message::Forwarded {
+                    number: id.number,
+                    attempt,
+                    reply: Some(reply),
+                    timeline: timeline.map(Box::new),
+                };
+                core.send(id.origin, message);
             }
             Requester::Task(parent, place) => match self.tasks.kind(parent) {
                 Some(Work::Forward(_)) => self.on_forwarded(core, parent, core.me, place as u32, Some(reply)),

@@ -83,6 +83,10 @@ pub struct Settings {
     pub max_tasks: usize,
     /// Limit for the length of a session's token. The simulator lowers it, so that sessions forget what they have seen.
     pub session_bytes: usize,
+    /// Memory for the events of the flight recorder.
+    pub recorder_bytes: usize,
+    /// A request that takes this long gets its steps with its reply, unless many are slow. `None` for never.
+    pub slow_request: Option<Duration>,
 }
 
 impl Settings {
@@ -119,6 +123,8 @@ impl Settings {
             heartbeat: Duration::from_millis(500),
             max_tasks: 20_000,
             session_bytes: MAX_SESSION_BYTES,
+            recorder_bytes: 64 << 10,
+            slow_request: None,
         }
     }
 }

@@ -9,6 +9,7 @@ mod catch_up;
 mod changes;
 mod closing;
 mod cluster;
+mod inspect;
 mod replica;
 mod reply;
 mod request;
@@ -86,7 +87,7 @@ value::wire_enum!(Message {
     8 => Read(read),
     9 => ReadDone { request, result },
     10 => Forward(forward),
-    11 => Forwarded { number, attempt, reply },
+    11 => Forwarded { number, attempt, reply, timeline since 10 },
     12 => List(list),
     13 => Listed { request, result },
     14 => HintsWait { offers },
@@ -115,6 +116,8 @@ value::wire_enum!(Message {
     37 => Release { bucket },
     38 => Access(records),
     39 => DeclareAccess { request, record },
+    40 => Inspect { request, question },
+    41 => Inspected { request, finding },
 });
 
 value::wire_struct!(RegionReport {
@@ -145,7 +148,7 @@ value::wire_struct!(PeerRead {
     digest,
     asks
 });
-value::wire_struct!(PeerForward { id, attempt, start_by, deadline, identity, request, declared since 10 });
+value::wire_struct!(PeerForward { id, attempt, start_by, deadline, identity, request, declared since 10, is_explained since 10 });
 value::wire_struct!(PeerList {
     request,
     deadline,

@@ -19,6 +19,7 @@ mod codec;
 mod frame;
 mod handshake;
 mod heartbeat;
+mod inspect;
 mod message;
 mod packed;
 mod peer;
@@ -34,6 +35,7 @@ pub use handshake::{
     Handshake, HandshakeError, MAGIC, MAX_REASON_BYTES, Opening, PROTOCOL_MAX, PROTOCOL_MIN, Refused, negotiate,
 };
 pub use heartbeat::{HEARTBEATS_SINCE, Heartbeat, MAX_HEARTBEAT_BYTES};
+pub use inspect::{Finding, INSPECT_SINCE, KeyFinding, Outline, Question, VersionOutline};
 pub use message::{
     Asks, BallotStep, BucketRecord, ConsumerRecord, Delta, HintOffer, Known, Message, Refusal, RequestId, WireKey,
     WriteIdentity,

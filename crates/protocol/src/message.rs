@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use annulus_causality::{CausalContext, Dot, Instant, Object, Timestamp};
 use annulus_consensus::Ballot;
-use annulus_coordinator::{BucketConfig, Consumer, ConsumerName, Reply};
+use annulus_coordinator::{BucketConfig, Consumer, ConsumerName, Reply, Timeline};
 use annulus_membership::{Gossip, Witnessed};
 use annulus_ring::{Bucket, Key, NodeId, PartitionId, Placement};
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use crate::access::AccessRecord;
 use crate::catch_up::{Caught, ClockRange, PartitionClock, Want};
 use crate::changes::{Pull, Pulled};
 use crate::closing::ClosingStep;
+use crate::inspect::{Finding, Question};
 use crate::peer::{PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite};
 use crate::regions::RegionReport;
 
@@ -250,6 +251,8 @@ pub enum Message {
         attempt: u32,
         /// The reply for the client. `None` if the request arrived after `start_by` and was not started.
         reply: Option<Reply>,
+        /// The coordinator's steps, if they were wanted or took long.
+        timeline: Option<Box<Timeline>>,
     },
     /// Asks for a page of the keys that the receiver stores.
     List(PeerList),
@@ -316,6 +319,20 @@ pub enum Message {
         has_more: bool,
         /// Whether the sender has all keys that it should have. A node that is recovering may lack some.
         is_complete: bool,
+    },
+    /// Asks what the receiver has of a key, or how it is.
+    Inspect {
+        /// The request number.
+        request: u64,
+        /// What is wanted.
+        question: Question,
+    },
+    /// The answer to [`Message::Inspect`].
+    Inspected {
+        /// The number of the [`Message::Inspect`].
+        request: u64,
+        /// The answer.
+        finding: Finding,
     },
     /// Asks an owner in another region to store a delta and to pass it on.
     Relay(PeerRelay),

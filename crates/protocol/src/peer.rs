@@ -70,6 +70,8 @@ pub struct PeerForward {
     /// The [version](crate::BucketRecord::version) that the sender has used for the request, or 0 if it knows none. `None` if the sender does not
     /// say.
     pub declared: Option<u64>,
+    /// Whether the answer should have the coordinator's steps.
+    pub is_explained: bool,
 }
 
 /// Asks for a page of the keys that the receiver stores.

@@ -66,6 +66,8 @@ pub enum AuditEvent {
         actor: Actor,
         /// The method and the path.
         request: String,
+        /// The `X-Request-Id` of the response.
+        request_id: String,
         /// What was to be stored.
         #[serde(skip_serializing_if = "Value::is_null")]
         body: Value,
@@ -85,6 +87,9 @@ pub enum AuditEvent {
         /// The method and the path, without any key. `None` if the connection itself was refused.
         #[serde(skip_serializing_if = "Option::is_none")]
         request: Option<String>,
+        /// The `X-Request-Id` of the response.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        request_id: Option<String>,
         /// Why.
         reason: String,
     },

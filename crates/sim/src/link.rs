@@ -101,6 +101,8 @@ impl Link {
             | Message::ChangesNow { .. }
             | Message::Consumers(_)
             | Message::DeclareConsumer { .. }
+            | Message::Inspect { .. }
+            | Message::Inspected { .. }
             | Message::Closing { .. }
             | Message::Ballot { .. } => false,
         }

@@ -1,9 +1,11 @@
 //! The simulated world: all processes, disks and links, and a queue of events that happen one after the other.
 
+mod requests;
+
 use std::time::Duration;
 
-use annulus_coordinator::{Reply, Request};
-use annulus_node::{ClientId, Effect, Input, Node, Now, Settings, Severity, Usage};
+use annulus_coordinator::Reply;
+use annulus_node::{Effect, Input, Node, Now, Settings, Severity, Usage};
 use annulus_protocol::{Heartbeat, Message};
 use annulus_ring::{NodeId, NodeName, Partitions, Topology};
 use rand::rngs::StdRng;
@@ -222,6 +224,7 @@ impl World {
                 settings.session_bytes = SHORT_SESSION_BYTES;
             }
             settings.hint_lifetime = HINT_LIFETIME;
+            settings.slow_request = Some(Duration::from_millis(500));
             settings.scrub_interval = SCRUB_INTERVAL;
             // Partitions should come back while their former records are still being deleted.
             settings.discard_bytes = 1;
@@ -604,56 +607,6 @@ impl World {
                 }
             }
         }
-    }
-
-    // Clients.
-
-    /// Sends a client's request to a node. Returns whether the client could connect.
-    pub(crate) fn ask(&mut self, client: u64, node: usize, request: Request) -> bool {
-        if self.processes[node].node.is_none() {
-            return false;
-        }
-        self.waiting.push((client, node));
-        let id = ClientId(client);
-        self.input(node, Input::Client { id, request });
-        true
-    }
-
-    /// Sends an operator's request, and returns its number. Nobody waits for the answer.
-    pub(crate) fn operate(&mut self, node: usize, request: Request) -> u64 {
-        self.operations += 1;
-        self.trace
-            .note(self.now, || format!("an operator asks n{}: {request:?}", node + 1));
-        self.ask(OPERATOR_NUMBERS + self.operations, node, request);
-        OPERATOR_NUMBERS + self.operations
-    }
-
-    fn on_reply(&mut self, node: usize, id: ClientId, reply: Reply) {
-        let place = self
-            .waiting
-            .iter()
-            .position(|&(client, asked)| (client, asked) == (id.0, node));
-        match place {
-            Some(place) => {
-                self.waiting.swap_remove(place);
-                self.watch.revocations.on_reply(id.0, &reply);
-                self.trace.replied(self.now, node, id.0, &reply);
-                self.answers.push(Answered {
-                    client: id.0,
-                    at: self.now,
-                    reply: Some(reply),
-                });
-            }
-            None => self.violated(
-                "one answer",
-                format!("n{} sends a second answer to request {}", node + 1, id.0),
-            ),
-        }
-    }
-
-    /// Unanswered requests, each with the node that received it.
-    pub(crate) fn unanswered(&self) -> &[(u64, usize)] {
-        &self.waiting
     }
 
     // Random losses, and their end.

@@ -53,6 +53,19 @@ pub(crate) async fn run(arguments: &Run, seed: u64) -> Result<Option<Report>, Tr
         ended = play(arguments, seed, &mut stage, &recorder) => Some(ended),
         () = interrupts.come() => None,
     };
+    let violations = if let Some(Ok(unsettled)) = &ended {
+        say(format_args!(
+            "checking {} operations",
+            recorder.kept().history.operations.len()
+        ));
+        let violations = check_with(&recorder.kept().history, &promises(&arguments.nemesis));
+        if arguments.keep || !violations.is_empty() || !unsettled.is_empty() {
+            save_recordings(&stage.workload.urls, home.path()).await;
+        }
+        violations
+    } else {
+        Vec::new()
+    };
     stage.close();
     let path = history_path(arguments, seed);
     write_history(&recorder, &path)?;
@@ -60,15 +73,26 @@ pub(crate) async fn run(arguments: &Run, seed: u64) -> Result<Option<Report>, Tr
         return Ok(None);
     };
     let notes = stage.notes();
-    say(format_args!(
-        "checking {} operations",
-        recorder.kept().history.operations.len()
-    ));
-    let violations = check_with(&recorder.kept().history, &promises(&arguments.nemesis));
     let report = Report::new(&recorder.kept(), notes, unsettled, violations);
     home.end(report.is_clean(), &stage)?;
     say(format_args!("{report}history: {}", path.display()));
     Ok(Some(report))
+}
+
+/// Writes each node's flight recorder into the directory.
+async fn save_recordings(urls: &[String], home: &Path) {
+    for (url, number) in urls.iter().zip(1..) {
+        let path = home.join(format!("n{number}.recording.jsonl"));
+        let recording = async { Client::builder().attempts(1).build([url])?.recording().await };
+        let saved = match recording.await {
+            Ok(lines) => fs::write(&path, lines).map_err(|error| error.to_string()),
+            Err(error) => Err(error.to_string()),
+        };
+        match saved {
+            Ok(()) => say(format_args!("last events of n{number}: {}", path.display())),
+            Err(why) => say(format_args!("the last events of n{number} were not saved: {why}")),
+        }
+    }
 }
 
 /// The directory for data and logs. A directory given by the user is kept. A temporary one is kept only after a violation or with `--keep`.

@@ -1,4 +1,4 @@
-//! Routes for operators and orchestrators: health, readiness and metrics.
+//! Routes for operators and orchestrators: health, readiness, metrics and the console.
 
 use std::rc::Rc;
 
@@ -6,10 +6,10 @@ use annulus_coordinator::Answer;
 use http::{HeaderValue, StatusCode, header, request::Parts};
 use serde_json::json;
 
-use super::unexpected;
+use super::{console, unexpected};
 use crate::{
     parameters,
-    problem::{Handled, NOT_IMPLEMENTED, NOT_READY},
+    problem::{Handled, NOT_READY},
     response::{self, Body},
     state::{Connection, Service},
     target::{Operation, Verb, not_allowed},
@@ -22,7 +22,9 @@ pub(crate) async fn handle<S: Service>(connection: &Rc<Connection<S>>, operation
     if Verb::of(&head.method) != Verb::Get {
         return Err(not_allowed("GET, HEAD"));
     }
-    parameters::none(head.uri.query())?;
+    if operation != Operation::Console {
+        parameters::none(head.uri.query())?;
+    }
     match operation {
         Operation::Health => Ok(response::json(StatusCode::OK, &json!({ "status": "alive" }))),
         Operation::Ready => ready(connection).await,
@@ -33,7 +35,7 @@ pub(crate) async fn handle<S: Service>(connection: &Rc<Connection<S>>, operation
             response.headers_mut().insert(header::CONTENT_TYPE, content_type);
             Ok(response)
         }
-        Operation::Dashboard => Err(NOT_IMPLEMENTED.because("this version has no dashboard")),
+        Operation::Console => console::file(head),
     }
 }
 

@@ -138,7 +138,7 @@ impl<S: Service> Connection<S> {
         }
         // Boxed, so that nodes without accounts do not pay for the size of the checks.
         let way = if self.caller.is_anybody() && !changes_cluster(&request) {
-            Way::Direct(self.server.service.call(request))
+            Way::Direct(self.call(request))
         } else {
             Way::Checked(Box::pin(Rc::clone(self).check_and_ask(request)))
         };
@@ -148,6 +148,12 @@ impl<S: Service> Connection<S> {
                 Way::Checked(reply) => reply.await,
             }
         }
+    }
+
+    fn call(&self, request: Request) -> impl Future<Output = Reply> + 'static {
+        let trace = Rc::clone(&self.trace);
+        let reply = self.server.service.call(trace.on_request(request));
+        async move { trace.on_reply(reply.await) }
     }
 
     async fn check_and_ask(self: Rc<Self>, request: Request) -> Reply {
@@ -160,7 +166,7 @@ impl<S: Service> Connection<S> {
 
     async fn ask_within_rights(&self, request: Request) -> Reply {
         let identity = self.wait_for_limits().await?;
-        let (rights, service) = (identity.rights(), &self.server.service);
+        let rights = identity.rights();
         let answer = match rights.permit(request)? {
             Request::Changes(request) if !request.wait.is_zero() => {
                 let may_go_on = || {
@@ -172,19 +178,19 @@ impl<S: Service> Connection<S> {
                 tokio::select! {
                     biased;
                     refusal = self.server.security.until_refused(may_go_on) => Err(refusal),
-                    reply = service.call(Request::Changes(request.clone())) => reply,
+                    reply = self.call(Request::Changes(request.clone())) => reply,
                 }
             }
             request if changes_cluster(&request) => {
                 let mut change = self.begin_change();
-                let reply = service.call(request).await;
+                let reply = self.call(request).await;
                 change.reply = Some(reply.as_ref().map(drop).map_err(Failure::clone));
                 reply
             }
             request => {
                 let share = self.share();
                 let _working = share.as_ref().map(|share| self.server.shares.begin(share));
-                service.call(request).await
+                self.call(request).await
             }
         };
         rights.filter_answer(answer?)
@@ -257,6 +263,7 @@ impl<S: Service> Connection<S> {
         security.audit().record(&AuditEvent::Refused {
             actor: self.caller.actor(security),
             port: Port::Clients.as_str(),
+            request_id: request.is_some().then(|| self.trace.id()),
             request,
             reason,
         });
@@ -268,6 +275,7 @@ impl<S: Service> Connection<S> {
             audit: security.audit(),
             actor: self.caller.actor(security),
             request: self.checks.line.borrow().clone().unwrap_or_default(),
+            request_id: self.trace.id(),
             body: document
                 .and_then(|body| serde_json::from_slice(&body).ok())
                 .unwrap_or_default(),
@@ -291,6 +299,7 @@ struct Change<'a> {
     audit: &'a Audit,
     actor: Actor,
     request: String,
+    request_id: String,
     body: Value,
     reply: Option<Result<(), Failure>>,
 }
@@ -305,6 +314,7 @@ impl Drop for Change<'_> {
         self.audit.record(&AuditEvent::Change {
             actor: self.actor.clone(),
             request: std::mem::take(&mut self.request),
+            request_id: std::mem::take(&mut self.request_id),
             body: self.body.take(),
             outcome,
             error: self

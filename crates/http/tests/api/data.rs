@@ -56,7 +56,9 @@ fn head_is_get_without_the_body() {
         let mut get = server.get("/v1/kv/b/k").await;
         let mut head = server.ask("HEAD /v1/kv/b/k", b"").await;
         for response in [&mut get, &mut head] {
-            response.headers.retain(|(name, _)| name != "date");
+            response
+                .headers
+                .retain(|(name, _)| name != "date" && name != "x-request-id");
         }
         assert_eq!((head.status, &head.headers), (200, &get.headers));
         assert_eq!(head.header("content-length"), Some("5"));

@@ -166,6 +166,8 @@ impl Fake {
             Request::PutConsumer(name, spec) => self.consumers.put(name, spec),
             Request::GetConsumer(name) => self.consumers.get(name),
             Request::DeleteConsumer(name) => self.consumers.delete(&name),
+            Request::Explained(request) => Ok(Answer::Explained(Box::new((Default::default(), self.reply(*request))))),
+            Request::ExplainKey(..) | Request::Overview | Request::Recording => unreachable!("real nodes test these"),
             Request::ListConsumers => self.consumers.list(),
             Request::Cluster => Ok(Answer::Cluster(cluster())),
             Request::Ring => {

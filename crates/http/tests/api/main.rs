@@ -16,4 +16,5 @@ mod sites;
 mod support;
 mod threads;
 mod touch;
+mod tracing;
 mod wait;

@@ -157,15 +157,6 @@ fn malformed_ring_change_is_refused() {
 }
 
 #[test]
-fn planned_routes_return_501() {
-    test(async |server| {
-        for request in ["GET /"] {
-            server.ask(request, b"").await.problem(501, "not-implemented");
-        }
-    });
-}
-
-#[test]
 fn wrong_method_gets_the_allowed_ones() {
     const READ: &str = "GET, HEAD";
     const ALL: &str = "GET, HEAD, PUT, DELETE";

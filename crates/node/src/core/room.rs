@@ -8,7 +8,7 @@ use annulus_coordinator::{Failure, Operation, StorageView};
 use annulus_ring::NodeId;
 
 use crate::core::Core;
-use crate::io::{Effect, Severity};
+use crate::io::Severity;
 
 /// What a request adds to the disks of the nodes that take part in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,12 +68,11 @@ impl Core {
         self.room.free_bytes = bytes;
         match self.disk_warning() {
             Some(warning) if !was_full => self.warn_once("room", warning),
-            None if was_full => self.out.push(Effect::Log {
-                severity: Severity::Info,
-                text:
-                    "The disk has free space again. This node stores new values, and copies those that it has missed."
-                        .to_owned(),
-            }),
+            None if was_full => {
+                let text =
+                    "The disk has free space again. This node stores new values, and copies those that it has missed.";
+                self.log(Severity::Info, text.to_owned());
+            }
             _ => {}
         }
     }

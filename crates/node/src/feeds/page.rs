@@ -132,7 +132,8 @@ impl Node {
         }
         work.answers.clear();
         let (pulls, wait_until) = (self.core.pulls(work), work.wait_until);
-        let (id, deadline) = (self.requests.tasks.number(), task.deadline);
+        let id = self.requests.tasks.begin(&mut self.core, task.requester, "changes");
+        let deadline = task.deadline;
         self.keep_page(id, task, deadline);
         for (node, pull) in pulls {
             if node == self.core.me {
@@ -206,7 +207,7 @@ impl Node {
     fn ask_later(&mut self, mut task: Task, at: Instant) {
         let Work::Changes(work) = &mut task.work else { return };
         work.sources = Sources::default();
-        let id = self.requests.tasks.number();
+        let id = self.requests.tasks.begin(&mut self.core, task.requester, "pause");
         self.keep_page(id, task, at);
     }
 

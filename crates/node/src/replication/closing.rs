@@ -349,7 +349,7 @@ impl Requests {
             Work::Write(write) => !write.brings().before(node.0, below).is_empty(),
             Work::Read(read) => read.brings().is_some_and(is_of),
             Work::Forward(forward) => forward.brings().is_some_and(is_of),
-            Work::List(_) | Work::Declare(_) | Work::Changes(_) | Work::Buckets(_) => false,
+            Work::List(_) | Work::Declare(_) | Work::Changes(_) | Work::Buckets(_) | Work::Survey(_) => false,
         };
         // Any hint counts, because its dots could only be checked by reading it from disk. With all members up, hints are
         // delivered soon.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use crate::core::pace::Pace;
 use crate::core::{Core, records};
-use crate::io::{Effect, Severity};
+use crate::io::Severity;
 
 /// Progress of the check of all stored data.
 #[derive(Debug)]
@@ -204,10 +204,7 @@ impl Core {
              no owner has is lost, unless another fallback keeps it. If the disk damages more records, replace it.",
             dropped.len()
         );
-        self.out.push(Effect::Log {
-            severity: Severity::Warn,
-            text,
-        });
+        self.log(Severity::Warn, text);
     }
 
     /// Begins to recover a partition that has lost data.

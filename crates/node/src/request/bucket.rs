@@ -252,7 +252,7 @@ impl Requests {
 
     fn declare_task(
         &mut self,
-        core: &Core,
+        core: &mut Core,
         requester: Requester,
         declaration: Declaration,
         required: usize,
@@ -266,7 +266,7 @@ impl Requests {
         });
         let now = core.now.monotonic;
         let task = Task::new(requester, now, now + core.settings.timeout, Work::Declare(work));
-        (self.tasks.number(), task)
+        (self.tasks.begin(core, requester, "declare"), task)
     }
 
     fn check_for_keys(&mut self, core: &mut Core, id: TaskId, task: Task, owners: Level) {
@@ -396,7 +396,7 @@ impl Requests {
             Declaration::Consumer(record) => core.merge_consumers([record]),
             Declaration::Access(change) => core.merge_access([change.record]),
         }
-        core.durable.after_sync(Completion::Declare(id));
+        core.await_own_sync(id, Completion::Declare);
         let deadline = task.deadline;
         self.tasks.keep(id, task, deadline);
     }

@@ -37,14 +37,17 @@ struct ResolvedRequest {
 
 impl Node {
     pub(crate) fn on_client(&mut self, id: ClientId, request: Request) {
-        self.core.note_client_work();
+        // An open console must not slow down the background work that it shows.
+        if !matches!(request, Request::Overview) {
+            self.core.note_client_work();
+        }
         match &request {
             Request::Key(request) | Request::InSession { request, .. } => self.core.traffic.on_request(id, request),
             Request::Repair => self.repair_now(),
             _ => {}
         }
         let Node { core, requests, .. } = self;
-        let requester = Requester::Client(id);
+        let requester = Requester::Client(id, core.now.monotonic);
         let changes_ring = matches!(request, Request::ChangeRing(_) | Request::CancelRingChange(_));
         if (changes_ring
             || matches!(
@@ -102,13 +105,16 @@ impl Node {
                 core.cluster().map(|_| Answer::Regions(core.region_views()))
             }
             Request::Traffic => core.cluster().map(|_| Answer::Traffic(core.traffic_view())),
-            Request::Ready => core
-                .check_contact()
-                .and_then(|()| core.check_recovered())
-                .and_then(|()| core.check_coordinates())
-                .map(|()| Answer::Ready {
-                    warning: core.disk_warning(),
-                }),
+            Request::Ready => core.check_ready().map(|()| Answer::Ready {
+                warning: core.disk_warning(),
+            }),
+            Request::ExplainKey(bucket, key) => return self.explain_key(requester, &bucket, &key),
+            Request::Overview => return self.start_overview(requester),
+            Request::Recording => Ok(Answer::Recording(Box::new(core.recording()))),
+            Request::Explained(request) => {
+                core.recorder.follow(requester);
+                return self.on_client(id, *request);
+            }
         };
         requests.reply(core, requester, reply);
     }
@@ -413,6 +419,13 @@ impl Core {
         }
     }
 
+    /// Whether a load balancer should send requests to this node.
+    pub(crate) fn check_ready(&self) -> Result<(), Failure> {
+        self.check_contact()?;
+        self.check_recovered()?;
+        self.check_coordinates()
+    }
+
     /// Fails while this node refuses to coordinate writes to any of its partitions, because it has restarted.
     fn check_coordinates(&self) -> Result<(), Failure> {
         match self.count_not_coordinated() {
@@ -482,7 +495,7 @@ impl Core {
         )
     }
 
-    fn cluster_view(&self) -> ClusterView {
+    pub(crate) fn cluster_view(&self) -> ClusterView {
         let voters = self.topology().map(Topology::voters).unwrap_or_default();
         let nodes = self.shown_members().map(|(state, member)| MemberView {
             name: member.name.as_str().to_owned(),

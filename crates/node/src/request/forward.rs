@@ -13,6 +13,7 @@ use annulus_protocol::{Message, PeerForward, RequestId, WriteIdentity};
 use annulus_ring::{NodeId, PartitionId, Partitions, Position};
 
 use crate::core::Core;
+use crate::core::recorder::FORWARD;
 use crate::request::Requests;
 use crate::request::attempts::{Attempts, is_refusal};
 use crate::request::forwarded::ForwardedWrite;
@@ -171,7 +172,7 @@ impl Requests {
             required,
             counted,
         };
-        let id = self.tasks.number();
+        let id = self.tasks.begin(core, requester, FORWARD);
         let task = Task::new(requester, core.now.monotonic, deadline, Work::Forward(Box::new(work)));
         core.counters.forwards += 1;
         self.forward_to_next(core, id, task);
@@ -235,6 +236,7 @@ impl Requests {
             identity: work.identity.clone(),
             request: work.request.clone(),
             declared: Some(work.declared),
+            is_explained: core.recorder.is_following(id),
         });
         core.send(next, message);
         self.tasks.keep(id, task, failover_at);
@@ -364,7 +366,7 @@ impl Requests {
             *identity = self.new_identity(core, partition, expiry);
         }
         core.counters.stamped_anew += 1;
-        let id = self.tasks.number();
+        let id = self.tasks.begin(core, task.requester, FORWARD);
         self.forward_to_next(core, id, task);
     }
 

@@ -69,7 +69,7 @@ impl Requests {
         let first = core.cluster()?.topology.ring().partitions().id(config.placement, 0);
         let terms = core.terms(&config, &request.options, first, core.me)?;
         let coverage = core.coverage(config.placement, &terms, &refused)?;
-        let id = self.tasks.number();
+        let id = self.tasks.begin(core, requester, "list");
         let mut work = ListWork {
             waiting: coverage,
             parts: BTreeMap::new(),

@@ -65,7 +65,7 @@ impl Requests {
         if let Err(failure) = core.readiness() {
             return self.reply(core, requester, Err(failure));
         }
-        let id = self.tasks.number();
+        let id = self.tasks.begin(core, requester, "list");
         let mut waiting = core.reachable_peers();
         waiting.retain(|&peer| core.speaks(peer, PROTOCOL));
         for &peer in &waiting {

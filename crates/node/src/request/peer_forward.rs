@@ -62,6 +62,7 @@ impl Requests {
             identity,
             request,
             declared,
+            is_explained,
         } = forward;
         let is_write = matches!(request.operation, Operation::Write { .. });
         if from != id.origin
@@ -108,27 +109,32 @@ impl Requests {
         if matches!(request.operation, Operation::Change { .. }) {
             self.recent.begin(id);
         }
+        let requester = Requester::Peer(id, attempt, core.now.monotonic);
+        if is_explained {
+            core.recorder.follow(requester);
+        }
         // The refusal of an operation is remembered, because its sender then asks another node. A duplicate of this
         // message must not begin the operation here as well. The refusal of a write is not remembered, so a retry may
         // begin it here.
         if let Err(failure) = self.check_admission(core) {
-            return self.reply(core, Requester::Peer(id, attempt), Err(failure));
+            return self.reply(core, requester, Err(failure));
         }
         if is_write {
             self.recent.begin(id);
         }
         let forwarded = forwarded_write(identity, attempt);
-        self.coordinate_forwarded(core, Requester::Peer(id, attempt), request, forwarded, deadline);
+        self.coordinate_forwarded(core, requester, request, forwarded, deadline);
     }
 }
 
 impl Core {
-    /// Answers an attempt of a forwarded request. `None` says that it came too late and was not begun.
-    pub(crate) fn answer_attempt(&mut self, id: RequestId, attempt: u32, reply: Option<Reply>) {
+    /// Answers an attempt of a forwarded request without beginning it. `None` says that it came too late.
+    fn answer_attempt(&mut self, id: RequestId, attempt: u32, reply: Option<Reply>) {
         let message = Message::Forwarded {
             number: id.number,
             attempt,
             reply,
+            timeline: None,
         };
         self.send(id.origin, message);
     }

@@ -175,7 +175,7 @@ impl Requests {
             seen,
             pause: None,
         };
-        let id = self.tasks.number();
+        let id = self.tasks.begin(core, requester, "read");
         let task = Task::new(
             requester,
             core.now.monotonic,
@@ -546,22 +546,28 @@ impl Core {
             Asks::ObjectInRegion { r } => (r, Counted::Region),
             Asks::Hints => return self.hints_of(&address),
         };
+        let object = self.own_copy(&address)?;
+        if !self.has_caught_up_with(address.partition, r, counted) {
+            Ok(Known::Unconfirmed(object))
+        } else if request.digest == Some(object.digest()) {
+            Ok(Known::Same)
+        } else {
+            Ok(Known::Object(object))
+        }
+    }
+
+    /// The object that this node shows to others.
+    pub(crate) fn own_copy(&mut self, address: &Address) -> Result<Object, Refusal> {
         if !self.holds(address.partition) {
             return Err(Refusal::NotOwner);
         }
         if self.is_recovering(address.partition) {
             return Err(Refusal::Recovering);
         }
-        let is_confirmed = self.has_caught_up_with(address.partition, r, counted);
-        match self.read_stored(&address) {
-            Ok(object) if !is_confirmed => Ok(Known::Unconfirmed(object)),
-            Ok(object) if request.digest == Some(object.digest()) => Ok(Known::Same),
-            Ok(object) => Ok(Known::Object(object)),
-            Err(error) => {
-                self.on_damaged_record(address.partition, &error);
-                Err(Refusal::Damaged)
-            }
-        }
+        self.read_stored(address).map_err(|error| {
+            self.on_damaged_record(address.partition, &error);
+            Refusal::Damaged
+        })
     }
 }
 

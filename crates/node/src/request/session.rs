@@ -76,6 +76,7 @@ impl Requests {
         token: Option<String>,
         mut request: KeyRequest,
     ) {
+        let requester = Requester::Client(id, core.now.monotonic);
         match core.open_session(token.as_deref(), &request) {
             Ok((session, address)) => {
                 let partition = session.partition_of(&address);
@@ -85,9 +86,9 @@ impl Requests {
                     forgotten: session.forgotten(),
                 }));
                 self.sessions.0.insert(id, (session, address));
-                self.start_key(core, Requester::Client(id), request);
+                self.start_key(core, requester, request);
             }
-            Err(failure) => self.reply(core, Requester::Client(id), Err(failure)),
+            Err(failure) => self.reply(core, requester, Err(failure)),
         }
     }
 

@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_causality::Instant;
+use annulus_coordinator::EventKind;
 use annulus_protocol::RequestId;
 use annulus_ring::{NodeId, Partitions};
 
+use crate::core::Core;
 use crate::feeds::page::ChangesWork;
+use crate::inspect::SurveyWork;
 use crate::io::ClientId;
 use crate::request::bucket::DeclareWork;
 use crate::request::forward::ForwardWork;
@@ -24,10 +27,10 @@ pub(crate) const FIRST_NUMBER_MASK: u64 = (1 << 48) - 1;
 /// Who gets the reply to a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Requester {
-    /// A client of this node.
-    Client(ClientId),
-    /// The node that forwarded the request, with the number of its attempt.
-    Peer(RequestId, u32),
+    /// A client of this node, and when its request arrived.
+    Client(ClientId, Instant),
+    /// The node that forwarded the request, with the number of its attempt, and when that arrived.
+    Peer(RequestId, u32, Instant),
     /// Another task of this node. The second number tells the task which of its requests was answered.
     Task(TaskId, usize),
 }
@@ -36,8 +39,25 @@ impl Requester {
     /// The node that the client reached. `me` is this one.
     pub(crate) fn reached(self, me: NodeId) -> NodeId {
         match self {
-            Requester::Peer(id, _) => id.origin,
-            Requester::Client(_) | Requester::Task(..) => me,
+            Requester::Peer(id, ..) => id.origin,
+            Requester::Client(..) | Requester::Task(..) => me,
+        }
+    }
+
+    /// The number by which the recorder knows it. Those of clients are above those of all tasks.
+    pub(crate) fn number(self) -> u64 {
+        match self {
+            Requester::Client(id, _) => 1 << 52 | id.0,
+            Requester::Peer(id, ..) => id.number,
+            Requester::Task(id, _) => id,
+        }
+    }
+
+    /// When the request arrived. `None` if it is this node's own.
+    pub(crate) fn since(self) -> Option<Instant> {
+        match self {
+            Requester::Client(_, since) | Requester::Peer(_, _, since) => Some(since),
+            Requester::Task(..) => None,
         }
     }
 }
@@ -82,6 +102,7 @@ pub(crate) enum Work {
     Declare(Box<DeclareWork>),
     Changes(Box<ChangesWork>),
     Buckets(Box<BucketsWork>),
+    Survey(Box<SurveyWork>),
 }
 
 #[derive(Debug)]
@@ -104,8 +125,10 @@ impl Tasks {
         }
     }
 
-    pub(crate) fn number(&mut self) -> TaskId {
+    /// Returns the number of a new task, and records what it does for whom.
+    pub(crate) fn begin(&mut self, core: &mut Core, requester: Requester, what: &'static str) -> TaskId {
         self.last += 1;
+        core.record(EventKind::Task, what, self.last, requester.number());
         self.last
     }
 
@@ -155,7 +178,7 @@ impl Tasks {
                 Work::Write(write) => write.follow(partitions),
                 Work::Read(read) => read.follow(partitions),
                 Work::Forward(forward) => forward.follow(partitions),
-                Work::List(_) | Work::Declare(_) | Work::Changes(_) | Work::Buckets(_) => {}
+                Work::List(_) | Work::Declare(_) | Work::Changes(_) | Work::Buckets(_) | Work::Survey(_) => {}
             }
         }
     }
@@ -195,6 +218,7 @@ impl Tasks {
             Work::Declare(declare) => declare.awaits(peer),
             Work::Changes(changes) => changes.awaits(peer),
             Work::Buckets(buckets) => buckets.awaits(peer),
+            Work::Survey(survey) => survey.awaits(peer),
         })
     }
 }

@@ -133,11 +133,11 @@ impl Requests {
         terms: &Terms,
     ) -> Result<(), Failure> {
         let WritePlan { who, round, steps } = plan;
-        let id = self.tasks.number();
+        let id = self.tasks.begin(core, requester, "write");
         if who.is_owner() {
             core.store_own(&write)?;
             if terms.durability == Durability::Disk {
-                core.durable.after_sync(Completion::Write(id));
+                core.await_own_sync(id, Completion::Write);
             }
         }
         let work = WriteWork {
@@ -459,7 +459,7 @@ impl Core {
         let PreparedWrite { address, delta, .. } = &work.write;
         match self.store_hint(owner, address, &delta.dots, delta.object.clone()) {
             Ok(()) if counts => match work.durability {
-                Durability::Disk => self.durable.after_sync(Completion::Write(id)),
+                Durability::Disk => self.await_own_sync(id, Completion::Write),
                 Durability::Memory => work.round.on_answer(self.me),
             },
             Ok(()) => {}

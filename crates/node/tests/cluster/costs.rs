@@ -70,6 +70,18 @@ fn a_read() {
 }
 
 #[test]
+fn an_explained_write_that_is_forwarded() {
+    let messages = [("Forward", 1), ("Forwarded", 1), ("Write", 2), ("WriteDone", 2)];
+    costs(1, &Request::Explained(Box::new(value())), &messages, 3, 125);
+}
+
+#[test]
+fn an_explained_read() {
+    let get = Request::Explained(Box::new(on_key("b", "k", Operation::Get, Options::default())));
+    costs(1, &get, &[("Read", 1), ("ReadDone", 1)], 0, 41);
+}
+
+#[test]
 fn a_request_takes_as_many_messages_in_a_large_cluster() {
     for nodes in [4, 40] {
         let mut world = World::formed(nodes);

@@ -86,6 +86,7 @@ fn an_overloaded_node_remembers_running_forwards() {
                 identity,
                 request,
                 declared: None,
+                is_explained: false,
             }),
         );
     }

@@ -9,6 +9,7 @@ mod costs;
 mod declarations;
 mod epochs;
 mod expiry;
+mod explanations;
 mod failures;
 mod feeds;
 mod forged;

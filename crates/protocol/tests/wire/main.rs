@@ -8,6 +8,7 @@ mod golden;
 mod handshake;
 mod heartbeats;
 mod hostile;
+mod inspect;
 mod members;
 mod messages;
 mod packed;

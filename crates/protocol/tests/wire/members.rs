@@ -78,7 +78,7 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
                     }
                 }
             ),
-        crate::access::message(),
+        prop_oneof![crate::access::message(), crate::inspect::message()],
         bytes(64).prop_map(Message::Topology),
         vec(record(), 0..4).prop_map(Message::Buckets),
         (number(), record()).prop_map(|(request, record)| Message::Declare { request, record }),

@@ -94,6 +94,7 @@ fn a_failure_with_an_unknown_parameter_can_be_decoded() {
             number: 1,
             attempt: 1,
             reply: Some(Err(failure)),
+            timeline: None,
         }
     };
     assert_eq!(
@@ -112,6 +113,7 @@ fn an_answer_that_is_not_about_a_key_becomes_a_failure() {
         number: 1,
         attempt: 1,
         reply: Some(Ok(Answer::Dropped)),
+        timeline: None,
     };
     let Ok(Message::Forwarded {
         reply: Some(Err(Failure::NotReady { .. })),

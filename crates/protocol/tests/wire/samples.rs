@@ -189,6 +189,7 @@ fn forward() -> Message {
             })),
         },
         declared: Some((1_790_000_000_000 << 16) | 1),
+        is_explained: true,
     })
 }
 
@@ -209,6 +210,7 @@ fn forwarded() -> Message {
         number: 77,
         attempt: 2,
         reply: Some(Ok(Answer::Found(found))),
+        timeline: Some(crate::inspect::timeline(900, "done")),
     }
 }
 
@@ -365,6 +367,7 @@ pub(crate) fn messages() -> Vec<Message> {
         Message::Release { bucket: bucket() },
     ]);
     messages.extend(crate::access::samples());
+    messages.extend(crate::inspect::samples());
     messages
 }
 

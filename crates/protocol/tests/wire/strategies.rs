@@ -570,13 +570,15 @@ fn requests() -> impl Strategy<Value = Message> {
                     deadline,
                     identity,
                     request,
-                    declared: Some(u64::from(attempt))
+                    declared: Some(u64::from(attempt)),
+                    is_explained: attempt % 2 == 0,
                 })
             ),
         (number(), any::<u32>(), option::of(reply())).prop_map(|(number, attempt, reply)| Message::Forwarded {
             number,
             attempt,
-            reply
+            reply,
+            timeline: (attempt % 2 == 0).then(|| crate::inspect::timeline(attempt, "done")),
         }),
         (
             number(),

@@ -26,6 +26,7 @@ mod other_options;
 mod partition;
 mod pause;
 mod power_loss;
+mod questions;
 mod read_error;
 mod region_away;
 mod reset;
@@ -109,7 +110,7 @@ pub(crate) trait Fault: Sync {
     fn end(&self, _world: &mut World, _dice: Dice) {}
 }
 
-pub(crate) const ALL: [&dyn Fault; 44] = [
+pub(crate) const ALL: [&dyn Fault; 45] = [
     &administrators::Administrators,
     &astray::Astray,
     &bit_rot::BitRot,
@@ -139,6 +140,7 @@ pub(crate) const ALL: [&dyn Fault; 44] = [
     &partition::PARTITION,
     &pause::Pause,
     &power_loss::PowerLoss,
+    &questions::Questions,
     &read_error::ReadError,
     &region_away::RegionAway,
     &other_options::REPLACEMENT,

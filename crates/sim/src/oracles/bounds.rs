@@ -26,6 +26,12 @@ pub(crate) fn check(usage: &Usage, settings: &Settings) -> Result<(), String> {
             usage.requests
         ));
     }
+    if usage.followed > usage.waited_for {
+        return Err(format!(
+            "the steps of {} requests are collected, but only {} wait for a reply",
+            usage.followed, usage.waited_for
+        ));
+    }
     if usage.staged_bytes > MAX_STAGED_BYTES {
         return Err(format!("{} bytes are staged", usage.staged_bytes));
     }

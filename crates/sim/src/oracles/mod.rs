@@ -7,6 +7,7 @@ pub(crate) mod dots;
 pub(crate) mod durable;
 pub(crate) mod epochs;
 pub(crate) mod expired;
+pub(crate) mod explanations;
 pub(crate) mod hints;
 pub(crate) mod owners;
 pub(crate) mod regions;
@@ -34,6 +35,7 @@ pub(crate) struct Watch {
     pub(crate) crossings: regions::Crossings,
     pub(crate) noted_hints: hints::Noted,
     pub(crate) revocations: access::Revocations,
+    pub(crate) explanations: explanations::Explanations,
     steps: u64,
 }
 
@@ -58,6 +60,7 @@ impl Watch {
             crossings: regions::Crossings::default(),
             noted_hints: hints::Noted::default(),
             revocations: access::Revocations::default(),
+            explanations: explanations::Explanations::default(),
             steps: 0,
         }
     }

@@ -1,6 +1,6 @@
 //! Stores hints: writes that this node keeps, as a fallback, for unreachable owners.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use annulus_causality::{CausalContext, DecodeError, Object, Reader};
@@ -172,6 +172,11 @@ impl<E: Engine> Replica<E> {
     /// Number and size of the hints for each owner.
     pub fn hint_summary(&self) -> BTreeMap<NodeId, HintCount> {
         self.hints.summary()
+    }
+
+    /// The owners for which there are hints of this key.
+    pub fn hinted_owners(&self, address: &Address) -> BTreeSet<NodeId> {
+        self.hints.of_scope(&address.scope()).map(|(owner, _)| owner).collect()
     }
 
     /// Joins all hints for a key. Without hints, returns an empty object.

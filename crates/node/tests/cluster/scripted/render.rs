@@ -76,7 +76,7 @@ impl Names {
             Message::Hold { bucket, .. } | Message::Release { bucket } => bucket.as_str().to_owned(),
             Message::Consumers(records) => list(records.iter().map(|record| record.name.as_str().to_owned())),
             Message::Access(records) => format!("{} records", records.len()),
-            Message::DeclareAccess { .. } => String::new(),
+            Message::DeclareAccess { .. } | Message::Inspect { .. } | Message::Inspected { .. } => String::new(),
             Message::DeclareConsumer { record, .. } => record.name.as_str().to_owned(),
             Message::Write(PeerWrite {
                 durability,

@@ -92,6 +92,7 @@ impl Story {
             }
             Input::Namesake { address } => (format!("{name} hears of another {name} at {address}"), true),
             Input::FreeSpace { bytes } => (format!("{name} has {bytes} bytes free"), true),
+            Input::Measured(_) => (format!("{name} is measured"), false),
         }
     }
 

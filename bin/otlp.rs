@@ -1,0 +1,204 @@
+//! Sends traces to an OpenTelemetry collector, by OTLP over HTTP. This has a thread and a bounded queue of its own, so a collector that
+//! hangs delays no request.
+
+mod endpoint;
+mod spans;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus_http::{Finished, Telemetry};
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::{Client, connect::HttpConnector};
+use hyper_util::rt::TokioExecutor;
+use serde_json::Value;
+use tokio::sync::mpsc;
+
+pub(crate) use self::endpoint::{OtlpEndpoint, headers_from_environment};
+pub(crate) use self::spans::Resource;
+
+/// Traces that wait to be sent. More are dropped.
+pub(crate) const QUEUE: usize = 8192;
+/// Traces in one request. With their steps, they have about a megabyte.
+const BATCH: usize = 512;
+/// A trace waits this long for others.
+const GATHER: Duration = Duration::from_millis(200);
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The pauses before the retries, unless the collector names a longer one.
+const PAUSES: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(4)];
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const MAX_ANSWER_BYTES: usize = 64 << 10;
+
+pub(crate) struct Exporter {
+    pub(crate) endpoint: OtlpEndpoint,
+    pub(crate) headers: HeaderMap,
+    pub(crate) resource: Resource,
+    pub(crate) telemetry: Arc<Telemetry>,
+}
+
+type Connections = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
+
+/// Why a batch was not taken.
+enum Refusal {
+    /// A retry may help, after the pause that the collector has named.
+    ForNow(String, Option<Duration>),
+    ForGood(String),
+}
+
+impl Exporter {
+    /// Exports until the process ends. Traces that still wait then are lost.
+    pub(crate) fn start(self, queue: mpsc::Receiver<Finished>) -> Result<(), String> {
+        let failed = |error| format!("cannot start the thread that exports traces: {error}");
+        let connections = self.connections()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(failed)?;
+        let thread = std::thread::Builder::new().name("annulus-otlp".to_owned());
+        thread
+            .spawn(move || runtime.block_on(self.run(&connections, queue)))
+            .map(drop)
+            .map_err(failed)
+    }
+
+    async fn run(self, connections: &Connections, mut queue: mpsc::Receiver<Finished>) {
+        let (mut batch, mut is_failing) = (Vec::new(), false);
+        while let Some(first) = queue.recv().await {
+            if queue.len() < BATCH {
+                tokio::time::sleep(GATHER).await;
+            }
+            batch.push(first);
+            batch.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(BATCH - 1));
+            let sent = self
+                .send(connections, spans::document(&self.resource, &batch).into())
+                .await;
+            match &sent {
+                Ok(()) if is_failing => tracing::info!("traces reach {} again", self.endpoint),
+                Err(why) if !is_failing => tracing::warn!("traces are dropped, because {} {why}", self.endpoint),
+                _ => {}
+            }
+            is_failing = sent.is_err();
+            if is_failing {
+                self.telemetry.count_dropped(batch.len());
+            }
+            batch.clear();
+        }
+    }
+
+    async fn send(&self, connections: &Connections, body: Bytes) -> Result<(), String> {
+        let mut pauses = PAUSES.into_iter();
+        loop {
+            let attempt = tokio::time::timeout(TIMEOUT, self.attempt(connections, body.clone())).await;
+            let late = |_| Err(Refusal::ForNow("does not answer in time".to_owned(), None));
+            match (attempt.unwrap_or_else(late), pauses.next()) {
+                (Ok(()), _) => return Ok(()),
+                (Err(Refusal::ForNow(_, named)), Some(pause)) => {
+                    let pause = named.unwrap_or_default().clamp(pause, LONGEST_PAUSE);
+                    tokio::time::sleep(pause.mul_f64(rand::random_range(1.0..1.5))).await;
+                }
+                (Err(Refusal::ForNow(why, _) | Refusal::ForGood(why)), _) => return Err(why),
+            }
+        }
+    }
+
+    async fn attempt(&self, connections: &Connections, body: Bytes) -> Result<(), Refusal> {
+        let mut request = Request::new(Full::new(body));
+        *request.method_mut() = http::Method::POST;
+        *request.uri_mut() = self.endpoint.traces();
+        *request.headers_mut() = self.headers.clone();
+        let json = HeaderValue::from_static("application/json");
+        request.headers_mut().insert(header::CONTENT_TYPE, json);
+        let agent = HeaderValue::from_static(concat!("annulus/", env!("CARGO_PKG_VERSION")));
+        request.headers_mut().entry(header::USER_AGENT).or_insert(agent);
+        let response = connections.request(request).await.map_err(|error| {
+            let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
+            let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+            let advice = if cause.contains("certificate") {
+                "SSL_CERT_FILE can name its authority"
+            } else {
+                "it must be the collector's port for HTTP, usually 4318"
+            };
+            Refusal::ForNow(format!("cannot be reached: {cause}; {advice}"), None)
+        })?;
+        let (head, body) = response.into_parts();
+        let body = Limited::new(body, MAX_ANSWER_BYTES).collect().await;
+        let answer = body.ok().and_then(|body| serde_json::from_slice(&body.to_bytes()).ok());
+        let answer: Value = answer.unwrap_or_default();
+        let why = format!("answers {}{}", head.status, reason(&answer["message"]));
+        match head.status {
+            status if status.is_success() => check_partial_success(&answer["partialSuccess"]),
+            StatusCode::TOO_MANY_REQUESTS
+            | StatusCode::BAD_GATEWAY
+            | StatusCode::SERVICE_UNAVAILABLE
+            | StatusCode::GATEWAY_TIMEOUT => {
+                let seconds = head
+                    .headers
+                    .get(header::RETRY_AFTER)
+                    .and_then(|text| text.to_str().ok()?.parse().ok());
+                Err(Refusal::ForNow(why, seconds.map(Duration::from_secs)))
+            }
+            _ => Err(Refusal::ForGood(why)),
+        }
+    }
+
+    /// Trusts the system's authorities, or those in `SSL_CERT_FILE`.
+    fn connections(&self) -> Result<Connections, String> {
+        let mut authorities = rustls::RootCertStore::empty();
+        if self.endpoint.has_tls() {
+            let found = rustls_native_certs::load_native_certs();
+            authorities.add_parsable_certificates(found.certs);
+            if authorities.is_empty() {
+                let cause = found
+                    .errors
+                    .first()
+                    .map(|error| format!(" ({error})"))
+                    .unwrap_or_default();
+                return Err(format!(
+                    "--otlp-endpoint has https, but no authority is trusted{cause}; install ca-certificates, or set SSL_CERT_FILE"
+                ));
+            }
+        }
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let tls = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let tls = tls.expect("the default provider has the default versions");
+        let tls = tls.with_root_certificates(authorities).with_no_client_auth();
+        let mut connector = HttpConnector::new();
+        connector.enforce_http(false);
+        Ok(Client::builder(TokioExecutor::new()).build(HttpsConnector::from((connector, tls))))
+    }
+}
+
+/// A collector can answer `200` although it has rejected spans. It does not say which, so the whole batch counts as dropped.
+fn check_partial_success(partial: &Value) -> Result<(), Refusal> {
+    let rejected = &partial["rejectedSpans"];
+    match rejected.as_u64().or_else(|| rejected.as_str()?.parse().ok()) {
+        None | Some(0) => Ok(()),
+        Some(count) => Err(Refusal::ForGood(format!(
+            "has rejected {count} spans{}",
+            reason(&partial["errorMessage"])
+        ))),
+    }
+}
+
+/// The beginning of a collector's message, quoted for the log.
+fn reason(message: &Value) -> String {
+    let shown = message.as_str().map(|text| text.chars().take(200).collect::<String>());
+    shown.map(|text| format!(": {text:?}")).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn rejected_spans_are_a_failure_that_is_not_retried() {
+        let refusal = check_partial_success(&json!({ "rejectedSpans": "4", "errorMessage": "over\nquota" }));
+        assert!(matches!(refusal, Err(Refusal::ForGood(why)) if why == r#"has rejected 4 spans: "over\nquota""#));
+        assert!(check_partial_success(&json!({ "errorMessage": "only a warning" })).is_ok());
+    }
+}

@@ -1,0 +1,213 @@
+//! The answer to `/v1/overview`: what every node reports about itself, and what needs attention.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Serialize, Serializer};
+
+use crate::request::{MemberView, PeerLag, StorageView};
+
+/// The whole cluster at one moment.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Overview {
+    /// The node that sent the answer.
+    pub node: String,
+    /// The cluster's ID. Empty until the cluster has formed.
+    pub cluster: String,
+    /// The ring's epoch.
+    pub epoch: u64,
+    /// The most urgent first. Empty if all is well.
+    pub attention: Vec<Attention>,
+    /// The sum over the nodes that have reported.
+    pub load: LoadView,
+    /// Sorted by name.
+    pub nodes: Vec<NodeOverview>,
+}
+
+/// Something that an operator should know. Backticks mark commands.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Attention {
+    /// How urgent it is.
+    pub severity: Urgency,
+    /// A fixed name for programs, such as `node-down`.
+    pub kind: &'static str,
+    /// The nodes that it is about. May be empty.
+    pub nodes: Vec<String>,
+    /// What is the matter.
+    pub what: String,
+    /// What to do.
+    pub advice: String,
+}
+
+/// How urgent something is. The most urgent sorts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Urgency {
+    /// Requests fail, or data has fewer copies than it should.
+    Critical,
+    /// Somebody should look at it.
+    Warning,
+    /// Nothing is wrong.
+    Note,
+}
+
+/// A member, as the answering node sees it and as it sees itself.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct NodeOverview {
+    /// The same as in `/v1/cluster`.
+    #[serde(flatten)]
+    pub member: MemberView,
+    /// Whether it stores data, or is getting its share.
+    pub in_ring: bool,
+    /// For how long the answering node has not heard it.
+    pub silent_seconds: u64,
+    /// `None` if it has not answered in time, or runs a version without reports.
+    pub report: Option<NodeReport>,
+}
+
+/// What a node says about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct NodeReport {
+    /// Why `/ready` fails.
+    pub not_ready: Option<String>,
+    /// For how long its process has run.
+    pub uptime_seconds: u64,
+    /// Its clients' requests in the last seconds.
+    #[serde(serialize_with = "as_rates")]
+    pub load: Load,
+    /// What it stores.
+    pub storage: StorageView,
+    /// The number of its partitions that are recovering.
+    pub partitions_recovering: usize,
+    /// The first of them.
+    pub recovering: Vec<u32>,
+    /// The other owners whose data differs.
+    pub peers: Vec<PeerLag>,
+    /// The members of the ring that it does not reach.
+    pub unreached: Vec<String>,
+    /// The hints that it keeps.
+    pub hints: Vec<HintsFor>,
+    /// What else its operator should know, and do.
+    pub warnings: Vec<String>,
+}
+
+/// The hints that a node keeps for one owner.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct HintsFor {
+    /// The owner.
+    #[serde(rename = "for")]
+    pub owner: String,
+    /// Their number.
+    pub count: u64,
+    /// Their size.
+    pub bytes: u64,
+}
+
+/// The requests for data that a node has answered in some time.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Load {
+    /// That time.
+    pub window: Duration,
+    /// All requests.
+    pub requests: u64,
+    /// Those that failed through no fault of their client.
+    pub errors: u64,
+    /// A histogram: the upper bound of each bucket in microseconds, ascending, and the number of its requests.
+    pub latencies: Vec<(u64, u64)>,
+}
+
+impl Load {
+    /// The part of this load that came after an earlier reading of the same counters.
+    pub fn since(&self, earlier: &Load) -> Load {
+        let pairs = self.latencies.iter().zip(&earlier.latencies);
+        Load {
+            window: self.window.saturating_sub(earlier.window),
+            requests: self.requests.saturating_sub(earlier.requests),
+            errors: self.errors.saturating_sub(earlier.errors),
+            latencies: pairs.map(|(now, then)| (now.0, now.1.saturating_sub(then.1))).collect(),
+        }
+    }
+}
+
+/// Rates and percentiles.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub struct LoadView {
+    /// All requests.
+    pub requests_per_second: f64,
+    /// Those that failed through no fault of their client.
+    pub errors_per_second: f64,
+    /// The median. `None` without requests.
+    pub p50_ms: Option<f64>,
+    /// The 99th percentile. `None` without requests.
+    pub p99_ms: Option<f64>,
+}
+
+impl LoadView {
+    /// The sum of these loads. Percentiles come from the sum of the histograms, because those of single nodes cannot be combined.
+    pub fn of<'a>(loads: impl IntoIterator<Item = &'a Load>) -> LoadView {
+        let (mut requests, mut errors, mut histogram) = (0.0, 0.0, BTreeMap::new());
+        for load in loads.into_iter().filter(|load| !load.window.is_zero()) {
+            requests += load.requests as f64 / load.window.as_secs_f64();
+            errors += load.errors as f64 / load.window.as_secs_f64();
+            for &(bound, count) in &load.latencies {
+                *histogram.entry(bound).or_default() += count as f64;
+            }
+        }
+        LoadView {
+            requests_per_second: (requests * 10.0).round() / 10.0,
+            errors_per_second: (errors * 10.0).round() / 10.0,
+            p50_ms: percentile_ms(&histogram, 0.5),
+            p99_ms: percentile_ms(&histogram, 0.99),
+        }
+    }
+}
+
+/// Interpolates within a bucket, like Prometheus. For the last bucket, which has no bound, it returns the bound before.
+fn percentile_ms(histogram: &BTreeMap<u64, f64>, share: f64) -> Option<f64> {
+    let mut rank = share * histogram.values().sum::<f64>();
+    let mut lower = 0;
+    for (&upper, &count) in histogram {
+        if count > 0.0 && rank <= count {
+            let width = if upper == u64::MAX { 0 } else { upper - lower };
+            return Some((lower as f64 + width as f64 * rank / count).round() / 1000.0);
+        }
+        (rank, lower) = (rank - count, upper);
+    }
+    None
+}
+
+fn as_rates<S: Serializer>(load: &Load, serializer: S) -> Result<S::Ok, S::Error> {
+    LoadView::of([load]).serialize(serializer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn load(seconds: u64, counts: [u64; 3]) -> Load {
+        Load {
+            window: Duration::from_secs(seconds),
+            requests: counts.iter().sum(),
+            errors: counts[2],
+            latencies: [1000, 3000, u64::MAX].into_iter().zip(counts).collect(),
+        }
+    }
+
+    #[test]
+    fn a_slow_node_with_few_requests_does_not_move_the_median() {
+        let all = LoadView::of([&load(5, [900, 0, 0]), &load(2, [0, 100, 0])]);
+        assert_eq!(all.requests_per_second, 230.0);
+        assert_eq!((all.p50_ms, all.p99_ms), (Some(0.556), Some(2.8)));
+    }
+
+    #[test]
+    fn percentiles_end_at_the_last_bound_and_need_requests() {
+        assert_eq!(LoadView::of([&load(1, [0, 0, 4])]).p50_ms, Some(3.0));
+        assert_eq!(LoadView::of([&load(1, [0; 3]), &load(0, [1; 3])]), LoadView::default());
+    }
+
+    #[test]
+    fn an_earlier_reading_is_subtracted() {
+        assert_eq!(load(7, [5, 3, 1]).since(&load(2, [1, 3, 0])), load(5, [4, 0, 1]));
+    }
+}

@@ -1,0 +1,117 @@
+//! Looks inside: the copies of a key, the state of all nodes, and the flight recorder.
+
+use std::{rc::Rc, sync::Arc, time::Duration};
+
+use annulus_coordinator::{Answer, OwnerCopy, Request, VersionView};
+use annulus_ring::{Bucket, Key};
+use bytes::Bytes;
+use http::{HeaderValue, StatusCode, header, request::Parts};
+use serde_json::{Value, json};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::unexpected;
+use crate::{
+    parameters,
+    problem::{Handled, OVERLOADED, json_bytes},
+    recording,
+    response::{self, Body},
+    state::{Connection, Service},
+};
+
+/// Only the latest versions of an owner are listed. A set has one for each element.
+const MAX_VERSIONS: usize = 1024;
+
+/// `GET /v1/explain/{bucket}/{key}`.
+pub(crate) async fn key<S: Service>(connection: &Rc<Connection<S>>, bucket: Bucket, key: Key, head: Parts) -> Handled {
+    parameters::none(head.uri.query())?;
+    let request = Request::ExplainKey(bucket.clone(), key.clone());
+    let Answer::Explanation(explanation) = connection.ask(request).await? else {
+        return Err(unexpected());
+    };
+    let document = json!({
+        "bucket": bucket.as_str(),
+        "key": json_bytes(key.as_bytes()),
+        "partition": explanation.partition,
+        "conflicts": explanation.conflicts,
+        "owners": explanation.owners.iter().map(owner).collect::<Value>(),
+        "hints": explanation.hints,
+        "siblings": explanation.siblings,
+        "summary": explanation.summary,
+    });
+    Ok(response::json(StatusCode::OK, &document))
+}
+
+fn owner(copy: &OwnerCopy) -> Value {
+    let (omitted, versions) = copy.versions.split_at(copy.versions.len().saturating_sub(MAX_VERSIONS));
+    let mut owner = json!({
+        "node": copy.node,
+        "region": copy.region,
+        "state": copy.state,
+        "versions": versions.iter().map(version).collect::<Value>(),
+        "missing": copy.missing,
+    });
+    if !omitted.is_empty() {
+        owner["versions_omitted"] = omitted.len().into();
+    }
+    owner
+}
+
+fn version(version: &VersionView) -> Value {
+    json!({
+        "id": version.id,
+        "modified": response::time(version.modified_ms),
+        "bytes": version.bytes,
+        "written_by": version.written_by,
+        "expires": version.expires_ms.map(response::time),
+        "state": version.state,
+    })
+}
+
+/// `GET /v1/overview`.
+pub(crate) async fn overview<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
+    parameters::none(head.uri.query())?;
+    match connection.ask(Request::Overview).await? {
+        Answer::Overview(overview) => Ok(response::json(StatusCode::OK, &overview)),
+        _ => Err(unexpected()),
+    }
+}
+
+/// `GET /v1/recording`.
+pub(crate) async fn recording<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
+    parameters::none(head.uri.query())?;
+    let busy = |_| {
+        OVERLOADED
+            .because("other recordings are being sent; try again")
+            .retry_after(Duration::from_secs(1))
+    };
+    let permit = Arc::clone(&connection.server.telemetry.recordings)
+        .try_acquire_owned()
+        .map_err(busy)?;
+    let Answer::Recording(recording) = connection.ask(Request::Recording).await? else {
+        return Err(unexpected());
+    };
+    // This takes a tenth of a second, and the node may run on this thread.
+    let lines = tokio::task::spawn_blocking(move || {
+        Bytes::from_owner(Lines {
+            lines: recording::json_lines(&recording),
+            _permit: permit,
+        })
+    })
+    .await;
+    let mut response = response::new(StatusCode::OK, Body::full(lines.map_err(|_| unexpected())?));
+    let content_type = HeaderValue::from_static("application/x-ndjson");
+    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
+    Ok(response)
+}
+
+/// A recording, which counts as being sent until its memory is freed.
+struct Lines {
+    lines: Vec<u8>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Lines {
+    fn as_ref(&self) -> &[u8] {
+        &self.lines
+    }
+}

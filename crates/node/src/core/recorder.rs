@@ -1,0 +1,203 @@
+//! The flight recorder: the node's last events and log lines. Events have no keys or values. All explanations of requests are made from them.
+//!
+//! A request that asks for its explanation is *followed*: its events are also copied to a trail of its own. A request that turns out to be
+//! slow is *recalled*: its trail is picked from the recorded events afterwards. So other requests pay only for the recording.
+
+mod labels;
+mod trail;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use annulus_causality::Instant;
+use annulus_coordinator::{EventKind, RecordedEvent, Recording, Reply, Timeline};
+use annulus_protocol::Message;
+use annulus_ring::NodeId;
+
+use self::trail::{Forwarded, Trails};
+use crate::core::Core;
+use crate::io::Input;
+use crate::request::task::{Requester, TaskId};
+
+/// The number of log lines that are kept.
+const LOG_LINES: usize = 1000;
+
+/// Each recall reads all events since its request arrived, and slow requests come in crowds.
+const RECALLS_PER_SECOND: u32 = 10;
+
+/// The label of a task that forwards its request.
+pub(crate) const FORWARD: &str = "forward";
+
+#[derive(Debug)]
+pub(crate) struct Recorder {
+    events: VecDeque<RecordedEvent>,
+    limit: usize,
+    log_lines: VecDeque<(Instant, String)>,
+    followed: Trails,
+    /// The timeline in the last answer to a forwarded request. The reply to its client comes next.
+    forwarded: Option<Forwarded>,
+    /// How many recalls are left until when.
+    recalls: (u32, Instant),
+}
+
+impl Recorder {
+    pub(crate) fn with_bytes(bytes: usize) -> Recorder {
+        Recorder {
+            events: VecDeque::new(),
+            limit: (bytes / size_of::<RecordedEvent>()).max(1),
+            log_lines: VecDeque::new(),
+            followed: Trails::default(),
+            forwarded: None,
+            recalls: (0, Instant::ZERO),
+        }
+    }
+
+    fn push(&mut self, event: RecordedEvent) {
+        if self.events.len() == self.events.capacity() {
+            self.make_room();
+        }
+        self.events.push_back(event);
+        if !self.followed.is_empty() {
+            self.followed.offer(&event);
+        }
+    }
+
+    fn make_room(&mut self) {
+        let length = self.events.len();
+        if length >= self.limit {
+            self.events.pop_front();
+        } else {
+            self.events.reserve_exact(length.max(256).min(self.limit - length));
+        }
+    }
+
+    pub(crate) fn note(&mut self, at: Instant, text: &str) {
+        if self.log_lines.len() == LOG_LINES {
+            self.log_lines.pop_front();
+        }
+        self.log_lines.push_back((at, text.to_owned()));
+    }
+
+    /// Keeps the events of this request until [`Core::record_reply`].
+    pub(crate) fn follow(&mut self, requester: Requester) {
+        self.followed.follow(requester.number());
+    }
+
+    /// Whether the task works for a request that is followed.
+    pub(crate) fn is_following(&self, task: TaskId) -> bool {
+        self.followed.has_task(task)
+    }
+
+    /// The number of requests that are followed.
+    pub(crate) fn followed(&self) -> usize {
+        self.followed.len()
+    }
+
+    pub(crate) fn on_timeline(&mut self, task: TaskId, from: NodeId, timeline: Timeline) {
+        self.forwarded = Some(Forwarded { task, from, timeline });
+    }
+
+    fn recall(&mut self, number: u64, since: Instant, now: Instant) -> Option<Vec<RecordedEvent>> {
+        if self.recalls.1 <= now {
+            self.recalls = (RECALLS_PER_SECOND, now + Duration::from_secs(1));
+        }
+        self.recalls.0 = self.recalls.0.checked_sub(1)?;
+        let mut trails = Trails::default();
+        trails.follow(number);
+        let first = self.events.partition_point(|event| event.at < since);
+        self.events.range(first..).for_each(|event| trails.offer(event));
+        trails.take(number)
+    }
+}
+
+impl Core {
+    pub(crate) fn record(&mut self, kind: EventKind, what: &'static str, number: u64, other: u64) {
+        self.recorder.push(RecordedEvent {
+            at: self.now.monotonic,
+            kind,
+            what,
+            number,
+            other,
+        });
+    }
+
+    pub(crate) fn record_input(&mut self, input: &Input) {
+        match input {
+            Input::Client { id, request } => {
+                let number = Requester::Client(*id, self.now.monotonic).number();
+                self.record(EventKind::Request, labels::of_request(request), number, 0);
+            }
+            Input::Message { from, message } => self.record_message(EventKind::Received, *from, message),
+            Input::LinkUp { hello } => self.record(EventKind::Link, "up", 0, hello.record.id().0),
+            Input::Accepted { hello } => self.record(EventKind::Link, "accepted", 0, hello.record.id().0),
+            Input::LinkDown { peer } => self.record(EventKind::Link, "down", 0, peer.0),
+            Input::LinkFull { peer, .. } => self.record(EventKind::Link, "full", 0, peer.0),
+            Input::Synced { batch } => self.record(EventKind::Sync, "done", *batch, 0),
+            // If these change anything, the node logs it.
+            Input::Heartbeat { .. }
+            | Input::Unreached { .. }
+            | Input::Namesake { .. }
+            | Input::StorageFailed { .. }
+            | Input::FreeSpace { .. }
+            | Input::Measured(_) => {}
+        }
+    }
+
+    pub(crate) fn record_message(&mut self, kind: EventKind, peer: NodeId, message: &Message) {
+        if let Some((what, number)) = labels::of_message(message) {
+            self.record(kind, what, number, peer.0);
+        }
+    }
+
+    /// Returns the timeline of a request that was followed, or was slow.
+    pub(crate) fn record_reply(&mut self, requester: Requester, reply: &Reply) -> Option<Timeline> {
+        let (number, now) = (requester.number(), self.now.monotonic);
+        let since = requester.since()?;
+        let followed = self.recorder.followed.take(number);
+        self.record(EventKind::Reply, labels::of_reply(reply), number, 0);
+        let trail = followed.or_else(|| {
+            let is_slow =
+                now.saturating_duration_since(since) >= self.settings.slow_request? && labels::is_about_data(reply);
+            is_slow.then(|| self.recorder.recall(number, since, now))?
+        })?;
+        let forwarded = self.recorder.forwarded.take();
+        let name_of = |node| self.name_of(node);
+        Some(trail::timeline(&trail, since..now, forwarded, self.me, &name_of))
+    }
+
+    pub(crate) fn recording(&self) -> Recording {
+        let members = self.membership.members().into_iter();
+        let names = members.map(|member| (member.record.id().0, member.record.member.name.to_string()));
+        let (older, newer) = self.recorder.events.as_slices();
+        Recording {
+            node: self.settings.name.to_string(),
+            taken: self.now.monotonic,
+            taken_wall_ms: self.now.wall_millis,
+            events: [older, newer].concat(),
+            log_lines: self.recorder.log_lines.iter().cloned().collect(),
+            names: names.collect::<BTreeMap<_, _>>(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_events_make_room() {
+        let mut recorder = Recorder::with_bytes(1000 * size_of::<RecordedEvent>());
+        for number in 0..2500 {
+            recorder.push(RecordedEvent {
+                at: Instant::from_nanos(number),
+                kind: EventKind::Sync,
+                what: "done",
+                number,
+                other: 0,
+            });
+        }
+        let numbers = recorder.events.iter().map(|event| event.number);
+        assert!(numbers.eq(1500..2500));
+        assert_eq!(recorder.events.capacity(), 1000);
+    }
+}

@@ -1,0 +1,87 @@
+//! Encodings of explanations: the questions about a key or a node, their answers, and the timeline of a forwarded request.
+
+use std::borrow::Cow;
+
+use annulus_causality::{DecodeError, Reader, put_bytes};
+use annulus_coordinator::{HintsFor, Load, Micros, NodeReport, PeerLag, Step, StorageView, Timeline};
+
+use super::value::{Wire, wire_enum, wire_struct};
+use crate::inspect::{Finding, KeyFinding, Outline, Question, VersionOutline};
+
+wire_enum!(Question { 0 => Key(at), 1 => Node });
+wire_enum!(Finding { 0 => Key(finding), 1 => Node(report) });
+wire_struct!(KeyFinding {
+    copy,
+    hinted,
+    hinted_for
+});
+wire_struct!(Outline { versions, context });
+wire_struct!(VersionOutline {
+    dot,
+    modified,
+    expires,
+    bytes,
+    content_hash
+});
+
+wire_struct!(NodeReport {
+    not_ready,
+    uptime_seconds,
+    load,
+    storage,
+    partitions_recovering,
+    recovering,
+    peers,
+    unreached,
+    hints,
+    warnings
+});
+wire_struct!(Load {
+    window,
+    requests,
+    errors,
+    latencies
+});
+wire_struct!(StorageView {
+    keys,
+    bytes,
+    free_bytes,
+    min_free_bytes,
+    is_full
+});
+wire_struct!(PeerLag {
+    name,
+    behind,
+    ahead,
+    partitions
+});
+wire_struct!(HintsFor { owner, count, bytes });
+
+wire_struct!(Timeline { took, steps });
+wire_struct!(Step {
+    name,
+    detail,
+    start,
+    took,
+    depth
+});
+
+impl Wire for Micros {
+    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
+        self.0.put(out, protocol);
+    }
+
+    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
+        u32::read(reader, what, protocol).map(Micros)
+    }
+}
+
+impl Wire for Cow<'static, str> {
+    fn put(&self, out: &mut Vec<u8>, _: u16) {
+        put_bytes(out, self.as_bytes());
+    }
+
+    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+        reader.string(what).map(Cow::Owned)
+    }
+}

@@ -1,0 +1,126 @@
+//! Samples and strategies of the messages that explain keys, nodes and requests.
+
+use std::time::Duration;
+
+use annulus_causality::{Actor, Dot, Timestamp};
+use annulus_coordinator::{HintsFor, Load, Micros, NodeReport, PeerLag, Step, StorageView, Timeline};
+use annulus_protocol::{Finding, KeyFinding, Message, Outline, Question, Refusal, VersionOutline, WireKey};
+use annulus_ring::{Bucket, Key, NodeId, Placement};
+use proptest::prelude::*;
+
+use crate::strategies::{bucket, key, number, text};
+
+pub(crate) fn timeline(number: u32, text: &str) -> Box<Timeline> {
+    let step = Step {
+        name: "sync".into(),
+        detail: text.to_owned().into(),
+        start: Micros(number / 2),
+        took: Micros(number / 3),
+        depth: 1,
+    };
+    Box::new(Timeline {
+        took: Micros(number),
+        steps: vec![step],
+    })
+}
+
+fn question(bucket: Bucket, key: Key) -> Question {
+    Question::Key(WireKey {
+        placement: Placement::anywhere(3),
+        dot_bits: 10,
+        bucket,
+        key,
+    })
+}
+
+fn about_key(number: u64) -> Finding {
+    let dot = Dot::new(
+        Actor {
+            node: 7,
+            incarnation: number,
+        },
+        3,
+    );
+    let version = VersionOutline {
+        dot,
+        modified: Timestamp::default(),
+        expires: Some(number),
+        bytes: 5,
+        content_hash: number.into(),
+    };
+    let hinted = Outline {
+        versions: vec![version],
+        context: [dot].into_iter().collect(),
+    };
+    let copy = if number.is_multiple_of(2) {
+        Ok(hinted.clone())
+    } else {
+        Err(Refusal::Recovering)
+    };
+    Finding::Key(Box::new(KeyFinding {
+        copy,
+        hinted,
+        hinted_for: vec![NodeId(number)],
+    }))
+}
+
+fn about_node(number: u64, text: &str) -> Finding {
+    Finding::Node(Box::new(NodeReport {
+        not_ready: Some(text.to_owned()),
+        uptime_seconds: number,
+        load: Load {
+            window: Duration::from_secs(5),
+            requests: number,
+            errors: 1,
+            latencies: vec![(250, number), (u64::MAX, 0)],
+        },
+        storage: StorageView {
+            keys: Some(number),
+            bytes: 2,
+            free_bytes: 3,
+            min_free_bytes: 4,
+            is_full: true,
+        },
+        partitions_recovering: 1,
+        recovering: vec![17],
+        peers: vec![PeerLag {
+            name: "n2".to_owned(),
+            behind: number,
+            ahead: 1,
+            partitions: 2,
+        }],
+        unreached: vec!["n3".to_owned()],
+        hints: vec![HintsFor {
+            owner: "n3".to_owned(),
+            count: 1,
+            bytes: number,
+        }],
+        warnings: vec![text.to_owned()],
+    }))
+}
+
+pub(crate) fn samples() -> [Message; 2] {
+    let question = question(Bucket::parse("b").unwrap(), Key::parse("k").unwrap());
+    [
+        Message::Inspect { request: 5, question },
+        Message::Inspected {
+            request: 5,
+            finding: about_node(9, "why"),
+        },
+    ]
+}
+
+pub(crate) fn message() -> impl Strategy<Value = Message> {
+    let question = prop_oneof![
+        Just(Question::Node),
+        (bucket(), key()).prop_map(|(bucket, key)| question(bucket, key))
+    ];
+    let finding = prop_oneof![
+        number().prop_map(about_key),
+        (number(), text()).prop_map(|(number, text)| about_node(number, &text)),
+    ];
+    prop_oneof![
+        (number(), question).prop_map(|(request, question)| Message::Inspect { request, question }),
+        (number(), finding).prop_map(|(request, finding)| Message::Inspected { request, finding }),
+    ]
+}
