@@ -30,6 +30,21 @@ from ._errors import (
     TokenTooOldError,
     UnauthenticatedError,
 )
+from ._inspect import (
+    Attention,
+    Explanation,
+    Hint,
+    HintsFor,
+    Load,
+    NodeOverview,
+    NodeReport,
+    Overview,
+    OwnerCopy,
+    PeerLag,
+    Storage,
+    StoredVersion,
+)
+from ._tracing import Step, Timing, explaining
 from ._values import Entry, Version
 
 __version__ = "0.1.0"
@@ -44,6 +59,7 @@ __all__ = [
     "AsyncCounterBucket",
     "AsyncMapBucket",
     "AsyncSetBucket",
+    "Attention",
     "BatchError",
     "Bucket",
     "Change",
@@ -52,13 +68,27 @@ __all__ = [
     "ConditionFailedError",
     "CounterBucket",
     "Entry",
+    "Explanation",
     "ForbiddenError",
+    "Hint",
+    "HintsFor",
+    "Load",
     "MapBucket",
+    "NodeOverview",
+    "NodeReport",
     "OutcomeUnknownError",
+    "Overview",
+    "OwnerCopy",
+    "PeerLag",
     "Right",
     "SetBucket",
     "SiblingsError",
+    "Step",
+    "Storage",
+    "StoredVersion",
+    "Timing",
     "TokenTooOldError",
     "UnauthenticatedError",
     "Version",
+    "explaining",
 ]

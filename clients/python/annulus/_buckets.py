@@ -35,8 +35,10 @@ from ._errors import (
     error_for,
 )
 from ._http import Response
+from ._inspect import Explanation, Overview, explanation_of, overview_of
 from ._methods import method
 from ._options import Duration, PutOptions, ReadOptions, Settings, UpdateOptions, WriteOptions, json_members
+from ._tracing import Trace
 from ._values import META, Entry, Key, Merge, Version, encode, time_text
 
 if TYPE_CHECKING:
@@ -57,8 +59,15 @@ class Session:
 class BaseClient:
     """What the sync and the async client have in common."""
 
-    def __init__(self, urls: str | Iterable[str], timeout: Duration, discover: bool, credentials: Credentials) -> None:
-        self._cluster = Cluster(urls, timeout, discover, credentials=credentials)
+    def __init__(
+        self,
+        urls: str | Iterable[str],
+        timeout: Duration,
+        discover: bool,
+        credentials: Credentials,
+        trace: Trace | None,
+    ) -> None:
+        self._cluster = Cluster(urls, timeout, discover, credentials=credentials, trace=trace)
         self._session: Session | None = None
 
     def __repr__(self) -> str:
@@ -88,6 +97,18 @@ class BaseClient:
         `round_trip_ms` says how far away the region is from that node.
         """
         return self._list("regions", "/v1/regions")
+
+    @method
+    def overview(self) -> Plan[Overview]:
+        """Returns what all nodes report about themselves, and what needs attention. Needs the right to monitor."""
+        response = yield from self._cluster.send(Request("overview", "GET", "/v1/overview"), self._cluster.end())
+        return overview_of(response.json())
+
+    @method
+    def recording(self) -> Plan[str]:
+        """Returns the last events of the node that answers, as JSON lines. Only for administrators."""
+        response = yield from self._cluster.send(Request("recording", "GET", "/v1/recording"), self._cluster.end())
+        return response.text
 
     @method
     def consumers(self) -> Plan[list[dict[str, Any]]]:
@@ -135,6 +156,14 @@ class BaseBucket:
             "DELETE", key, *self._parameters(options), condition_headers(context, if_match)
         )
         return response.headers["annulus-context"]
+
+    @method
+    def explain(self, key: Key, *, timeout: Duration | None = None) -> Plan[Explanation]:
+        """Compares all copies of a key, whether it has a value or not. Unlike a read, this repairs nothing."""
+        path = self._path("/v1/explain", key)
+        request = Request(f"explain {self._full(key)}", "GET", path)
+        members = (yield from self._cluster.send(request, self._cluster.end(timeout))).json()
+        return explanation_of(members, text_or_bytes(members["key"]))
 
     @method
     def declare(self, **settings: Unpack[Settings]) -> Plan[None]:
@@ -218,10 +247,7 @@ class BaseBucket:
         is_idempotent: bool = False,
     ) -> Plan[Response]:
         """Sends a request about a key, as part of the session if there is one."""
-        check_key(key)
-        # Proxies may resolve the segments "." and "..", like a browser.
-        segments = quote(key, safe="/").split("/")
-        path = "/".join(s.replace(".", "%2E") if s in (".", "..") else s for s in ["/v1/kv", self.name, *segments])
+        path = self._path("/v1/kv", key)
         headers = dict(headers or {})
         session = self._client._session
         if session:
@@ -273,7 +299,8 @@ class BaseBucket:
                         errors.pop(key, None)
                         continue
                     outcome = None if operation == "get" else outcome_of(result["problem"], status)
-                    errors[key] = error_for(f"{operation} {self._full(key)}", result["problem"], status, outcome)
+                    name = f"{operation} {self._full(key)}"
+                    errors[key] = error_for(name, result["problem"], status, outcome, request_id=reply.request_id)
                     if status in TRANSIENT and outcome != "unknown":
                         again[key] = lines[key]
             lines = again
@@ -296,6 +323,12 @@ class BaseBucket:
     def _convert(self, value: Any) -> Any:
         """Makes what `get` returns out of the JSON value of a key."""
         return value
+
+    def _path(self, route: str, key: Key) -> str:
+        check_key(key)
+        # Proxies may resolve the segments "." and "..", like a browser.
+        segments = quote(key, safe="/").split("/")
+        return "/".join(s.replace(".", "%2E") if s in (".", "..") else s for s in [route, self.name, *segments])
 
     def _full(self, key: Key) -> str:
         """The bucket and key, for messages."""
@@ -418,7 +451,8 @@ class Values(BaseBucket):
             if conflict and self._cluster.now() + took / ATTEMPT_SHARE >= end:
                 reason = "others changed the key again and again, until no time was left"
                 problem = {**conflict.problem, "title": reason, "detail": ""}
-                raise error_for(f"update {self._full(key)}", problem, conflict.status, outcome) from conflict
+                name = f"update {self._full(key)}"
+                raise error_for(name, problem, conflict.status, outcome, request_id=conflict.request_id) from conflict
 
         reading = {name: value for name, value in params.items() if name in ("r", "sloppy")}
         writing = {name: value for name, value in params.items() if name != "r"}

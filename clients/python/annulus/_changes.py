@@ -257,10 +257,11 @@ class Feed:
         request = Request(self._name, "GET", f"/v1/changes/{self._bucket.name}", params=params, wait=wait or None)
 
         def page() -> Plan[list[Any]]:
-            events = [json.loads(line) for line in (yield from self._send(request)).content.splitlines()]
+            response = yield from self._send(request)
+            events = [json.loads(line) for line in response.content.splitlines()]
             problem = next((event["error"] for event in events if "error" in event), None)
             if problem is not None:
-                raise error_for(self._name, problem, problem.get("status"), None)
+                raise error_for(self._name, problem, problem.get("status"), None, request_id=response.request_id)
             return events
 
         return (yield from self._renewing(page))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import copy
 import os
 import threading
@@ -27,6 +28,7 @@ from ._http import TransportError
 from ._methods import Awaiting, Blocking
 from ._options import Duration, ReadOptions, check_names
 from ._pool import Pool, PoolClosedError, Ticket
+from ._tracing import Trace
 from ._values import Key, Merge
 
 if TYPE_CHECKING:
@@ -47,6 +49,9 @@ class Client(Accounts, Blocking):
     `cert` is the path of an administrator's key and certificate, such as `admin.pem`. Without `verify`, the client
     trusts the authority in that file, or else those of the system. What is not set comes from `ANNULUS_AUTHORITY`, and
     unless a token or `cert` is set, from `ANNULUS_TOKEN`, `ANNULUS_TOKEN_FILE` and `ANNULUS_CERTIFICATE`.
+
+    `trace` makes requests part of a distributed trace. The client calls it for each request with an empty dictionary,
+    and sends the `traceparent` and `tracestate` that it puts there. `opentelemetry.propagate.inject` does that.
     """
 
     def __init__(
@@ -59,8 +64,9 @@ class Client(Accounts, Blocking):
         token_file: File | None = None,
         verify: Verify = True,
         cert: Cert | None = None,
+        trace: Trace | None = None,
     ) -> None:
-        super().__init__(urls, timeout, discover, Credentials(token, token_file, verify, cert))
+        super().__init__(urls, timeout, discover, Credentials(token, token_file, verify, cert), trace)
         self._pool = Pool()
         self._lock: contextlib.AbstractContextManager[Any] = contextlib.nullcontext()
 
@@ -154,7 +160,9 @@ def carry_out_together(plans: Sequence[Plan[Any]], pool: Pool) -> list[Any]:
                 return  # Another thread was faster.
             results[number] = carry_out(plan, pool)
 
-    threads = [threading.Thread(target=work, daemon=True) for _ in range(min(MAX_TOGETHER, len(plans)) - 1)]
+    # The caller's context has its trace, and says whether requests are explained.
+    contexts = [contextvars.copy_context() for _ in range(min(MAX_TOGETHER, len(plans)) - 1)]
+    threads = [threading.Thread(target=context.run, args=(work,), daemon=True) for context in contexts]
     try:
         with contextlib.suppress(RuntimeError):  # At the end of the program, no thread can be started.
             for thread in threads:
@@ -197,8 +205,9 @@ class AsyncClient(Accounts, Awaiting):
         token_file: File | None = None,
         verify: Verify = True,
         cert: Cert | None = None,
+        trace: Trace | None = None,
     ) -> None:
-        super().__init__(urls, timeout, discover, Credentials(token, token_file, verify, cert))
+        super().__init__(urls, timeout, discover, Credentials(token, token_file, verify, cert), trace)
         self._pools = Pools()
 
     def bucket(self, name: str, merge: Merge | None = None) -> AsyncBucket:

@@ -13,7 +13,7 @@ import re
 import ssl
 import time
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from typing import Any, TypeVar
 from urllib.parse import urlencode, urlsplit
@@ -24,6 +24,7 @@ from ._http import HandshakeError, Response, TransportError
 from ._options import Duration, seconds
 from ._owners import Owners
 from ._route import origin_of, parse_origin
+from ._tracing import Trace, is_explaining, report, trace_headers
 
 T = TypeVar("T")
 
@@ -206,6 +207,7 @@ class Cluster:
         discover: bool,
         now: Callable[[], float] = time.monotonic,
         credentials: Credentials | None = None,
+        trace: Trace | None = None,
     ) -> None:
         self.credentials = credentials or Credentials()
         self.nodes = Nodes(urls, now, "https" if self.credentials.wants_tls else "http")
@@ -215,6 +217,7 @@ class Cluster:
         self._owners = Owners()
         self._timeout = seconds(timeout)
         self._discover = discover
+        self._trace = trace
         self._learn_at = now()
         self.lacks_expires_until = 0.0
         """Until when not to send the parameter `expires`, because a node of the first version has refused it."""
@@ -225,10 +228,15 @@ class Cluster:
 
     def send(self, request: Request, end: float) -> Plan[Response]:
         """Sends a request until it succeeds. That a key has no value is a success, too."""
+        if self._trace:
+            request = replace(request, headers={**request.headers, **trace_headers(self._trace)})
+        if is_explained := is_explaining():
+            request = replace(request, params={**request.params, "explain": "true"})
         attempt_limit = request.wait + WAIT_MARGIN if request.wait else (end - self.now()) * ATTEMPT_SHARE
         outcome: Outcome | None = "none" if request.is_write else None
         problem: Mapping[str, Any] = {"title": "no time was left to send the request"}
         status: int | None = None
+        request_id: str | None = None
         source = "no node"
         tried: list[str] = []
         refusing: set[str] = set()  # The nodes whose TLS handshake has failed.
@@ -259,6 +267,8 @@ class Cluster:
             reply: Reply = yield attempt
             if isinstance(reply, Response):
                 self.nodes.answered(node)
+                if is_explained:
+                    report(request.operation, node, reply)
                 # A 404 for an unknown path or bucket has no context.
                 missing_key = reply.status == 404 and "annulus-context" in reply.headers
                 if reply.is_success or reply.status == 300 or missing_key:
@@ -271,6 +281,7 @@ class Cluster:
             place = f"{node} through the proxy {reply.proxy}" if reply.proxy else node
             if latest_status or not status:  # An answer says more than a failure to connect to another node.
                 problem, status, source = latest, latest_status, place
+                request_id = reply.request_id if isinstance(reply, Response) else None
             if outcome and outcome_of(latest, latest_status) == "unknown":
                 outcome = "unknown"
             if latest_status == 401 and self.credentials.is_anonymous:
@@ -301,7 +312,7 @@ class Cluster:
             log.warning("%s: %s (%s). The client tries again", request.operation, reason, place)
             asked_pause = max(asked_pause, retry_after(reply))
         where = f"{f'status {status} from ' if status else ''}{source}, attempts: {attempts}"
-        raise error_for(request.operation, problem, status, outcome, where)
+        raise error_for(request.operation, problem, status, outcome, where, request_id=request_id)
 
     def _attempt(self, request: Request, node: str, limit: float, connect_timeout: float) -> Attempt:
         params = dict(request.params)

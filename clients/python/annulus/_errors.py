@@ -29,6 +29,8 @@ class AnnulusError(Exception):
     """What happened in this case, for people."""
     status: int | None = None
     """The HTTP status, if a node answered."""
+    request_id: str | None = None
+    """The ID of the failed request in the node's logs, if a node answered."""
     outcome: Outcome | None = None
     """What became of a write. `"none"`: nothing was written, and nothing will be. `"unknown"`: the write may have
     taken effect, or may still do so. `None` for a read."""
@@ -89,7 +91,13 @@ class BatchError(AnnulusError):
 
 
 def error_for(
-    operation: str, problem: Mapping[str, Any], status: int | None, outcome: Outcome | None, where: str = ""
+    operation: str,
+    problem: Mapping[str, Any],
+    status: int | None,
+    outcome: Outcome | None,
+    where: str = "",
+    *,
+    request_id: str | None = None,
 ) -> AnnulusError:
     """Creates the exception for a problem document, or for a similar description of a request without an answer."""
     cls = AnnulusError
@@ -108,4 +116,5 @@ def error_for(
     error = cls(f"{operation} failed: {reason}{where and f' ({where})'}.{CONSEQUENCES[outcome]}")
     error.type, error.title, error.detail = problem.get("type"), title, detail
     error.status, error.outcome, error.problem = status, outcome, problem
+    error.request_id = request_id
     return error

@@ -54,6 +54,10 @@ class Response:
         return 200 <= self.status < 300
 
     @property
+    def request_id(self) -> str | None:
+        return self.headers.get("x-request-id")
+
+    @property
     def text(self) -> str:
         return self.content.decode(errors="replace")
 

@@ -1,0 +1,224 @@
+"""Looks inside a cluster: the copies of a key, and the state of all nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
+from datetime import datetime
+from typing import Any, Literal, TypeVar
+
+from ._values import Key, parse_time
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class StoredVersion:
+    """A version without its value."""
+
+    id: str
+    """The same at all owners that have this version."""
+    modified: datetime
+    bytes: int
+    """The length of its value."""
+    written_by: str
+    """The node through which it was written."""
+    expires: datetime | None
+    state: Literal["live", "replaced", "expired"]
+
+
+@dataclass(frozen=True)
+class OwnerCopy:
+    """What one owner has of a key."""
+
+    node: str
+    region: str
+    state: Literal["current", "behind", "recovering", "unreachable"]
+    versions: list[StoredVersion]
+    """The latest last."""
+    missing: int
+    """How many writes it lacks, at least."""
+    versions_omitted: int = 0
+    """How many older versions are not listed."""
+
+
+@dataclass(frozen=True)
+class Hint:
+    """The node `at` keeps writes of a key for an `owner`."""
+
+    at: str
+    owner: str
+
+
+@dataclass(frozen=True)
+class Explanation:
+    """All copies of a key, compared with each other."""
+
+    bucket: str
+    key: Key
+    partition: int
+    conflicts: Literal["siblings", "lww", "counter", "set", "map"]
+    owners: list[OwnerCopy]
+    """In the order of the preference list."""
+    hints: list[Hint]
+    siblings: int
+    """How many values a reader would get from all copies and hints together."""
+    summary: str
+    """All this in plain sentences, and what happens next."""
+
+
+@dataclass(frozen=True)
+class Attention:
+    """Something that an operator should know."""
+
+    severity: Literal["critical", "warning", "note"]
+    kind: str
+    """A fixed name, such as `node-down`."""
+    nodes: list[str]
+    """The nodes that it is about."""
+    what: str
+    advice: str
+
+
+@dataclass(frozen=True)
+class Load:
+    """The requests for data in the last five seconds. Without requests, the latencies are `None`."""
+
+    requests_per_second: float
+    errors_per_second: float
+    """Requests that failed through no fault of their client."""
+    p50_ms: float | None
+    p99_ms: float | None
+
+
+@dataclass(frozen=True)
+class Storage:
+    """What a node stores, and the free space on its disk."""
+
+    keys: int | None
+    """Includes deleted and expired keys that are not removed yet. `None` if the engine cannot tell."""
+    bytes: int
+    free_bytes: int
+    min_free_bytes: int
+    """With less free space, the node stores no new values."""
+    is_full: bool
+
+
+@dataclass(frozen=True)
+class PeerLag:
+    """How a node's data differs from that of another owner, the peer."""
+
+    name: str
+    behind: int
+    """Writes that the node has and the peer lacks."""
+    ahead: int
+    """Writes that the peer has and the node lacks."""
+    partitions: int
+    """The number of partitions that differ."""
+
+
+@dataclass(frozen=True)
+class HintsFor:
+    """The hints that a node keeps for one owner."""
+
+    owner: str
+    count: int
+    bytes: int
+
+
+@dataclass(frozen=True)
+class NodeReport:
+    """What a node says about itself."""
+
+    not_ready: str | None
+    """Why it is not ready."""
+    uptime_seconds: int
+    load: Load
+    storage: Storage
+    partitions_recovering: int
+    recovering: list[int]
+    """The first 256 of the partitions that are recovering."""
+    peers: list[PeerLag]
+    """The other owners whose data differs."""
+    unreached: list[str]
+    """The members of the ring that it does not reach."""
+    hints: list[HintsFor]
+    warnings: list[str]
+
+
+@dataclass(frozen=True)
+class NodeOverview:
+    """A member, as the answering node sees it and as it sees itself."""
+
+    name: str
+    state: Literal["alive", "suspect", "down"]
+    http: str
+    peer: str
+    region: str
+    zone: str
+    capacity: float
+    votes: bool
+    """Whether it is one of the nodes of which a majority must agree to each change of the ring."""
+    version: str
+    in_ring: bool
+    """Whether it stores data, or is getting its share."""
+    silent_seconds: int
+    """For how long the answering node has not heard it."""
+    report: NodeReport | None
+    """`None` if it has not answered in time, or runs a version without reports."""
+    problem: str | None = None
+    """Why it and the answering node do not reach each other."""
+
+
+@dataclass(frozen=True)
+class Overview:
+    """The whole cluster at one moment."""
+
+    node: str
+    """The node that answered."""
+    cluster: str
+    epoch: int
+    attention: list[Attention]
+    """The most urgent first. Empty if all is well."""
+    load: Load
+    """The sum over the nodes that have reported."""
+    nodes: list[NodeOverview]
+    """Sorted by name."""
+
+
+def build(cls: type[T], members: Mapping[str, Any], **converted: Any) -> T:
+    """Makes a dataclass of a JSON object. Ignores members that later versions of the nodes add."""
+    names = {field.name for field in fields(cls)}  # type: ignore[arg-type]
+    return cls(**{name: value for name, value in members.items() if name in names} | converted)
+
+
+def explanation_of(members: Mapping[str, Any], key: Key) -> Explanation:
+    owners = [build(OwnerCopy, one, versions=list(map(version_of, one["versions"]))) for one in members["owners"]]
+    hints = [Hint(hint["at"], hint["for"]) for hint in members["hints"]]
+    return build(Explanation, members, key=key, owners=owners, hints=hints)
+
+
+def version_of(members: Mapping[str, Any]) -> StoredVersion:
+    modified, expires = parse_time(members["modified"]), parse_time(members["expires"])
+    return build(StoredVersion, members, modified=modified, expires=expires)
+
+
+def overview_of(members: Mapping[str, Any]) -> Overview:
+    return build(
+        Overview,
+        members,
+        attention=[build(Attention, item) for item in members["attention"]],
+        load=build(Load, members["load"]),
+        nodes=[build(NodeOverview, one, report=one["report"] and report_of(one["report"])) for one in members["nodes"]],
+    )
+
+
+def report_of(members: Mapping[str, Any]) -> NodeReport:
+    return build(
+        NodeReport,
+        members,
+        load=build(Load, members["load"]),
+        storage=build(Storage, members["storage"]),
+        peers=[build(PeerLag, peer) for peer in members["peers"]],
+        hints=[build(HintsFor, hints, owner=hints["for"]) for hints in members["hints"]],
+    )
