@@ -13,6 +13,7 @@ import {
   outcomeOf,
   SiblingsError,
 } from "./errors.js";
+import { type Explanation, explanationOf } from "./inspect.js";
 import { type Duration, durationText } from "./options.js";
 import { type Call, now, wait } from "./queue.js";
 import { compute } from "./updates.js";
@@ -25,6 +26,7 @@ import {
   type Key,
   META,
   type Merge,
+  pathOf,
   percentEncode,
   type StoredVersion,
   textOrBytes,
@@ -151,6 +153,13 @@ abstract class Keys {
   async delete(key: Key, options: DeleteOptions = {}): Promise<string> {
     const request = { params: parameters(options), headers: guards(options) };
     return contextOf(await this.send("DELETE", key, this.cluster.begin(options, "context", "ifMatch"), request));
+  }
+
+  /** Compares all copies of a key, whether it has a value or not. Unlike a read, this repairs nothing. */
+  async explain(key: Key, options: CallOptions = {}): Promise<Explanation> {
+    const path = `/v1/explain/${this.name}/${pathOf(key)}`;
+    const request = { operation: `explain ${this.full(key)}`, method: "GET", path };
+    return explanationOf((await this.cluster.send(request, this.cluster.begin(options))).body);
   }
 
   /**
@@ -305,9 +314,9 @@ abstract class Keys {
       body: toBytes(chunk.map(([, line]) => line).join("")),
     };
     try {
-      const { body } = await this.cluster.send(request, call);
+      const { body, requestId } = await this.cluster.send(request, call);
       const lines = toText(body).trim().split("\n");
-      return lines.map((line) => JSON.parse(line));
+      return lines.map((line) => ({ ...JSON.parse(line), requestId }));
     } catch (error) {
       if (error instanceof AnnulusError) return chunk.map(() => error);
       throw error;
@@ -401,9 +410,9 @@ export class Bucket<T> extends Keys {
     /** An attempt gets only a share of the time that is left. It must not be too short for an answer. */
     const checkTime = () => {
       if (!conflict || now() + conflict.time / ATTEMPT_SHARE < call.end) return;
-      const { problem, status } = conflict.error;
+      const { problem, status = 412, requestId } = conflict.error;
       const title = "others changed the key again and again, until no time was left";
-      const failure = { problem: { ...problem, title, detail: "" }, status: status ?? 412, cause: conflict.error };
+      const failure = { problem: { ...problem, title, detail: "" }, status, requestId, cause: conflict.error };
       throw failed(`update ${this.full(key)}`, failure, outcome);
     };
     for (;;) {
@@ -682,14 +691,4 @@ function encodeHeaders(headers: TextHeaders): Headers {
     }
   }
   return encoded;
-}
-
-/** `fetch` resolves the segments "." and "..", even if the dots are encoded. An encoded slash begins no segment. */
-function pathOf(key: Key): string {
-  const path = percentEncode(key);
-  if (path === "") throw new TypeError("a key must not be empty");
-  if (/^\.\.?$/.test(path)) {
-    throw new TypeError(`fetch cannot send the key "${path}". Use getMany, putMany or deleteMany for it`);
-  }
-  return /(^|\/)\.\.?(\/|$)/.test(path) ? path.replaceAll("/", "%2F") : path;
 }

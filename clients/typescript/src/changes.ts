@@ -375,7 +375,7 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
     const options: CallOptions = signal ? { signal } : {};
     return this.#renewing(signal, async () => {
       const call = cluster.begin(options);
-      const { body } = await cluster.send(request, { ...call, end: call.end + time });
+      const { body, requestId } = await cluster.send(request, { ...call, end: call.end + time });
       this.#wasAccepted = true;
       const events: Event[] = toText(body)
         .split("\n")
@@ -383,7 +383,7 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
         .map((line) => JSON.parse(line));
       const error = events.find((event) => event.error)?.error;
       if (!error) return events;
-      throw failed(this.#name, { problem: { ...error }, status: error.status ?? 503 }, undefined);
+      throw failed(this.#name, { problem: { ...error }, status: error.status ?? 503, requestId }, undefined);
     });
   }
 

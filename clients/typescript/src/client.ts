@@ -6,8 +6,10 @@ import { checkName } from "./changes.js";
 import { type CallOptions, Cluster, isBrowser } from "./cluster.js";
 import { type CredentialOptions, Credentials } from "./credentials.js";
 import { AnnulusError } from "./errors.js";
+import { type Overview, overviewOf } from "./inspect.js";
 import type { Node, Region } from "./nodes.js";
 import { checkNames, type Duration } from "./options.js";
+import type { Trace } from "./tracing.js";
 import { type Key, type Merge, textOrBytes, toText } from "./values.js";
 
 export interface ClientOptions extends CredentialOptions {
@@ -35,6 +37,12 @@ export interface ClientOptions extends CredentialOptions {
    * secrets.
    */
   log?: (message: string) => void;
+  /**
+   * Makes requests part of a distributed trace. At the start of each call, the client calls it with an empty object. It
+   * sends the `traceparent` and `tracestate` that the function puts there. With OpenTelemetry, use
+   * `(headers) => propagation.inject(context.active(), headers)`.
+   */
+  trace?: Trace;
 }
 
 /** A named consumer of changes. See `ChangesOptions`. */
@@ -104,11 +112,12 @@ export class Client extends Buckets {
   constructor(urls: string | readonly string[], options: ClientOptions = {}) {
     checkNames(
       options,
-      ["timeout", "discover", "connections", "fetch", "log"],
+      ["timeout", "discover", "connections", "fetch", "log", "trace"],
       ["token", "tokenFile", "ca", "cert", "key"],
     );
     const { timeout = 10_000, discover = !isBrowser(), connections = isBrowser() ? 6 : 64, fetch, log } = options;
-    super(new Cluster(urls, { timeout, discover, connections, fetch, log }, new Credentials(options, fetch)));
+    const settings = { timeout, discover, connections, fetch, log, trace: options.trace };
+    super(new Cluster(urls, settings, new Credentials(options, fetch)));
     this.accounts = new Accounts(this.cluster);
   }
 
@@ -144,6 +153,18 @@ export class Client extends Buckets {
       behindBytes: members.behind_bytes,
       roundTripMs: members.round_trip_ms ?? undefined,
     }));
+  }
+
+  /** Returns what all nodes report about themselves, and what needs attention. Needs the right to monitor. */
+  async overview(options: CallOptions = {}): Promise<Overview> {
+    const request = { operation: "overview", method: "GET", path: "/v1/overview" };
+    return overviewOf((await this.cluster.send(request, this.cluster.begin(options))).body);
+  }
+
+  /** Returns the last events of the node that answers, as JSON lines. Only for administrators. */
+  async recording(options: CallOptions = {}): Promise<string> {
+    const request = { operation: "recording", method: "GET", path: "/v1/recording" };
+    return toText((await this.cluster.send(request, this.cluster.begin(options))).body);
   }
 
   /** Returns the named consumers of changes, and how far they have come. */

@@ -7,6 +7,7 @@ import { Nodes, type Target } from "./nodes.js";
 import { checkNames, type Duration, milliseconds } from "./options.js";
 import { type Call, LONGEST_TIMER, now, Queue, wait } from "./queue.js";
 import { failedHandshake } from "./tls.js";
+import { requestIdOf, stepsOf, type Timing, type Trace, traceHeaders } from "./tracing.js";
 import { Updates } from "./updates.js";
 import { type Key, percentEncode, toText } from "./values.js";
 
@@ -32,14 +33,17 @@ export interface Answer {
   status: number;
   headers: Headers;
   body: Uint8Array;
+  requestId: string | undefined;
 }
 
-/** How long a call may take. */
+/** How long a call may take, and who follows it. */
 export interface CallOptions {
   /** The time for the whole call, including retries: milliseconds, or text such as `"5s"`. */
   timeout?: Duration;
   /** Aborts the call, which then throws the signal's reason. An aborted write may still take effect. */
   signal?: AbortSignal;
+  /** Gets the steps of each request of the call that a node has answered. That includes failures and retries. */
+  explain?: (timing: Timing) => void;
 }
 
 /** After these, another node may answer otherwise, or the same one a little later. */
@@ -80,6 +84,7 @@ export interface Settings {
   /** `undefined` for the global one. */
   fetch: typeof globalThis.fetch | undefined;
   log: ((message: string) => void) | undefined;
+  trace: Trace | undefined;
 }
 
 /** What is known about a request that has not succeeded yet. */
@@ -137,8 +142,24 @@ export class Cluster {
   /** `names` are the options of this call besides the common ones. */
   begin(options: CallOptions, ...names: string[]): Call {
     checkNames(options, names);
-    const { timeout, signal } = options;
-    return { end: now() + (timeout === undefined ? this.#timeout : milliseconds(timeout)), signal };
+    const { timeout, signal, explain } = options;
+    if (explain !== undefined && typeof explain !== "function") {
+      throw new TypeError('the option "explain" must be a function, such as console.log. It gets the steps');
+    }
+    const end = now() + (timeout === undefined ? this.#timeout : milliseconds(timeout));
+    // In browsers, the caller's trace is only known until the first `await`.
+    const { trace } = this.settings;
+    return { end, signal, explain, trace: trace && this.#guard("trace", () => traceHeaders(trace)) };
+  }
+
+  /** Calls the function in an option. A mistake there must not fail a request, or hide that a write has succeeded. */
+  #guard<T>(option: string, call: () => T): T | undefined {
+    try {
+      return call();
+    } catch (error) {
+      (this.settings.log ?? console.warn)(`the function in the option "${option}" failed: ${error}. The call goes on`);
+      return undefined;
+    }
   }
 
   /** Sends a request until it succeeds. That a key has no value is a success, too. */
@@ -198,7 +219,7 @@ export class Cluster {
       if (!canConnect) progress.unreachable.push(node);
       const time = Math.min(limit, call.end - now()) + (request.patience ?? 0);
       const sent = this.credentials.authorization();
-      const result = canConnect ? await this.#attempt(request, node, time, call.signal) : this.#unreachable(node);
+      const result = canConnect ? await this.#attempt(request, node, time, call) : this.#unreachable(node);
       if ("body" in result) {
         // `fetch` reaches it nevertheless, for example through a proxy.
         if (progress.unreachable.includes(node)) this.#connectsDirectly = false;
@@ -250,8 +271,10 @@ export class Cluster {
     return { problem: { title: "cannot connect", detail, outcome: "none" } };
   }
 
-  async #attempt(request: Request, node: string, limit: number, signal?: AbortSignal): Promise<Answer | Failure> {
+  async #attempt(request: Request, node: string, limit: number, call?: Call): Promise<Answer | Failure> {
+    const { signal, explain, trace = [] } = call ?? {};
     const params = { ...request.params };
+    if (explain) params.explain = true;
     if (request.path.startsWith("/v1/kv/")) {
       // The node stops a little earlier, so that its answer still arrives and says what became of a write.
       params.timeout = `${Math.min(Math.ceil(limit * 0.9), LONGEST_TIMEOUT)}ms`;
@@ -262,15 +285,15 @@ export class Cluster {
       .join("&");
     const timeout = AbortSignal.timeout(Math.min(Math.ceil(limit), LONGEST_TIMER));
     const authorization = this.credentials.authorization();
-    const withToken = authorization && isPrivate(node) ? new Headers(request.headers) : undefined;
-    withToken?.set("authorization", authorization as string);
+    const hasToken = authorization && isPrivate(node);
+    const added: [string, string][] = hasToken ? [...trace, ["authorization", authorization]] : trace;
     try {
       // Browsers refuse a call as a method of another object.
       const { fetch = this.credentials.fetchFor(node) ?? globalThis.fetch } = this.settings;
       const response = await fetch(`${node}${request.path}${query && `?${query}`}`, {
         method: request.method,
-        headers: withToken ?? request.headers,
-        ...(withToken && { redirect: "manual" }),
+        headers: added.length > 0 ? new Headers([...(request.headers ?? []), ...added]) : request.headers,
+        ...(hasToken && { redirect: "manual" }),
         body: request.body as Uint8Array<ArrayBuffer>,
         cache: "no-store", // Otherwise browsers may answer reads themselves, with old values.
         signal: signal ? AbortSignal.any([timeout, signal]) : timeout,
@@ -279,10 +302,16 @@ export class Cluster {
       const status = response.type === "opaqueredirect" ? 302 : response.status; // Browsers hide the status.
       const body = new Uint8Array(await response.arrayBuffer());
       this.#nodes.answered(node);
+      const requestId = requestIdOf(headers);
+      if (explain) {
+        const timing = { operation: request.operation, url: node, status, requestId, steps: stepsOf(headers) };
+        this.#guard("explain", () => explain(timing));
+      }
       // A 404 for an unknown path or bucket has no context.
       const isMissingKey = status === 404 && headers.has("annulus-context");
-      if (status <= 300 || isMissingKey) return { status, headers, body };
-      return { problem: problemOf(response, body), status, retryAfter: 1000 * Number(headers.get("retry-after")) };
+      if (status <= 300 || isMissingKey) return { status, headers, body, requestId };
+      const retryAfter = 1000 * Number(headers.get("retry-after"));
+      return { problem: problemOf(response, body), status, requestId, retryAfter };
     } catch (cause) {
       signal?.throwIfAborted();
       this.#nodes.failed(node);

@@ -21,6 +21,7 @@ export interface Failure {
   problem: Problem;
   /** The HTTP status, if a node answered. */
   status?: number;
+  requestId?: string;
   /** How many milliseconds the node asks to wait. */
   retryAfter?: number;
   /** What `fetch` has thrown. */
@@ -31,17 +32,20 @@ export interface Failure {
 export class AnnulusError extends Error {
   /** The HTTP status, if a node answered. */
   readonly status: number | undefined;
+  /** The ID of the failed request in the node's logs, if a node answered. */
+  readonly requestId: string | undefined;
   /** The whole problem document, with members such as `required` and `answered`. */
   readonly problem: Problem;
 
   constructor(
     message: string,
-    { problem, status, cause }: Failure = { problem: {} },
+    { problem, status, requestId, cause }: Failure = { problem: {} },
     /** What became of a write. `undefined` for a read. */
     readonly outcome?: Outcome,
   ) {
     super(message, cause ? { cause } : undefined);
     this.status = status;
+    this.requestId = requestId;
     this.problem = problem;
   }
 

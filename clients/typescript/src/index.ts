@@ -39,6 +39,17 @@ export {
   TokenTooOldError,
   UnauthenticatedError,
 } from "./errors.js";
+export type {
+  Attention,
+  Explanation,
+  Load,
+  NodeOverview,
+  NodeReport,
+  Overview,
+  OwnerCopy,
+  StoredVersion,
+} from "./inspect.js";
 export type { Node, Region } from "./nodes.js";
 export type { Duration } from "./options.js";
+export type { Step, Timing, Trace } from "./tracing.js";
 export type { Entry, Key, Merge, Version } from "./values.js";

@@ -23,7 +23,7 @@ export function durationText(duration: Duration): string {
 }
 
 /** The options of all requests. Where one of them has no meaning, the nodes or the types refuse it. */
-const COMMON = ["timeout", "signal", "r", "w", "sloppy", "durability", "ttl"];
+const COMMON = ["timeout", "signal", "explain", "r", "w", "sloppy", "durability", "ttl"];
 
 /** The names that the Python client and the command line have for the option `ca`. */
 const OTHER_NAMES_OF_CA = ["verify", "authority"];

@@ -1,5 +1,7 @@
 /** Limits how many requests are sent at the same time. The others wait in the order in which they came. */
 
+import type { Timing } from "./tracing.js";
+
 /** The time in milliseconds. Unlike `Date.now()`, it never jumps. */
 export const now = () => performance.now();
 
@@ -8,6 +10,10 @@ export interface Call {
   /** When the call must have ended. */
   end: number;
   signal: AbortSignal | undefined;
+  /** Gets the steps of each request. */
+  explain?: (timing: Timing) => void;
+  /** The headers that make its requests part of a distributed trace. */
+  trace?: [string, string][];
 }
 
 export class Queue {

@@ -150,6 +150,16 @@ export function percentEncode(key: Key): string {
   return toBinary(key).replace(/[^\w.~/-]/g, encode);
 }
 
+/** `fetch` resolves the segments "." and "..", even if the dots are encoded. An encoded slash begins no segment. */
+export function pathOf(key: Key): string {
+  const path = percentEncode(key);
+  if (path === "") throw new TypeError("a key must not be empty");
+  if (/^\.\.?$/.test(path)) {
+    throw new TypeError(`fetch cannot send the key "${path}". Use getMany, putMany or deleteMany for it`);
+  }
+  return /(^|\/)\.\.?(\/|$)/.test(path) ? path.replaceAll("/", "%2F") : path;
+}
+
 /** A key, element or field in JSON. It is base64 if it is not UTF-8. */
 export function textOrBytes(member: string | { base64: string }): Key {
   return typeof member === "string" ? member : fromBinary(atob(member.base64));

@@ -5,6 +5,7 @@ import { execFile, spawn } from "node:child_process";
 import { readFile, writeFile } from "node:fs/promises";
 import { createInterface } from "node:readline";
 import { after, before, type TestContext, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { AnnulusError, Client, ConditionFailedError, type Key, OutcomeUnknownError, SiblingsError } from "annulus";
@@ -280,6 +281,23 @@ test("the cart example survives the restart of a killed node", async (t) => {
     last = line;
   }
   assert.equal(last, "no item is missing");
+});
+
+test("the overview and an explanation name a killed node", async (t) => {
+  await client.bucket("explained").put("k", 1, { w: "all" });
+  await kill(3, t);
+  const isDown = (item: { kind: string }) => item.kind === "node-down";
+  let overview = await client.overview();
+  for (const end = Date.now() + 30_000; !overview.attention.some(isDown); overview = await client.overview()) {
+    assert.ok(Date.now() < end);
+    await sleep(100);
+  }
+  const [first, , third] = overview.nodes;
+  assert.deepEqual(overview.attention.find(isDown)?.nodes, [third?.name]);
+  assert.deepEqual([third?.inRing, third?.report, first?.report?.unreached], [true, undefined, [third?.name]]);
+  assert.ok(first?.report?.storage.freeBytes && typeof overview.load.requestsPerSecond === "number");
+  const { owners } = await client.bucket("explained").explain("k");
+  assert.equal(owners.find((owner) => owner.state === "unreachable")?.node, third?.name);
 });
 
 test("the examples of the README print what it says", async () => {

@@ -1,0 +1,137 @@
+/** Looks inside a cluster: the copies of a key, and the state of all nodes. */
+
+import type { Declaration } from "./buckets.js";
+import type { Node } from "./nodes.js";
+import { type Key, textOrBytes, toText } from "./values.js";
+
+/** All copies of a key, compared with each other. */
+export interface Explanation {
+  bucket: string;
+  key: Key;
+  partition: number;
+  conflicts: Declaration["conflicts"];
+  /** In the order of the preference list. */
+  owners: OwnerCopy[];
+  /** The node `at` keeps writes of the key `for` an owner. */
+  hints: { at: string; for: string }[];
+  /** How many values a reader would get from all copies and hints together. */
+  siblings: number;
+  /** All this in plain sentences, and what happens next. */
+  summary: string;
+}
+
+/** What one owner has of a key. */
+export interface OwnerCopy {
+  node: string;
+  region: string;
+  state: "current" | "behind" | "recovering" | "unreachable";
+  /** The latest last. */
+  versions: StoredVersion[];
+  /** How many older versions are not listed. */
+  versionsOmitted: number;
+  /** How many writes it lacks, at least. */
+  missing: number;
+}
+
+/** A version without its value. */
+export interface StoredVersion {
+  /** The same at all owners that have this version. */
+  id: string;
+  modified: Date;
+  /** The length of its value. */
+  bytes: number;
+  /** The node through which it was written. */
+  writtenBy: string;
+  expires?: Date;
+  state: "live" | "replaced" | "expired";
+}
+
+/** The whole cluster at one moment. */
+export interface Overview {
+  /** The node that answered. */
+  node: string;
+  cluster: string;
+  epoch: number;
+  /** The most urgent first. Empty if all is well. */
+  attention: Attention[];
+  /** The sum over the nodes that have reported. */
+  load: Load;
+  /** Sorted by name. */
+  nodes: NodeOverview[];
+}
+
+/** Something that an operator should know. */
+export interface Attention {
+  severity: "critical" | "warning" | "note";
+  /** A fixed name, such as `"node-down"`. */
+  kind: string;
+  /** The nodes that it is about. */
+  nodes: string[];
+  what: string;
+  advice: string;
+}
+
+/** The requests for data in the last five seconds. Without requests, the latencies are missing. */
+export interface Load {
+  requestsPerSecond: number;
+  /** Requests that failed through no fault of their client. */
+  errorsPerSecond: number;
+  p50Ms?: number;
+  p99Ms?: number;
+}
+
+/** A member, as the answering node sees it and as it sees itself. */
+export interface NodeOverview extends Node {
+  /** Whether it is one of the nodes of which a majority must agree to each change of the ring. */
+  votes: boolean;
+  /** Whether it stores data, or is getting its share. */
+  inRing: boolean;
+  /** For how long the answering node has not heard it. */
+  silentSeconds: number;
+  /** Missing if it has not answered in time, or runs a version without reports. */
+  report?: NodeReport;
+}
+
+/** What a node says about itself. */
+export interface NodeReport {
+  /** Why it is not ready. */
+  notReady?: string;
+  uptimeSeconds: number;
+  load: Load;
+  /** `keys` is missing if the engine cannot tell. With less than `minFreeBytes`, the node stores no new values. */
+  storage: { keys?: number; bytes: number; freeBytes: number; minFreeBytes: number; isFull: boolean };
+  partitionsRecovering: number;
+  /** The first 256 of the partitions that are recovering. */
+  recovering: number[];
+  /** The other owners whose data differs. Each lacks `behind` writes of this node, and has `ahead` that it lacks. */
+  peers: { name: string; behind: number; ahead: number; partitions: number }[];
+  /** The members of the ring that it does not reach. */
+  unreached: string[];
+  /** The hints that it keeps for each owner. */
+  hints: { for: string; count: number; bytes: number }[];
+  warnings: string[];
+}
+
+export function explanationOf(body: Uint8Array): Explanation {
+  const { key, owners, ...members } = parse(body);
+  const copies = owners.map((owner: Partial<OwnerCopy>) => ({ versionsOmitted: 0, ...owner }));
+  return { ...members, key: textOrBytes(key), owners: copies };
+}
+
+export function overviewOf(body: Uint8Array): Overview {
+  return parse(body);
+}
+
+/** Reads JSON in which all names of members are fixed. They become camel case, times become dates, and `null` is left out. */
+function parse(body: Uint8Array) {
+  return JSON.parse(toText(body), (name, value) => {
+    if (value === null) return undefined;
+    if (name === "modified" || name === "expires") return new Date(value);
+    if (typeof value !== "object" || Array.isArray(value)) return value;
+    return Object.fromEntries(Object.entries(value).map(([name, member]) => [camelCase(name), member]));
+  });
+}
+
+function camelCase(name: string): string {
+  return name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
+}
