@@ -20,13 +20,28 @@ const FLAGS: &str = "--cfg fuzzing -C debug-assertions -C passes=sancov-module -
     -C llvm-args=-sanitizer-coverage-trace-compares";
 /// Named, so that cargo does not use the flags for build scripts.
 const PLATFORM: &str = "x86_64-unknown-linux-gnu";
+const BUILT: &str = "fuzz/target";
+
+/// The command that builds the targets. `None` if this machine cannot.
+pub(crate) fn build(root: &Path) -> Option<Command> {
+    let compiler = Command::new("c++").arg("--version").output();
+    let can_link = compiler.is_ok_and(|output| output.status.success());
+    let mut build = Command::new("cargo");
+    build.args([
+        "build",
+        "--quiet",
+        "--release",
+        "--manifest-path",
+        "fuzz/Cargo.toml",
+        "--target",
+        PLATFORM,
+    ]);
+    build.env("RUSTFLAGS", FLAGS).env("CARGO_TARGET_DIR", root.join(BUILT));
+    (can_link && cfg!(all(target_arch = "x86_64", target_os = "linux"))).then_some(build)
+}
 
 pub(crate) fn smoke(root: &Path, seconds: u32) -> Result<(), String> {
-    let can_link = Command::new("c++")
-        .arg("--version")
-        .output()
-        .is_ok_and(|output| output.status.success());
-    if !can_link || !cfg!(all(target_arch = "x86_64", target_os = "linux")) {
+    let Some(mut build) = build(root) else {
         println!(
             "fuzz-smoke: libFuzzer needs a C++ compiler and Linux on x86-64; running the property tests on random bytes instead"
         );
@@ -42,19 +57,9 @@ pub(crate) fn smoke(root: &Path, seconds: u32) -> Result<(), String> {
             "annulus-ring",
             "bytes",
         ]);
-    }
-    let built = root.join("fuzz/target");
-    let mut build = Command::new("cargo");
-    build.args([
-        "build",
-        "--quiet",
-        "--release",
-        "--manifest-path",
-        "fuzz/Cargo.toml",
-        "--target",
-        PLATFORM,
-    ]);
-    crate::run(build.env("RUSTFLAGS", FLAGS).env("CARGO_TARGET_DIR", &built))?;
+    };
+    crate::run(&mut build)?;
+    let built = root.join(BUILT);
     for target in TARGETS {
         println!("fuzz-smoke: {target}");
         // libFuzzer writes new inputs to the first folder, which git ignores. It only reads the seeds.

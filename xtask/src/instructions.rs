@@ -2,6 +2,7 @@
 //!
 //! `valgrind` counts them. The count is nearly the same in each run, whatever else the machine does.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -12,6 +13,15 @@ const BUDGETS: [(&str, u64); 3] = [
     ("a_write_that_is_forwarded", 220),
     ("a_read", 47),
 ];
+
+/// Tests with `?explain=true`, each with the same test without.
+const EXPLAINED: [(&str, &str); 2] = [
+    ("an_explained_write_that_is_forwarded", "a_write_that_is_forwarded"),
+    ("an_explained_read", "a_read"),
+];
+
+/// A request may cost this percentage more if it is explained.
+const EXPLAINED_PERCENT: u64 = 10;
 
 /// The number of requests in each test.
 const REQUESTS: u64 = 500;
@@ -30,11 +40,22 @@ pub(crate) fn check(root: &Path) -> Result<(), String> {
         return Ok(());
     }
     let program = test_program(root)?;
-    let mut wrong = Vec::new();
+    let (mut wrong, mut counts) = (Vec::new(), BTreeMap::new());
     for (test, budget) in BUDGETS {
-        let found = count(&program, test)? / REQUESTS / 1000;
+        counts.insert(test, count(&program, test)?);
+        let found = counts[test] / REQUESTS / 1000;
         println!("{test}: {found},000 instructions; the budget is {budget},000");
         if !(budget - budget * SLACK / 100..=budget).contains(&found) {
+            wrong.push(test);
+        }
+    }
+    for (test, plain) in EXPLAINED {
+        let (found, plain) = (count(&program, test)?, counts[plain]);
+        println!(
+            "{test}: {:.3} times as many as without the explanation",
+            found as f64 / plain as f64
+        );
+        if found * 100 > plain * (100 + EXPLAINED_PERCENT) {
             wrong.push(test);
         }
     }

@@ -1,7 +1,9 @@
 //! Project checks and tools. `cargo xtask ci` runs all checks, and each can also run alone.
 
 mod advisories;
+mod ahead;
 mod clients;
+mod console;
 mod fuzz;
 mod instructions;
 mod licences;
@@ -53,6 +55,10 @@ enum Task {
     },
     /// Check and test the client libraries for Python and TypeScript.
     Clients,
+    /// Check the console's source, and click through it in Chromium.
+    Console,
+    /// Check the alert rules and the dashboard against the metrics of real nodes. Needs promtool.
+    Monitoring,
     /// Send random requests to a node, and compare the answers with its OpenAPI description.
     Api,
     /// Copy a changing bucket to a Kafka topic, while nodes, the broker and the connector are killed and the ring changes.
@@ -108,6 +114,8 @@ fn main() -> ExitCode {
         Task::Advisories => advisories::check(&root()),
         Task::FuzzSmoke { seconds } => fuzz::smoke(&root(), seconds),
         Task::Clients => clients::check(&root()),
+        Task::Console => console::check(&root()),
+        Task::Monitoring => console::check_monitoring(&root()),
         Task::Api => clients::check_description(&root()),
         Task::KafkaSmoke { writes } => clients::check_kafka(&root(), writes),
         Task::PackageSmoke => package(),
@@ -127,28 +135,35 @@ fn main() -> ExitCode {
 /// Runs all checks, and prints how long each has taken.
 fn ci() -> Result<(), String> {
     type Check = fn() -> Result<(), String>;
-    let checks: [(&str, Check); 20] = [
+    let checks: [(&str, Check); 22] = [
         ("fmt", fmt),
         ("tidy", || tidy::check(&root())),
         ("clippy", clippy),
         ("doc", doc),
         ("licences", || licences::check(&root())),
         ("advisories", || advisories::check(&root())),
-        ("fuzz-smoke", || fuzz::smoke(&root(), FUZZ_SECONDS)),
         ("api", || clients::check_description(&root())),
         ("clients", || clients::check(&root())),
+        ("console", || console::check(&root())),
+        ("monitoring", || console::check_monitoring(&root())),
         ("kafka-smoke", || clients::check_kafka(&root(), KAFKA_WRITES)),
         ("package-smoke", package),
         ("instructions", || instructions::check(&root())),
         ("bench-smoke", || real_processes("scripts/bench")),
         ("compare-smoke", compare),
-        ("sim-smoke", sim::smoke),
         ("modes-smoke", || real_processes("scripts/modes")),
         ("replication-smoke", || real_processes("scripts/replication")),
         ("faults-smoke", || real_processes("scripts/faults")),
         ("drill-smoke", || real_processes("scripts/drill")),
         ("upgrade-smoke", || upgrade::smoke(&root())),
+        ("fuzz-smoke", || fuzz::smoke(&root(), FUZZ_SECONDS)),
+        ("sim-smoke", sim::smoke),
     ];
+    // Most checks wait for nodes, so the last two can be built meanwhile.
+    let builds = fuzz::build(&root())
+        .into_iter()
+        .chain([sim::for_smoke(&["--seeds", "1"])]);
+    let _builds = ahead::Builds::start(&root(), builds);
     let mut times = String::new();
     for (name, check) in checks {
         let started = Instant::now();

@@ -34,22 +34,23 @@ pub(crate) fn smoke() -> Result<(), String> {
         &["--first-seed", "0", "--seeds", "10", "--twice"],
         &["--mutants"],
     ];
-    // For so few runs, link-time optimisation costs more time than it saves.
-    let quickly_built = |arguments: &[&str]| {
-        let mut command = command(Build::WithMutants, arguments.iter().copied());
-        command.envs([
-            ("CARGO_PROFILE_SIM_LTO", "off"),
-            ("CARGO_PROFILE_SIM_CODEGEN_UNITS", "16"),
-        ]);
-        crate::run(&mut command)
-    };
     for arguments in runs {
-        quickly_built(arguments)?;
+        crate::run(&mut for_smoke(arguments))?;
     }
-    if quickly_built(&["--seeds", "100"]).is_err() {
+    if crate::run(&mut for_smoke(&["--seeds", "100"])).is_err() {
         println!("A random seed found a bug. Save its plan as described in docs/testing.md, and report it.");
     }
     Ok(())
+}
+
+/// For so few runs, link-time optimisation costs more time than it saves.
+pub(crate) fn for_smoke(arguments: &[&str]) -> Command {
+    let mut command = command(Build::WithMutants, arguments.iter().copied());
+    command.envs([
+        ("CARGO_PROFILE_SIM_LTO", "off"),
+        ("CARGO_PROFILE_SIM_CODEGEN_UNITS", "16"),
+    ]);
+    command
 }
 
 fn command<'a>(build: Build, arguments: impl Iterator<Item = &'a str>) -> Command {
