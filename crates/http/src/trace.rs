@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant, SystemTime};
 
-use annulus_coordinator::{Answer, Micros, Reply, Request, Step};
+use annulus_coordinator::{Answer, Micros, Reply, Step, Timeline};
 use annulus_ring::Bucket;
 use http::{HeaderName, HeaderValue, Method, header, request::Parts};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -161,23 +161,23 @@ impl Trace {
         self.current.borrow().has_waited
     }
 
-    /// What to give to the node for this request.
-    pub(crate) fn on_request(&self, request: Request) -> Request {
+    /// The node is about to be asked. Returns whether its steps are wanted.
+    pub(crate) fn on_request(&self) -> bool {
         let mut current = self.current.borrow_mut();
         current.asked = Some(Instant::now());
-        if current.is_followed {
-            Request::Explained(Box::new(request))
-        } else {
-            request
-        }
+        current.is_followed
     }
 
     /// Takes the steps out of the node's reply.
-    pub(crate) fn on_reply(&self, reply: Reply) -> Reply {
-        let Ok(Answer::Explained(both)) = reply else {
-            return reply;
-        };
-        let (timeline, reply) = *both;
+    #[inline]
+    pub(crate) fn on_reply(&self, reply: &mut Reply) {
+        if let Ok(Answer::Explained(both)) = reply {
+            self.add(std::mem::take(&mut both.0));
+            *reply = std::mem::replace(&mut both.1, Ok(Answer::Dropped));
+        }
+    }
+
+    fn add(&self, timeline: Timeline) {
         let mut current = self.current.borrow_mut();
         if current.steps.len() < MAX_STEPS {
             // The node reads its clock once in each round. So the time that its own round took counts as waiting.
@@ -186,7 +186,6 @@ impl Trace {
             current.add_call("queue", taken);
             current.steps.extend(timeline.placed(taken, 0));
         }
-        reply
     }
 }
 

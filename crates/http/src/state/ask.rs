@@ -137,23 +137,30 @@ impl<S: Service> Connection<S> {
             Checked(C),
         }
         // Boxed, so that nodes without accounts do not pay for the size of the checks.
+        let trace = Rc::clone(&self.trace);
         let way = if self.caller.is_anybody() && !changes_cluster(&request) {
             Way::Direct(self.call(request))
         } else {
             Way::Checked(Box::pin(Rc::clone(self).check_and_ask(request)))
         };
         async move {
-            match way {
+            let mut reply = match way {
                 Way::Direct(reply) => reply.await,
                 Way::Checked(reply) => reply.await,
-            }
+            };
+            trace.on_reply(&mut reply);
+            reply
         }
     }
 
+    /// The reply may come with its steps. See [`Trace::on_reply`](crate::trace::Trace::on_reply).
+    #[inline]
     fn call(&self, request: Request) -> impl Future<Output = Reply> + 'static {
-        let trace = Rc::clone(&self.trace);
-        let reply = self.server.service.call(trace.on_request(request));
-        async move { trace.on_reply(reply.await) }
+        if self.trace.on_request() {
+            self.server.service.call(Request::Explained(Box::new(request)))
+        } else {
+            self.server.service.call(request)
+        }
     }
 
     async fn check_and_ask(self: Rc<Self>, request: Request) -> Reply {
@@ -167,7 +174,7 @@ impl<S: Service> Connection<S> {
     async fn ask_within_rights(&self, request: Request) -> Reply {
         let identity = self.wait_for_limits().await?;
         let rights = identity.rights();
-        let answer = match rights.permit(request)? {
+        let mut answer = match rights.permit(request)? {
             Request::Changes(request) if !request.wait.is_zero() => {
                 let may_go_on = || {
                     self.identify()?
@@ -183,7 +190,8 @@ impl<S: Service> Connection<S> {
             }
             request if changes_cluster(&request) => {
                 let mut change = self.begin_change();
-                let reply = self.call(request).await;
+                let mut reply = self.call(request).await;
+                self.trace.on_reply(&mut reply);
                 change.reply = Some(reply.as_ref().map(drop).map_err(Failure::clone));
                 reply
             }
@@ -193,6 +201,7 @@ impl<S: Service> Connection<S> {
                 self.call(request).await
             }
         };
+        self.trace.on_reply(&mut answer);
         rights.filter_answer(answer?)
     }
 

@@ -10,6 +10,25 @@ const MAX_BYTES: usize = 900;
 /// Names and details are cut to this length. Other nodes send some of them.
 const MAX_TEXT_BYTES: usize = 128;
 
+static IN_NAME: [u8; 256] = letters_digits_and(b".-");
+/// Commas and semicolons would be valid, but many programs split the header at them.
+static IN_DETAIL: [u8; 256] = letters_digits_and(b" .-:'()");
+
+/// What is written for each byte. The others become `_`.
+const fn letters_digits_and(mut more: &[u8]) -> [u8; 256] {
+    let (mut written, mut byte) = ([b'_'; 256], 0u8);
+    while byte.is_ascii() {
+        if byte.is_ascii_alphanumeric() {
+            written[byte as usize] = byte;
+        }
+        byte += 1;
+    }
+    while let [byte, rest @ ..] = more {
+        (written[*byte as usize], more) = (*byte, rest);
+    }
+    written
+}
+
 /// Only visible ASCII and spaces.
 pub(crate) fn text(node: &str, took: Micros, steps: &[Step]) -> String {
     let mut out = Vec::with_capacity(256);
@@ -37,24 +56,19 @@ pub(crate) fn text(node: &str, took: Micros, steps: &[Step]) -> String {
 
 fn put_step(out: &mut Vec<u8>, name: &str, took: Micros, detail: &str) {
     let name = if name.is_empty() { "_" } else { name };
-    put_text(out, name, |byte| {
-        byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-')
-    });
+    put_text(out, name, &IN_NAME);
     out.extend_from_slice(b";dur=");
     put_millis(out, took);
     if !detail.is_empty() {
         out.extend_from_slice(b";desc=\"");
-        // Commas and semicolons would be valid, but many programs split the header at them.
-        put_text(out, detail, |byte| {
-            matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\' | b',' | b';')
-        });
+        put_text(out, detail, &IN_DETAIL);
         out.push(b'"');
     }
 }
 
-fn put_text(out: &mut Vec<u8>, text: &str, is_allowed: impl Fn(u8) -> bool) {
+fn put_text(out: &mut Vec<u8>, text: &str, written: &[u8; 256]) {
     let bytes = &text.as_bytes()[..text.len().min(MAX_TEXT_BYTES)];
-    out.extend(bytes.iter().map(|&byte| if is_allowed(byte) { byte } else { b'_' }));
+    out.extend(bytes.iter().map(|&byte| written[usize::from(byte)]));
 }
 
 /// Formatting a float would cost as much as all the rest of an explanation.
