@@ -136,8 +136,8 @@ impl<S: Service> Connection<S> {
             Direct(D),
             Checked(C),
         }
-        // Boxed, so that nodes without accounts do not pay for the size of the checks.
         let trace = Rc::clone(&self.trace);
+        // Boxed, so that nodes without accounts do not pay for the size of the checks.
         let way = if self.caller.is_anybody() && !changes_cluster(&request) {
             Way::Direct(self.call(request))
         } else {
