@@ -18,6 +18,7 @@ mod request;
 mod rights;
 mod ring_change;
 mod session;
+mod status;
 mod timeline;
 mod traffic;
 mod write;
@@ -39,16 +40,18 @@ pub use quorum::{Quorum, Verdict};
 pub use read::{ReadRound, ReadStep, ReadVerdict};
 pub use recording::{EventKind, RecordedEvent, Recording};
 pub use request::{
-    Answer, BucketConfig, BucketSpec, BucketView, BucketsView, ClusterView, Condition, Counted, Durability, FOREVER,
-    Found, KeyRequest, Level, LevelError, ListRequest, LocateView, MAX_PAGE, MemberView, Mode, NewValue, Operation,
-    Options, Page, PartitionLag, PeerLag, RegionView, ReplicationView, Reply, Request, RingView, Seen, StorageView,
-    Written, is_forever,
+    Answer, BucketConfig, BucketSpec, BucketView, BucketsView, Condition, Counted, Durability, FOREVER, Found,
+    KeyRequest, Level, LevelError, ListRequest, MAX_PAGE, Mode, NewValue, Operation, Options, Page, Reply, Request,
+    Seen, Written, is_forever,
 };
 pub use rights::{May, Right, Rights};
 pub use ring_change::{
     MemberSettings, MovesView, NodeMovesView, RingChangeSpec, RingChangeView, RingPlanView, WaitingView,
 };
 pub use session::{MAX_SESSION_BYTES, Session, Spread};
+pub use status::{
+    ClusterView, LocateView, MemberView, PartitionLag, PeerLag, RegionView, ReplicationView, RingView, StorageView,
+};
 pub use timeline::{Micros, Step, Timeline};
 pub use traffic::{Traffic, TrafficView};
 pub use write::{FurtherOwners, Participants, WriteRound, WriteStep};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Serialize, Serializer};
 
-use crate::request::{MemberView, PeerLag, StorageView};
+use crate::status::{MemberView, PeerLag, StorageView};
 
 /// The whole cluster at one moment.
 #[derive(Clone, Debug, PartialEq, Serialize)]
