@@ -17,7 +17,7 @@ tests:
       - {series: 'annulus_http_request_duration_seconds_bucket{job="shop", instance="a", route="write_key", le="1"}', values: 0+6000x90}
       - {series: 'annulus_http_request_duration_seconds_bucket{job="shop", instance="a", route="write_key", le="5"}', values: 0+6006x90}
       - {series: 'annulus_http_request_duration_seconds_bucket{job="shop", instance="a", route="write_key", le="+Inf"}', values: 0+6006x90}
-      - {series: 'annulus_http_request_duration_seconds_bucket{job="shop", instance="a", route="read_key", le="+Inf"}', values: 0+600x90}
+      - {series: 'annulus_http_request_duration_seconds_bucket{job="shop", instance="a", route="changes", le="+Inf"}', values: 0+600x90}
       - {series: 'annulus_peer_silent_seconds{job="shop", instance="a", peer="n2"}', values: 0x90}
       - {series: 'annulus_replication_behind_writes{job="shop", instance="a", peer="n2"}', values: 40000+10x90}
       - {series: 'annulus_writes_total{job="shop", instance="a"}', values: 0+600000x90}
