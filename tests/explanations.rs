@@ -64,7 +64,8 @@ fn a_request_shows_its_steps_at_both_nodes() {
     for expected in [
         "total;dur=".to_owned(),
         ", forward;dur=".to_owned(),
-        format!("desc=\"coordinated by n{}\"", coordinator + 1),
+        format!("desc=\"n{}\"", coordinator + 1),
+        ", write;dur=".to_owned(),
         format!(", n{};dur=", other + 1),
         ", sync;dur=".to_owned(),
     ] {

@@ -227,13 +227,18 @@ impl Object {
     /// `xxh3_64` over the dots of the live versions. Replicas with equal digests hold equal versions, so a read can
     /// compare digests instead of transferring values. All objects without versions have the same digest.
     pub fn digest(&self) -> u64 {
-        let mut dots = Vec::with_capacity(self.versions.len() * 24);
-        for Dot { actor, counter } in self.dots() {
-            for part in [actor.node, actor.incarnation, counter] {
-                dots.extend_from_slice(&part.to_be_bytes());
-            }
+        let bytes = |Dot { actor, counter }| {
+            [
+                actor.node.to_be_bytes(),
+                actor.incarnation.to_be_bytes(),
+                counter.to_be_bytes(),
+            ]
+        };
+        match self.versions[..] {
+            // The usual case needs no memory.
+            [(dot, _)] => xxh3_64(bytes(dot).as_flattened()),
+            _ => xxh3_64(self.dots().flat_map(bytes).collect::<Vec<_>>().as_flattened()),
         }
-        xxh3_64(&dots)
     }
 
     /// The versions from which [`Object::shown`] makes a reader's answer, at this wall-clock time (milliseconds since the Unix

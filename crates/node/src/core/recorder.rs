@@ -4,6 +4,7 @@
 //! slow is *recalled*: its trail is picked from the recorded events afterwards. So other requests pay only for the recording.
 
 mod labels;
+mod ring;
 mod trail;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -14,6 +15,7 @@ use annulus_coordinator::{EventKind, RecordedEvent, Recording, Reply, Timeline};
 use annulus_protocol::Message;
 use annulus_ring::NodeId;
 
+use self::ring::Ring;
 use self::trail::{Forwarded, Trails};
 use crate::core::Core;
 use crate::io::Input;
@@ -30,8 +32,7 @@ pub(crate) const FORWARD: &str = "forward";
 
 #[derive(Debug)]
 pub(crate) struct Recorder {
-    events: VecDeque<RecordedEvent>,
-    limit: usize,
+    events: Ring,
     log_lines: VecDeque<(Instant, String)>,
     followed: Trails,
     /// The timeline in the last answer to a forwarded request. The reply to its client comes next.
@@ -43,8 +44,7 @@ pub(crate) struct Recorder {
 impl Recorder {
     pub(crate) fn with_bytes(bytes: usize) -> Recorder {
         Recorder {
-            events: VecDeque::new(),
-            limit: (bytes / size_of::<RecordedEvent>()).max(1),
+            events: Ring::with_bytes(bytes),
             log_lines: VecDeque::new(),
             followed: Trails::default(),
             forwarded: None,
@@ -52,22 +52,11 @@ impl Recorder {
         }
     }
 
+    #[inline]
     fn push(&mut self, event: RecordedEvent) {
-        if self.events.len() == self.events.capacity() {
-            self.make_room();
-        }
-        self.events.push_back(event);
+        self.events.push(event);
         if !self.followed.is_empty() {
             self.followed.offer(&event);
-        }
-    }
-
-    fn make_room(&mut self) {
-        let length = self.events.len();
-        if length >= self.limit {
-            self.events.pop_front();
-        } else {
-            self.events.reserve_exact(length.max(256).min(self.limit - length));
         }
     }
 
@@ -104,13 +93,14 @@ impl Recorder {
         self.recalls.0 = self.recalls.0.checked_sub(1)?;
         let mut trails = Trails::default();
         trails.follow(number);
-        let first = self.events.partition_point(|event| event.at < since);
-        self.events.range(first..).for_each(|event| trails.offer(event));
+        let events = self.events.since(since).into_iter().flatten();
+        events.for_each(|event| trails.offer(event));
         trails.take(number)
     }
 }
 
 impl Core {
+    #[inline]
     pub(crate) fn record(&mut self, kind: EventKind, what: &'static str, number: u64, other: u64) {
         self.recorder.push(RecordedEvent {
             at: self.now.monotonic,
@@ -143,6 +133,7 @@ impl Core {
         }
     }
 
+    #[inline]
     pub(crate) fn record_message(&mut self, kind: EventKind, peer: NodeId, message: &Message) {
         if let Some((what, number)) = labels::of_message(message) {
             self.record(kind, what, number, peer.0);
@@ -162,42 +153,21 @@ impl Core {
         })?;
         let forwarded = self.recorder.forwarded.take();
         let name_of = |node| self.name_of(node);
-        Some(trail::timeline(&trail, since..now, forwarded, self.me, &name_of))
+        let timeline = trail::timeline(&trail, since..now, forwarded, self.me, &name_of);
+        self.recorder.followed.release(trail);
+        Some(timeline)
     }
 
     pub(crate) fn recording(&self) -> Recording {
         let members = self.membership.members().into_iter();
         let names = members.map(|member| (member.record.id().0, member.record.member.name.to_string()));
-        let (older, newer) = self.recorder.events.as_slices();
         Recording {
             node: self.settings.name.to_string(),
             taken: self.now.monotonic,
             taken_wall_ms: self.now.wall_millis,
-            events: [older, newer].concat(),
+            events: self.recorder.events.since(Instant::ZERO).concat(),
             log_lines: self.recorder.log_lines.iter().cloned().collect(),
             names: names.collect::<BTreeMap<_, _>>(),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_oldest_events_make_room() {
-        let mut recorder = Recorder::with_bytes(1000 * size_of::<RecordedEvent>());
-        for number in 0..2500 {
-            recorder.push(RecordedEvent {
-                at: Instant::from_nanos(number),
-                kind: EventKind::Sync,
-                what: "done",
-                number,
-                other: 0,
-            });
-        }
-        let numbers = recorder.events.iter().map(|event| event.number);
-        assert!(numbers.eq(1500..2500));
-        assert_eq!(recorder.events.capacity(), 1000);
     }
 }

@@ -547,13 +547,14 @@ fn check_siblings(known: &Object, new: &Version, replaced: &CausalContext, limit
 }
 
 impl Core {
-    fn write_reply(&self, work: &WriteWork) -> Option<Reply> {
+    /// Do not call this again after it has returned a reply, which takes the token.
+    fn write_reply(&self, work: &mut WriteWork) -> Option<Reply> {
         let quorum = work.round.quorum();
         let is_regional = work.write.address.partition.placement.is_regional();
         match work.round.verdict() {
             Verdict::Pending => None,
             Verdict::Met => Some(Ok(Answer::Written(Written {
-                token: work.write.token.clone(),
+                token: std::mem::take(&mut work.write.token),
                 answered: quorum.answered(),
                 n: work.n,
                 fallbacks: quorum.fallbacks(),

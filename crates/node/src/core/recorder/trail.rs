@@ -13,6 +13,7 @@ use crate::request::task::TaskId;
 
 /// Later events of a request are left out. A listing can begin a thousand reads.
 const MAX_EVENTS: usize = 256;
+const USUAL_EVENTS: usize = 16;
 
 /// A question was still open when its task ended, usually because enough others had answered.
 const NO_ANSWER: &str = "no answer yet";
@@ -20,52 +21,69 @@ const NO_ANSWER: &str = "no answer yet";
 /// The events of some requests, by their numbers.
 #[derive(Debug, Default)]
 pub(super) struct Trails {
-    trails: BTreeMap<u64, Vec<RecordedEvent>>,
-    /// The request for which each of their tasks works.
-    requests: BTreeMap<TaskId, u64>,
+    /// The place in `trails`, by the number of a request or of one of its tasks.
+    places: BTreeMap<u64, usize>,
+    trails: Vec<Vec<RecordedEvent>>,
+    /// Places that can be used again, with their memory.
+    free: Vec<usize>,
 }
 
 impl Trails {
     pub(super) fn is_empty(&self) -> bool {
-        self.trails.is_empty()
+        self.places.is_empty()
     }
 
     pub(super) fn len(&self) -> usize {
-        self.trails.len()
+        self.trails.len() - self.free.len()
     }
 
     pub(super) fn has_task(&self, task: TaskId) -> bool {
-        self.requests.contains_key(&task)
+        self.places.contains_key(&task)
     }
 
     pub(super) fn follow(&mut self, request: u64) {
-        self.trails.entry(request).or_insert_with(|| Vec::with_capacity(8));
+        self.places.entry(request).or_insert_with(|| {
+            self.free.pop().unwrap_or_else(|| {
+                self.trails.push(Vec::new());
+                self.trails.len() - 1
+            })
+        });
     }
 
     /// Keeps the event if it belongs to a task of one of the requests.
     pub(super) fn offer(&mut self, event: &RecordedEvent) {
-        let request = match event.kind {
-            EventKind::Task => Some(self.requests.get(&event.other).unwrap_or(&event.other)),
-            EventKind::Sent | EventKind::Received => self.requests.get(&event.number),
-            _ => None,
+        let number = match event.kind {
+            EventKind::Task => event.other,
+            EventKind::Sent | EventKind::Received => event.number,
+            _ => return,
         };
-        if let Some(&request) = request
-            && let Some(trail) = self.trails.get_mut(&request)
-            && trail.len() < MAX_EVENTS
+        if let Some(&place) = self.places.get(&number)
+            && self.trails[place].len() < MAX_EVENTS
         {
-            trail.push(*event);
+            self.trails[place].push(*event);
             if event.kind == EventKind::Task {
-                self.requests.insert(event.number, request);
+                self.places.insert(event.number, place);
             }
         }
     }
 
+    /// Stops following a request. Give its trail to [`Trails::release`] afterwards.
     pub(super) fn take(&mut self, request: u64) -> Option<Vec<RecordedEvent>> {
-        let trail = self.trails.remove(&request)?;
+        let place = self.places.remove(&request)?;
+        let trail = std::mem::take(&mut self.trails[place]);
         for task in tasks(&trail) {
-            self.requests.remove(&task.number);
+            self.places.remove(&task.number);
         }
+        self.free.push(place);
         Some(trail)
+    }
+
+    /// Keeps the memory of a trail for the next request, unless it is unusually long.
+    pub(super) fn release(&mut self, mut trail: Vec<RecordedEvent>) {
+        if let Some(&place) = self.free.last().filter(|_| trail.len() <= USUAL_EVENTS) {
+            trail.clear();
+            self.trails[place] = trail;
+        }
     }
 }
 
@@ -130,8 +148,7 @@ impl Builder<'_> {
             // Each attempt to forward is a step already.
             let inner = depth.saturating_add(u8::from(task.what != FORWARD));
             if task.what != FORWARD {
-                let detail = ["coordinated by ", &(self.name_of)(self.me)].concat();
-                self.add(task.what.into(), detail.into(), task.at..end, depth);
+                self.add(task.what.into(), "".into(), task.at..end, depth);
             }
             self.add_questions(task, end, inner);
             self.add_tasks(task.number, None, inner);
@@ -140,21 +157,18 @@ impl Builder<'_> {
 
     /// Adds a step for each question of a task, from the question to its answer.
     fn add_questions(&mut self, task: &RecordedEvent, end: Instant, depth: u8) {
-        let mut pairs: Vec<(&RecordedEvent, Option<&RecordedEvent>)> = Vec::new();
-        for event in self.trail.iter().filter(|event| event.number == task.number) {
-            let is_open = |(question, answer): &&mut (&RecordedEvent, Option<&RecordedEvent>)| {
-                question.other == event.other && answer.is_none()
+        let trail = self.trail;
+        for (index, event) in trail.iter().enumerate() {
+            let is_with_node = |other: &&RecordedEvent| (other.number, other.other) == (event.number, event.other);
+            let is_answer = |other: &&RecordedEvent| other.kind == EventKind::Received && is_with_node(other);
+            let (question, answer) = match event.kind {
+                _ if event.number != task.number => continue,
+                EventKind::Sent => (event, trail[index..].iter().find(is_answer)),
+                // Nobody has asked it: an owner in its region has passed the write on.
+                EventKind::Received if !trail[..index].iter().any(|other| is_with_node(&other)) => (task, Some(event)),
+                _ => continue,
             };
-            match (event.kind, pairs.iter_mut().find(is_open)) {
-                (EventKind::Sent, _) => pairs.push((event, None)),
-                (EventKind::Received, Some((_, answer))) => *answer = Some(event),
-                // An owner in another region has passed the write on to this one.
-                (EventKind::Received, None) => pairs.push((task, Some(event))),
-                _ => {}
-            }
-        }
-        for (question, answer) in pairs {
-            let node = NodeId(answer.unwrap_or(question).other);
+            let node = NodeId(event.other);
             let time = question.at..answer.map_or(end, |answer| answer.at);
             let result = answer.map_or(NO_ANSWER, |answer| answer.what);
             match (question.what, result) {
