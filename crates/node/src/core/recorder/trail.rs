@@ -104,7 +104,6 @@ pub(super) fn timeline(
     name_of: &dyn Fn(NodeId) -> String,
 ) -> Timeline {
     let mut builder = Builder {
-        trail,
         since: time.start,
         forwarded,
         me,
@@ -112,10 +111,10 @@ pub(super) fn timeline(
         steps: Vec::with_capacity(8),
     };
     if let Some(first) = tasks(trail).next() {
-        builder.add_tasks(first.other, Some(time.end), 0);
+        builder.add_tasks(trail, first.other, Some(time.end), 0);
     }
     Timeline {
-        took: time.end.saturating_duration_since(time.start).into(),
+        took: builder.offset(time.end),
         steps: builder.steps,
     }
 }
@@ -125,7 +124,6 @@ fn tasks(trail: &[RecordedEvent]) -> impl Iterator<Item = &RecordedEvent> {
 }
 
 struct Builder<'a> {
-    trail: &'a [RecordedEvent],
     since: Instant,
     forwarded: Option<Forwarded>,
     me: NodeId,
@@ -136,34 +134,39 @@ struct Builder<'a> {
 impl Builder<'_> {
     /// Adds the tasks that work for `parent`. Those of the request itself follow each other until `end`. The tasks of a task run side by
     /// side, and each ends with its last event.
-    fn add_tasks(&mut self, parent: u64, end: Option<Instant>, depth: u8) {
-        let trail = self.trail;
-        let mut tasks = tasks(trail).filter(|task| task.other == parent).peekable();
-        while let Some(task) = tasks.next() {
-            let last_event = || trail.iter().rfind(|event| event.number == task.number).unwrap_or(task);
+    fn add_tasks(&mut self, mut rest: &[RecordedEvent], parent: u64, end: Option<Instant>, depth: u8) {
+        let is_its_task = |event: &RecordedEvent| event.kind == EventKind::Task && event.other == parent;
+        while let Some(index) = rest.iter().position(is_its_task) {
+            let task = &rest[index];
+            rest = &rest[index + 1..];
             let end = match end {
-                Some(end) => tasks.peek().map_or(end, |next| next.at),
-                None => last_event().at,
+                Some(end) => rest.iter().find(|next| is_its_task(next)).map_or(end, |next| next.at),
+                None => {
+                    rest.iter()
+                        .rfind(|event| event.number == task.number)
+                        .unwrap_or(task)
+                        .at
+                }
             };
             // Each attempt to forward is a step already.
-            let inner = depth.saturating_add(u8::from(task.what != FORWARD));
-            if task.what != FORWARD {
+            let forwards = task.what == FORWARD;
+            let inner = depth.saturating_add(u8::from(!forwards));
+            if !forwards {
                 self.add(task.what.into(), "".into(), task.at..end, depth);
             }
-            self.add_questions(task, end, inner);
-            self.add_tasks(task.number, None, inner);
+            self.add_questions(task, rest, end, inner);
+            self.add_tasks(rest, task.number, None, inner);
         }
     }
 
-    /// Adds a step for each question of a task, from the question to its answer.
-    fn add_questions(&mut self, task: &RecordedEvent, end: Instant, depth: u8) {
-        let trail = self.trail;
+    /// Adds a step for each question of a task, from the question to its answer. `trail` begins after the task.
+    fn add_questions(&mut self, task: &RecordedEvent, trail: &[RecordedEvent], end: Instant, depth: u8) {
         for (index, event) in trail.iter().enumerate() {
             let is_with_node = |other: &&RecordedEvent| (other.number, other.other) == (event.number, event.other);
             let is_answer = |other: &&RecordedEvent| other.kind == EventKind::Received && is_with_node(other);
             let (question, answer) = match event.kind {
                 _ if event.number != task.number => continue,
-                EventKind::Sent => (event, trail[index..].iter().find(is_answer)),
+                EventKind::Sent => (event, trail[index + 1..].iter().find(is_answer)),
                 // Nobody has asked it: an owner in its region has passed the write on.
                 EventKind::Received if !trail[..index].iter().any(|other| is_with_node(&other)) => (task, Some(event)),
                 _ => continue,
@@ -214,6 +217,7 @@ impl Builder<'_> {
     }
 
     fn offset(&self, at: Instant) -> Micros {
-        at.saturating_duration_since(self.since).into()
+        let micros = at.nanos().saturating_sub(self.since.nanos()) / 1000;
+        Micros(u32::try_from(micros).unwrap_or(u32::MAX))
     }
 }
