@@ -24,7 +24,7 @@ pub(crate) use self::spans::Resource;
 pub(crate) const QUEUE: usize = 8192;
 /// Traces in one request. With their steps, they have about a megabyte.
 const BATCH: usize = 512;
-/// A trace waits this long for others.
+/// How long to collect traces before a batch is sent.
 const GATHER: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The pauses before the retries, unless the collector names a longer one.

@@ -107,7 +107,7 @@ impl Metrics {
         }
     }
 
-    /// All requests for data so far, which came in this time. Those that were refused as too many have no route, and no latency.
+    /// All requests for data so far. `window` is the time since the start. A request refused for overload has no route and no latency.
     pub(crate) fn load(&self, window: Duration) -> Load {
         let count = |counter: &AtomicU64| counter.load(Relaxed);
         let answered = FOR_DATA.iter().flat_map(|route| &self.requests[*route as usize]);

@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::metrics::{Metrics, increment};
 use crate::trace::{TraceParent, server_timing};
 
-/// Each takes three times the memory of the flight recorder.
+/// How many recordings are sent at a time. Each takes about three times the memory of the flight recorder.
 const MAX_RECORDINGS: usize = 2;
 
 /// Shared by all threads that serve clients. By default, no request counts as slow, and no trace is exported.

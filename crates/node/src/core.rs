@@ -300,7 +300,7 @@ impl Core {
     }
 
     pub(crate) fn log(&mut self, severity: Severity, text: String) {
-        self.recorder.note(self.now.monotonic, &text);
+        self.recorder.keep_log_line(self.now.monotonic, &text);
         self.out.push(Effect::Log { severity, text });
     }
 

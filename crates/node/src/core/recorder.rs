@@ -7,7 +7,7 @@ mod labels;
 mod ring;
 mod trail;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use annulus_causality::Instant;
@@ -37,8 +37,9 @@ pub(crate) struct Recorder {
     followed: Trails,
     /// The timeline in the last answer to a forwarded request. The reply to its client comes next.
     forwarded: Option<Forwarded>,
-    /// How many recalls are left until when.
-    recalls: (u32, Instant),
+    recalls_left: u32,
+    /// When `recalls_left` is filled up again.
+    refill_at: Instant,
 }
 
 impl Recorder {
@@ -48,7 +49,8 @@ impl Recorder {
             log_lines: VecDeque::new(),
             followed: Trails::default(),
             forwarded: None,
-            recalls: (0, Instant::ZERO),
+            recalls_left: 0,
+            refill_at: Instant::ZERO,
         }
     }
 
@@ -60,7 +62,7 @@ impl Recorder {
         }
     }
 
-    pub(crate) fn note(&mut self, at: Instant, text: &str) {
+    pub(crate) fn keep_log_line(&mut self, at: Instant, text: &str) {
         if self.log_lines.len() == LOG_LINES {
             self.log_lines.pop_front();
         }
@@ -87,10 +89,11 @@ impl Recorder {
     }
 
     fn recall(&mut self, number: u64, since: Instant, now: Instant) -> Option<Vec<RecordedEvent>> {
-        if self.recalls.1 <= now {
-            self.recalls = (RECALLS_PER_SECOND, now + Duration::from_secs(1));
+        if self.refill_at <= now {
+            self.recalls_left = RECALLS_PER_SECOND;
+            self.refill_at = now + Duration::from_secs(1);
         }
-        self.recalls.0 = self.recalls.0.checked_sub(1)?;
+        self.recalls_left = self.recalls_left.checked_sub(1)?;
         let mut trails = Trails::default();
         trails.follow(number);
         let events = self.events.since(since).into_iter().flatten();
@@ -167,7 +170,7 @@ impl Core {
             taken_wall_ms: self.now.wall_millis,
             events: self.recorder.events.since(Instant::ZERO).concat(),
             log_lines: self.recorder.log_lines.iter().cloned().collect(),
-            names: names.collect::<BTreeMap<_, _>>(),
+            names: names.collect(),
         }
     }
 }

@@ -16,7 +16,7 @@ const MAX_OF_A_KIND: usize = 3;
 const ERROR_SHARE: f64 = 0.01;
 /// A smaller lag is normal under load, because of the writes in progress.
 const FAR_BEHIND_WRITES: u64 = 50_000;
-/// A region that is less behind is not mentioned.
+/// A smaller lag of a region is not mentioned.
 const FAR_BEHIND: Duration = Duration::from_secs(10);
 
 /// What the answering node knows beside the reports.
@@ -175,7 +175,6 @@ fn between_nodes(overview: &Overview, items: &mut Items) {
         .iter()
         .filter_map(|node| Some((&node.member.name, node.report.as_ref()?)));
     let reports: BTreeMap<&String, &NodeReport> = reports.collect();
-    let mut behind = BTreeMap::new();
     for (&name, report) in &reports {
         let unreached: Vec<_> = report
             .unreached
@@ -191,14 +190,13 @@ fn between_nodes(overview: &Overview, items: &mut Items) {
             let advice = "Check the network and the firewalls between them, in both directions.";
             items.add(Warning, "nodes-apart", std::slice::from_ref(name), what, advice);
         }
-        let most = report.peers.iter().map(|peer| peer.ahead).max();
-        behind.extend(most.filter(|most| *most >= FAR_BEHIND_WRITES).map(|most| (name, most)));
-    }
-    for (name, writes) in behind {
-        let what = format!("{name} is behind: it lacks at least {writes} writes.");
-        let advice =
-            "It catches up by itself. If the number does not shrink, look at its disk and at `--catch-up-rate`.";
-        items.add(Warning, "node-behind", std::slice::from_ref(name), what, advice);
+        let lacked = report.peers.iter().map(|peer| peer.ahead).max().unwrap_or(0);
+        if lacked >= FAR_BEHIND_WRITES {
+            let what = format!("{name} is behind: it lacks at least {lacked} writes.");
+            let advice =
+                "It catches up by itself. If the number does not shrink, look at its disk and at `--catch-up-rate`.";
+            items.add(Warning, "node-behind", std::slice::from_ref(name), what, advice);
+        }
     }
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct Overviews {
 }
 
 impl Overviews {
-    /// The last overview must not show a node as well that is known to be gone.
+    /// Drops the last overview, because it may still show the unreachable node as alive.
     pub(crate) fn on_unreachable(&mut self) {
         self.overview = None;
     }
@@ -67,7 +67,7 @@ impl Node {
         self.start_survey(requester, None, peers, PATIENCE);
     }
 
-    /// The failure of the disk has ended the survey. Those who have joined it get the same reply.
+    /// If the disk has failed, fails the requests that have joined the survey. Its own request has failed with its task.
     pub(crate) fn end_overview_if_failed(&mut self) {
         if self.core.failed.is_some()
             && let Err(failure) = self.core.readiness()

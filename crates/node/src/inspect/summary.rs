@@ -112,7 +112,7 @@ fn content(explanation: &Explanation, facts: &Facts) -> String {
             )
         }
     };
-    // Readers get equal values as one, which lasts as long as any of them.
+    // Readers see equal siblings as one value. It expires when the last of them does.
     let expires = match explanation.conflicts {
         ConflictPolicy::LastWriteWins => latest.expires_ms,
         _ => facts

@@ -44,11 +44,11 @@ impl Requester {
         }
     }
 
-    /// The number by which the recorder knows it. Those of clients are above those of all tasks.
+    /// Its number in the recorder. Clients, peers and tasks have separate ranges, so a peer cannot choose the number of a task.
     pub(crate) fn number(self) -> u64 {
         match self {
             Requester::Client(id, _) => 1 << 52 | id.0,
-            Requester::Peer(id, ..) => id.number,
+            Requester::Peer(id, ..) => 1 << 51 | id.number & FIRST_NUMBER_MASK,
             Requester::Task(id, _) => id,
         }
     }
@@ -220,5 +220,23 @@ impl Tasks {
             Work::Buckets(buckets) => buckets.awaits(peer),
             Work::Survey(survey) => survey.awaits(peer),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_cannot_choose_the_number_of_a_task_or_a_client() {
+        let client = Requester::Client(ClientId(7), Instant::ZERO);
+        for own in [Requester::Task(7, 0), client] {
+            let id = RequestId {
+                origin: NodeId(2),
+                incarnation: 1,
+                number: own.number(),
+            };
+            assert_ne!(Requester::Peer(id, 1, Instant::ZERO).number(), own.number());
+        }
     }
 }

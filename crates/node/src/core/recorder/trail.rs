@@ -13,6 +13,7 @@ use crate::request::task::TaskId;
 
 /// Later events of a request are left out. A listing can begin a thousand reads.
 const MAX_EVENTS: usize = 256;
+/// The memory of a longer trail is freed, not used again.
 const USUAL_EVENTS: usize = 16;
 
 /// A question was still open when its task ended, usually because enough others had answered.
@@ -167,7 +168,7 @@ impl Builder<'_> {
             let (question, answer) = match event.kind {
                 _ if event.number != task.number => continue,
                 EventKind::Sent => (event, trail[index + 1..].iter().find(is_answer)),
-                // Nobody has asked it: an owner in its region has passed the write on.
+                // An answer without a question: another owner in that region has relayed the write.
                 EventKind::Received if !trail[..index].iter().any(|other| is_with_node(&other)) => (task, Some(event)),
                 _ => continue,
             };
@@ -189,7 +190,7 @@ impl Builder<'_> {
         let name = (self.name_of)(to);
         let detail = match result {
             "done" => name,
-            // It may be well, and wait for another owner.
+            // The coordinator itself may be waiting for an owner.
             NO_ANSWER => format!("{name}: no result yet"),
             result => format!("{name}: {result}"),
         };
