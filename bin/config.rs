@@ -222,6 +222,9 @@ options! {
         /// How long to keep a hint for an owner that is down; after that, two other owners get it
         #[arg(value_name = "TIME")]
         hint_lifetime: Span = Span(node().hint_lifetime),
+        /// How long to remember a deleted key from a linked cluster after all of them have confirmed the delete
+        #[arg(value_name = "TIME")]
+        link_memory: Span = Span(node().link_memory),
         /// Maximum size of the log that is kept for a consumer of a change feed that is away
         #[arg(value_name = "SIZE")]
         consumer_history: Size = Size(node().consumer_history_bytes),
@@ -393,6 +396,7 @@ impl Config {
             ("request-timeout", self.request_timeout),
             ("idle-timeout", self.idle_timeout),
             ("hint-lifetime", self.hint_lifetime),
+            ("link-memory", self.link_memory),
             ("consumer-lifetime", self.consumer_lifetime),
             ("heartbeat", self.heartbeat),
         ];

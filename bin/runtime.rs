@@ -22,6 +22,7 @@ mod outbox;
 mod post_mortem;
 mod repeats;
 mod service;
+mod sources;
 mod syncer;
 #[cfg(test)]
 mod tests;

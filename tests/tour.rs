@@ -1,10 +1,11 @@
 //! Tests the documentation: commands have the output that is shown, and links, options, metrics and files exist.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use crate::support::{BINARY, Cluster, run};
 
@@ -54,6 +55,11 @@ fn every_command_of_the_security_guide_does_what_it_shows() {
 }
 
 #[test]
+fn every_command_of_the_page_on_links_does_what_it_shows() {
+    run_document("docs/links.md", 30);
+}
+
+#[test]
 fn the_replication_modes_page_has_the_output_that_is_shown() {
     run_document("docs/replication-modes.md", 5);
 }
@@ -94,6 +100,18 @@ fn run_document(document: &str, least: usize) {
         Cluster::start(NODES)
     });
     for step in &steps {
+        // Links take a moment. A reader who types is slow enough.
+        let waits = !tour.others.is_empty()
+            && ["annulus get ", "annulus link list"]
+                .iter()
+                .any(|read| step.command.starts_with(read));
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while waits
+            && Instant::now() < deadline
+            && matches(&step.shown, &tour.take(&format!("{} || true", step.command))).is_err()
+        {
+            std::thread::sleep(Duration::from_millis(100));
+        }
         let output = tour.take(&step.command);
         if let Err(missing) = matches(&step.shown, &output) {
             panic!(
@@ -212,10 +230,12 @@ const FOLDERS: [&str; 10] = [
 ];
 
 /// The commands whose options the documents may name. `config check` has the same options as `serve`.
-const COMMANDS: [&str; 18] = [
+const COMMANDS: [&str; 20] = [
     "account add",
     "cert cluster",
     "serve",
+    "link add",
+    "link switch",
     "get",
     "put",
     "delete",
@@ -336,6 +356,8 @@ fn steps(readme: &str) -> Vec<Step> {
 /// A shell that runs the commands of a document, and its cluster.
 struct Tour {
     cluster: Cluster,
+    /// Further clusters, by their numbers.
+    others: BTreeMap<usize, Cluster>,
     down: BTreeSet<usize>,
     is_down: bool,
     shell: Child,
@@ -360,6 +382,7 @@ impl Tour {
         );
         let mut tour = Tour {
             cluster,
+            others: BTreeMap::new(),
             down: BTreeSet::new(),
             is_down: false,
             shell,
@@ -384,14 +407,29 @@ impl Tour {
             Path::new(BINARY).parent().unwrap().to_str().unwrap(),
         );
         here = here.replace(".cluster/certs", self.cluster.path().join("certs").to_str().unwrap());
-        for node in 0..NODES {
-            here = here.replace(&documented_address(node), self.cluster.http(node));
-        }
-        let mut output = self.run(&here);
-        for node in 0..NODES {
-            output = output.replace(self.cluster.http(node), &documented_address(node));
-        }
-        output
+        let addresses = self.addresses();
+        let here = addresses
+            .iter()
+            .fold(here, |text, (documented, real)| text.replace(documented, real));
+        let output = self.run(&here);
+        addresses
+            .iter()
+            .fold(output, |text, (documented, real)| text.replace(real, documented))
+    }
+
+    /// The address of each node in the documents, and its real one.
+    fn addresses(&self) -> Vec<(String, String)> {
+        let clusters = self.others.iter().chain([(&1, &self.cluster)]);
+        let nodes = clusters
+            .flat_map(|(number, cluster)| (0..cluster.count().min(NODES)).map(move |node| (number, cluster, node)));
+        nodes
+            .map(|(number, cluster, node)| {
+                (
+                    format!("127.0.0.1:8{number}0{}", node + 1),
+                    cluster.http(node).to_owned(),
+                )
+            })
+            .collect()
     }
 
     /// Does what the commands of `scripts/cluster` do, with the cluster of this test.
@@ -425,6 +463,18 @@ impl Tour {
                     self.cluster.restart(node);
                 }
             }
+            Some(("--cluster", rest)) => match rest.split(' ').collect::<Vec<_>>()[..] {
+                [number, "up", nodes] => {
+                    _ = self
+                        .others
+                        .insert(number.parse().unwrap(), Cluster::start(nodes.parse().unwrap()))
+                }
+                [number, "down"] => {
+                    let cluster = self.others.get_mut(&number.parse().unwrap()).unwrap();
+                    (0..cluster.count()).for_each(|node| cluster.kill(node));
+                }
+                _ => panic!("this test does not support scripts/cluster {arguments}"),
+            },
             // The tour has begun with it.
             Some(("up", "--secure")) => {}
             Some(("kill", number)) => {
@@ -463,11 +513,6 @@ impl Drop for Tour {
         let _ = self.shell.kill();
         let _ = self.shell.wait();
     }
-}
-
-/// The address of a node in the documents.
-fn documented_address(node: usize) -> String {
-    format!("127.0.0.1:{}", 8101 + node)
 }
 
 /// Compares the output with what is shown, and ignores blank lines. `…` in a line matches any text, and alone any lines.

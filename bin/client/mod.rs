@@ -23,6 +23,7 @@ mod failure;
 mod get;
 mod import;
 mod keys;
+mod link;
 mod list;
 mod output;
 mod overview;
@@ -69,6 +70,9 @@ pub(crate) enum Command {
     /// Show, create or delete named readers of changes, whose positions the cluster stores
     #[command(subcommand)]
     Consumer(consumer::Consumer),
+    /// Show, add, promote or remove links, by which a bucket follows a bucket of another cluster
+    #[command(subcommand)]
+    Link(link::Link),
     /// Copy the changes of a bucket to another system
     #[command(subcommand)]
     Connect(connect::Connect),
@@ -139,6 +143,7 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
         Command::List(list) => list.run().await,
         Command::Changes(changes) => changes.run().await,
         Command::Consumer(consumer) => consumer.run().await,
+        Command::Link(link) => link.run().await,
         Command::Connect(connect) => connect.run().await,
         Command::Counter(counter) => counter.run().await,
         Command::Set(set) => set.run().await,

@@ -23,6 +23,7 @@ use super::measures::Meter;
 use super::metrics::Counters;
 use super::post_mortem;
 use super::service::Clients;
+use super::sources::Sources;
 use super::syncer::{Report, SyncThread};
 
 /// Minimum time between two checks of the data directory and its free space. Heartbeats ensure that there are enough rounds.
@@ -79,6 +80,7 @@ pub(crate) struct Driver<'a> {
     pub(crate) inbox: Rc<Inbox>,
     pub(crate) links: Rc<Links>,
     pub(crate) clients: Rc<Clients>,
+    pub(crate) sources: Sources,
     pub(crate) syncer: SyncThread,
     pub(crate) reports: mpsc::UnboundedReceiver<Report>,
     pub(crate) directory: &'a RefCell<DataDirectory>,
@@ -202,6 +204,7 @@ impl Driver<'_> {
                 self.counters.count_sent(message.kind(), bytes);
             }
             Effect::Connect { contact } => self.links.connect(contact),
+            Effect::Call(call) => self.sources.call(*call),
             Effect::Sync { batch } => {
                 self.requested = batch;
                 self.syncer.request(batch);

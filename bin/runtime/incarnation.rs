@@ -23,6 +23,7 @@ use super::links::{Links, RegionLinks};
 use super::measures::Meter;
 use super::metrics::{Gauges, Observed};
 use super::service::Clients;
+use super::sources::Sources;
 use super::syncer::SyncThread;
 
 /// Why the node could not be opened.
@@ -140,6 +141,7 @@ impl Incarnation<'_> {
         let leaving = (Rc::clone(&cell), Rc::clone(&inbox), Rc::clone(&links));
         let driver = Driver {
             cell,
+            sources: Sources::new(Rc::clone(&inbox)),
             inbox,
             links: Rc::clone(&links),
             clients: Rc::clone(&self.clients),

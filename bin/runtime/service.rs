@@ -143,6 +143,7 @@ fn writes(request: &Request) -> bool {
             true
         }
         Request::Access(request) => request.writes(),
+        Request::Links(request) => request.writes(),
         Request::WithRights(both) => writes(&both.1),
         Request::Explained(request) => writes(request),
         _ => false,
@@ -153,6 +154,7 @@ fn writes(request: &Request) -> bool {
 fn waits(request: &Request) -> bool {
     match request {
         Request::Changes(request) => !request.wait.is_zero(),
+        Request::Follow(request) => !request.wait.is_zero(),
         Request::Explained(request) => waits(request),
         // It waits for nodes that hang.
         Request::Overview => true,

@@ -18,6 +18,7 @@ fn every_request(cluster: &Cluster) -> Vec<String> {
         all.extend(methods.map(|method| match (method.as_str(), template.as_str()) {
             ("post", "/v1/kv/{bucket}/{key}") => format!("POST {path}?op=touch&ttl=1h"),
             ("post", "/v1/accounts/{account}") => format!("POST {path}?op=token"),
+            ("post", "/v1/links/{link}") => format!("POST {path}?op=promote"),
             _ => format!("{} {path}", method.to_uppercase()),
         }));
     }
@@ -97,11 +98,14 @@ fn an_account_without_rights_may_only_find_the_nodes() {
         cluster.put(0, "/v1/consumers/consumer", consumer.as_bytes()).status,
         200
     );
+    let link = json!({"from": [cluster.http(0)], "bucket": "secret"}).to_string();
     let mut allowed = Vec::new();
     for line in every_request(&cluster) {
         let body = match line.as_str() {
             "POST /v1/batch" => r#"{"op":"get","bucket":"secret","key":"k"}"#,
             "PUT /v1/consumers/consumer" => consumer,
+            "PUT /v1/links/link" => &link,
+            "POST /v1/follow/secret" => "annulus-follow-1\0\0\0\0\0",
             _ if line.starts_with('P') && !line.contains('?') => "{}",
             _ => "",
         };

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-const TARGETS: [&str; 8] = [
+const TARGETS: [&str; 9] = [
     "message",
     "frame",
     "hello",
@@ -13,6 +13,7 @@ const TARGETS: [&str; 8] = [
     "http",
     "certificate",
     "records",
+    "follow",
 ];
 /// What libFuzzer needs to see which code an input reaches.
 const FLAGS: &str = "--cfg fuzzing -C debug-assertions -C passes=sancov-module -C llvm-args=-sanitizer-coverage-level=4 \

@@ -70,6 +70,7 @@ fn gossip(sequence: u64) -> Message {
         is_full: false,
         regions: None,
         access_fingerprint: 0,
+        links_fingerprint: 0,
     }
 }
 
@@ -154,6 +155,7 @@ fn write(hint_for: Option<NodeId>) -> Message {
         key: Key::parse("k").unwrap(),
     };
     let delta = Delta {
+        is_merge: false,
         at,
         dots: Default::default(),
         object: Default::default(),

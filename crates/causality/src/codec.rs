@@ -171,6 +171,12 @@ impl Reader {
     #[inline]
     pub fn count(&mut self, least_bytes: usize, what: &'static str) -> Result<usize, DecodeError> {
         let count = self.varint(what)?;
+        self.check_count(count, least_bytes, what)
+    }
+
+    /// [`Reader::count`] for a number that was read already.
+    #[inline]
+    pub(crate) fn check_count(&self, count: u64, least_bytes: usize, what: &'static str) -> Result<usize, DecodeError> {
         match usize::try_from(count) {
             Ok(count) if count <= self.remaining() / least_bytes.max(1) => Ok(count),
             _ => Err(self.truncated(what)),

@@ -1,6 +1,7 @@
 //! Finds the versions that can be deleted because they have expired. Deleting them never changes what readers see.
 
 use crate::context::CausalContext;
+use crate::dot::Dot;
 use crate::object::{ConflictPolicy, Object};
 
 impl Object {
@@ -26,6 +27,18 @@ impl Object {
         let expired = self.versions().iter();
         let expired = expired.filter(|(_, version)| is_won || version.is_expired(wall_ms));
         expired.map(|(dot, _)| *dot).collect()
+    }
+
+    /// The delta that deletes these expired versions. Linked clusters delete their copies by themselves, so the delete need not be passed on.
+    pub fn expire(mut self, dot: Dot, expired: &CausalContext) -> Self {
+        let expired_here = self.versions.iter().filter(|(dot, _)| expired.contains(*dot));
+        for birth in expired_here.filter_map(|(_, version)| version.birth()) {
+            let replaced = self.replaced.get_or_insert_default();
+            replaced
+                .births
+                .add(birth.origin, &CausalContext::from_iter([birth.dot]));
+        }
+        self.write(dot, None, Some(expired), ConflictPolicy::Siblings)
     }
 
     /// The earliest expiry of all versions, in milliseconds since the Unix epoch. `None` if none expires.

@@ -8,15 +8,18 @@
 //! - [`Object::join`] is the only merge. It is commutative, associative and idempotent under every [`ConflictPolicy`]. Replicas
 //!   that have incorporated the same writes therefore hold the same live versions.
 //! - [`Object::strip`] removes from a stored object what its replica's clock already records. [`Object::filled`] restores it.
+//! - Clusters that have merged each other's [`Export`]s of a key show the same, in whatever order and however often they did so.
 //! - Decoding untrusted bytes never panics. It allocates at most a small multiple of the input size.
 //!
 //! The theory: dotted version vectors (Preguiça et al. 2010; Almeida et al. 2014) and node-wide dot-based clocks (Gonçalves et
 //! al., "Anti-Entropy without Merkle Trees, Deletes without Tombstones", SRDS 2017).
 
+mod birth;
 mod codec;
 mod context;
 mod dot;
 mod expiry;
+mod linked;
 mod object;
 mod run;
 mod time;
@@ -24,9 +27,11 @@ mod token;
 mod typed;
 mod version;
 
+pub use birth::{Birth, Origin, Replaced};
 pub use codec::{DecodeError, DecodeErrorKind, Reader, put_bytes, put_u8, put_varint};
 pub use context::CausalContext;
 pub use dot::{Actor, Dot};
+pub use linked::{Export, Merge, MergeEffect};
 pub use object::{ConflictPolicy, Object, etag};
 pub use run::Span;
 pub use time::{HybridClock, Instant, MAX_SKEW, SkewError, Timestamp};

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
+use crate::birth::Replaced;
 use crate::codec::{DecodeError, Reader, put_varint};
 use crate::context::CausalContext;
 use crate::dot::Dot;
@@ -44,6 +45,17 @@ pub enum ConflictPolicy {
 }
 
 impl ConflictPolicy {
+    /// Its name in a bucket's declaration.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Siblings => "siblings",
+            Self::LastWriteWins => "lww",
+            Self::Counter => "counter",
+            Self::Set => "set",
+            Self::Map => "map",
+        }
+    }
+
     /// Whether keys are counters, sets or maps, which clients change by operations instead of writing values.
     pub const fn is_typed(self) -> bool {
         matches!(self, Self::Counter | Self::Set | Self::Map)
@@ -72,8 +84,10 @@ impl ConflictPolicy {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Object {
     /// Ascending by dot, each dot once.
-    versions: Vec<(Dot, Version)>,
-    context: CausalContext,
+    pub(crate) versions: Vec<(Dot, Version)>,
+    pub(crate) context: CausalContext,
+    /// `None` unless the key has come from a linked cluster.
+    pub(crate) replaced: Option<Box<Replaced>>,
 }
 
 impl Object {
@@ -81,7 +95,11 @@ impl Object {
     pub fn new(mut versions: Vec<(Dot, Version)>, context: CausalContext) -> Self {
         versions.sort_by_key(|(dot, _)| *dot);
         versions.dedup_by_key(|(dot, _)| *dot);
-        Self { versions, context }
+        Self {
+            versions,
+            context,
+            replaced: None,
+        }
     }
 
     /// The live versions in ascending order of their dots, including expired ones.
@@ -94,9 +112,10 @@ impl Object {
         &self.context
     }
 
-    /// The versions, in ascending order of their dots, and the context.
-    pub fn into_parts(self) -> (Vec<(Dot, Version)>, CausalContext) {
-        (self.versions, self.context)
+    /// The object with these dots added to its context.
+    pub fn covering(mut self, dots: &CausalContext) -> Self {
+        self.context.union(dots);
+        self
     }
 
     /// The object as a replica with this clock sends it: its context includes everything that the replica has incorporated.
@@ -124,14 +143,14 @@ impl Object {
         );
         Self {
             context: self.context.difference(clock),
-            versions: self.versions,
+            ..self
         }
     }
 
     /// Whether there are neither versions nor context, so that no record needs to be stored. The record of a deleted
-    /// key stays until the clock covers its context.
+    /// key stays until the clock covers its context, and until linked clusters no longer need it.
     pub fn is_absent(&self) -> bool {
-        self.versions.is_empty() && self.context.is_empty()
+        self.versions.is_empty() && self.context.is_empty() && self.replaced.is_none()
     }
 
     /// Merges two filled objects. Writes, hints, catch-up, partition streams and reads all use this function.
@@ -150,32 +169,52 @@ impl Object {
         let Self {
             versions: mine,
             context: my_context,
+            mut replaced,
         } = self;
         let Self {
             versions: theirs,
             context: their_context,
+            replaced: their_replaced,
         } = other;
         let i_know = |dot: Dot| my_context.contains(dot) || my_clock.contains(dot);
         let they_know = |dot: Dot| their_context.contains(dot) || their_clock.contains(dot);
         let mut versions = Vec::with_capacity(mine.len() + theirs.len());
+        let mut removed = Vec::new();
+        let mut keep_if = |survives: bool, (dot, version): (Dot, Version)| match version.birth() {
+            _ if survives => versions.push((dot, version)),
+            Some(birth) => removed.push((dot, birth)),
+            None => {}
+        };
         let mut theirs = theirs.into_iter().peekable();
         for (dot, version) in mine {
             while let Some(their) = theirs.next_if(|their| their.0 < dot) {
-                if !i_know(their.0) {
-                    versions.push(their);
-                }
+                keep_if(!i_know(their.0), their);
             }
-            if theirs.next_if(|their| their.0 == dot).is_some() || !they_know(dot) {
-                versions.push((dot, version));
-            }
+            keep_if(
+                theirs.next_if(|their| their.0 == dot).is_some() || !they_know(dot),
+                (dot, version),
+            );
         }
-        versions.extend(theirs.filter(|their| !i_know(their.0)));
+        theirs.for_each(|their| keep_if(!i_know(their.0), their));
         if planted(Mutant::JoinDropsSibling) {
             versions.truncate(1);
         }
         let mut context = my_context;
         context.union(&their_context);
-        Self { versions, context }
+        if let Some(theirs) = their_replaced {
+            replaced.get_or_insert_default().union(&theirs);
+        }
+        let mut joined = Self {
+            versions,
+            context,
+            replaced,
+        };
+        if joined.replaced.is_some() || !removed.is_empty() {
+            let context = joined.context.clone();
+            let known = [&context, my_clock, their_clock];
+            joined.settle_births(removed, |dot| known.iter().any(|known| known.is_closed(dot.actor)));
+        }
+        joined
     }
 
     /// The delta of one write, to be stored here and sent to the other owners. A `version` of `None` deletes. `self` is
@@ -213,10 +252,21 @@ impl Object {
             known.union(seen);
         }
         known.insert(dot);
-        Self {
+        let mut delta = Self {
             versions,
             context: known,
+            replaced: self.replaced.clone(),
+        };
+        let born = self
+            .versions
+            .iter()
+            .filter_map(|(dot, version)| Some((*dot, version.birth()?)));
+        let is_kept = |dot| delta.versions.binary_search_by_key(&dot, |(kept, _)| *kept).is_ok();
+        let removed: Vec<_> = born.filter(|(dot, _)| !is_kept(*dot)).collect();
+        if !removed.is_empty() {
+            delta.settle_births(removed, |_| false);
         }
+        delta
     }
 
     /// The dots of the live versions, ascending.
@@ -267,12 +317,16 @@ impl Object {
     pub(crate) fn winner(&self) -> Option<&Version> {
         self.versions
             .iter()
-            .max_by_key(|(dot, version)| (version.modified, *dot))
+            .max_by_key(|(dot, version)| version.rank(*dot))
             .map(|(_, version)| version)
     }
 
-    /// Appends the encoding: the versions with their dots, then the context.
+    /// Appends the encoding: the versions with their dots, then the context. What the key remembers of other clusters comes first, if anything.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        if let Some(replaced) = &self.replaced {
+            put_varint(out, LINKED);
+            replaced.encode(out);
+        }
         put_varint(out, self.versions.len() as u64);
         for (dot, version) in &self.versions {
             dot.encode(out);
@@ -283,7 +337,13 @@ impl Object {
 
     /// Reads the encoding of [`Object::encode`]. Values are slices of the reader's bytes.
     pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let count = reader.count(LEAST_VERSION_BYTES, "object")?;
+        let (mut count, mut replaced) = (reader.varint("object")?, None);
+        if count == LINKED {
+            let read = Some(Replaced::decode(reader)?).filter(|replaced| !replaced.is_empty());
+            replaced = Some(Box::new(read.ok_or_else(|| reader.malformed("object"))?));
+            count = reader.varint("object")?;
+        }
+        let count = reader.check_count(count, LEAST_VERSION_BYTES, "object")?;
         let mut versions: Vec<(Dot, Version)> = Vec::with_capacity(count);
         for _ in 0..count {
             let dot = Dot::decode(reader)?;
@@ -293,7 +353,11 @@ impl Object {
             versions.push((dot, Version::decode(reader)?));
         }
         let context = CausalContext::decode(reader)?;
-        Ok(Self { versions, context })
+        Ok(Self {
+            versions,
+            context,
+            replaced,
+        })
     }
 
     /// Decodes an object. Remaining bytes are an error.
@@ -311,6 +375,9 @@ impl Object {
         out.into()
     }
 }
+
+/// Stands in place of the number of versions if a [`Replaced`] follows. No object can have so many versions.
+const LINKED: u64 = (1 << 28) - 1;
 
 /// The smallest encoding of a version with its dot: three varints for the dot, then five fields, of which the timestamp takes
 /// two bytes.

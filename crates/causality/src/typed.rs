@@ -15,7 +15,7 @@
 //! The types follow Shapiro et al., "A comprehensive study of Convergent and Commutative Replicated Data Types" (2011). The use
 //! of dots follows Almeida et al., "Delta State Replicated Data Types" (2018).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroI64;
 
 use annulus_mutants::{Mutant, planted};
@@ -337,10 +337,12 @@ impl Object {
         plausible.map(|modified| modified.millis).fold(wall_ms, u64::max)
     }
 
-    /// The totals of a counter, including expired ones.
+    /// The totals of a counter, including expired ones. A total from another cluster counts once, even if two coordinators have stored it.
     fn totals(&self) -> impl Iterator<Item = &Version> {
+        let mut seen = BTreeSet::new();
+        let mut is_first = move |birth| seen.insert(birth) || planted(Mutant::TotalCountsTwice);
         let versions = self.versions().iter().map(|(_, version)| version);
-        versions.filter(|version| Total::of(version).is_some())
+        versions.filter(move |version| Total::of(version).is_some() && version.birth().is_none_or(&mut is_first))
     }
 
     /// The actor's dots that are known here and have no live version.
@@ -382,6 +384,8 @@ impl Object {
         let totals = self
             .versions()
             .iter()
+            // A total from another cluster has a dot of the node that stored it. But only its origin adds to it.
+            .filter(|(_, version)| version.birth().is_none() || planted(Mutant::ForeignTotalAddedTo))
             .filter_map(|version| Some((version, Total::of(&version.1)?)));
         totals.filter(|((known, _), total)| is_own(*known, *total)).collect()
     }
@@ -463,7 +467,8 @@ impl Object {
                 let mut winners: BTreeMap<&str, (Timestamp, Dot, &Version)> = BTreeMap::new();
                 for (dot, version) in versions {
                     let Some(field) = field_of(version) else { continue };
-                    let claim = (version.modified, *dot, version);
+                    let (modified, dot) = version.rank(*dot);
+                    let claim = (modified, dot, version);
                     let winner = winners.entry(field).or_insert(claim);
                     if (winner.0, winner.1) < (claim.0, claim.1) {
                         *winner = claim;

@@ -5,8 +5,14 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::birth::Birth;
 use crate::codec::{DecodeError, Reader, put_bytes, put_u8, put_varint};
+use crate::dot::Dot;
 use crate::time::Timestamp;
+
+/// Flags in the encoding: an expiry follows, and a birth follows.
+const EXPIRES: u8 = 1;
+const HAS_BIRTH: u8 = 2;
 
 /// One value and its metadata. A version never changes after it is written.
 ///
@@ -31,6 +37,8 @@ pub struct Version {
     pub modified: Timestamp,
     /// When it expires, in milliseconds since the Unix epoch. Readers do not see it from then on.
     pub expires: Option<u64>,
+    /// `None` if it was written in this cluster.
+    pub(crate) birth: Option<Box<Birth>>,
     /// The content hash, computed on first use, because most versions read from disk are never compared.
     content: OnceLock<u128>,
 }
@@ -38,6 +46,7 @@ pub struct Version {
 impl PartialEq for Version {
     fn eq(&self, other: &Self) -> bool {
         (self.modified, self.expires) == (other.modified, other.expires)
+            && self.birth == other.birth
             && self.content_type == other.content_type
             && self.meta == other.meta
             && self.value == other.value
@@ -65,8 +74,19 @@ impl Version {
             meta,
             modified,
             expires,
+            birth: None,
             content: OnceLock::new(),
         }
+    }
+
+    /// Where it was written. `None` if in this cluster.
+    pub fn birth(&self) -> Option<Birth> {
+        self.birth.as_deref().copied()
+    }
+
+    /// Its place among concurrent versions, if it is stored under this dot. The greatest wins. The order is the same in all linked clusters.
+    pub(crate) fn rank(&self, dot: Dot) -> (Timestamp, Dot) {
+        (self.modified, self.birth.as_ref().map_or(dot, |birth| birth.dot))
     }
 
     /// `xxh3_128` over the value, content type and metadata. The timestamp is excluded, so that two attempts of one
@@ -97,12 +117,15 @@ impl Version {
         put_bytes(out, &self.value);
         put_description(out, self.content_type.as_deref(), &self.meta);
         self.modified.encode(out);
-        match self.expires {
-            None => put_u8(out, 0),
-            Some(expires) => {
-                put_u8(out, 1);
-                put_varint(out, expires);
-            }
+        put_u8(
+            out,
+            self.expires.map_or(0, |_| EXPIRES) | self.birth.as_ref().map_or(0, |_| HAS_BIRTH),
+        );
+        if let Some(expires) = self.expires {
+            put_varint(out, expires);
+        }
+        if let Some(birth) = &self.birth {
+            birth.encode(out);
         }
     }
 
@@ -116,17 +139,19 @@ impl Version {
         };
         let meta = decode_meta(reader)?;
         let modified = Timestamp::decode(reader)?;
-        let expires = match reader.u8("expiry")? {
-            0 => None,
-            1 => Some(reader.varint("expiry")?),
-            _ => return Err(reader.malformed("expiry")),
-        };
+        let flags = reader.u8("expiry")?;
+        if flags > EXPIRES | HAS_BIRTH {
+            return Err(reader.malformed("expiry"));
+        }
+        let expires = (flags & EXPIRES > 0).then(|| reader.varint("expiry")).transpose()?;
+        let birth = (flags & HAS_BIRTH > 0).then(|| Birth::decode(reader).map(Box::new));
         Ok(Self {
             value,
             content_type,
             meta,
             modified,
             expires,
+            birth: birth.transpose()?,
             content: OnceLock::new(),
         })
     }

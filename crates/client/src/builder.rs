@@ -107,6 +107,19 @@ impl Builder {
         self
     }
 
+    /// Uses this token and the authority in this PEM text, and takes no credentials from the environment. For programs that talk to several
+    /// clusters.
+    #[must_use]
+    pub fn only_credentials(mut self, token: Option<&str>, authority_pem: Option<&str>) -> Self {
+        self.credentials = Given {
+            token: token.map(|token| TokenSource::Text(token.to_owned())),
+            authority_pem: authority_pem.map(str::to_owned),
+            ignores_environment: true,
+            ..Given::default()
+        };
+        self
+    }
+
     /// Creates a client that spreads its requests over these nodes. A URL is `https://host:port`, `http://host:port` or `host:port`. The last
     /// means `https` if there is an authority or a certificate.
     ///

@@ -27,6 +27,9 @@ pub(crate) struct Given {
     pub(crate) authority: Option<PathBuf>,
     pub(crate) certificate: Option<PathBuf>,
     pub(crate) is_network_private: bool,
+    /// The text of an authority, instead of its file.
+    pub(crate) authority_pem: Option<String>,
+    pub(crate) ignores_environment: bool,
 }
 
 #[derive(Clone)]
@@ -47,6 +50,9 @@ impl fmt::Debug for TokenSource {
 impl Given {
     /// Adds what the environment says. A program that has set a token or a certificate gets neither from there, so it stays who it wants to be.
     pub(crate) fn or_environment(mut self) -> Given {
+        if self.ignores_environment {
+            return self;
+        }
         let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
         let from_environment = variable("ANNULUS_CERTIFICATE").map(PathBuf::from);
         self.authority = self
@@ -65,7 +71,7 @@ impl Given {
 
     /// Whether an address without a scheme means `https`.
     pub(crate) fn wants_tls(&self) -> bool {
-        self.authority.is_some() || self.certificate.is_some()
+        self.authority.is_some() || self.authority_pem.is_some() || self.certificate.is_some()
     }
 }
 
@@ -80,7 +86,11 @@ impl Tls {
     fn load(given: &Given) -> Result<Tls, String> {
         let files = Tls::files(given);
         let trusted = given.authority.as_ref().or(given.certificate.as_ref());
-        let roots = authorities(trusted.map(PathBuf::as_path), given.authority.is_none())?;
+        let roots = match (&given.authority_pem, trusted) {
+            (Some(pem), _) => authorities(Some((Path::new("the authority"), pem.clone().into_bytes())), false)?,
+            (None, Some(path)) => authorities(Some((path, read(path)?)), given.authority.is_none())?,
+            (None, None) => authorities(None, false)?,
+        };
         let config = config(roots, given.certificate.as_deref())?;
         Ok(Tls { config, files })
     }
@@ -200,10 +210,10 @@ fn config(roots: RootCertStore, certificate: Option<&Path>) -> Result<Arc<Client
 
 /// The authorities in a file, or else those of the system, which `SSL_CERT_FILE` and `SSL_CERT_DIR` override. A client's own certificate file
 /// may have none.
-fn authorities(file: Option<&Path>, is_own_certificate: bool) -> Result<RootCertStore, String> {
+fn authorities(file: Option<(&Path, Vec<u8>)>, is_own_certificate: bool) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
-    if let Some(path) = file {
-        let all = certificates(path, &read(path)?)?;
+    if let Some((path, pem)) = file {
+        let all = certificates(path, &pem)?;
         for certificate in all.into_iter().skip(usize::from(is_own_certificate)) {
             roots.add(certificate).map_err(|error| unusable(path, error))?;
         }

@@ -54,6 +54,7 @@ mod error;
 mod following;
 mod inspect;
 mod keys;
+mod links;
 mod nodes;
 mod options;
 mod owners;
@@ -88,6 +89,7 @@ pub use inspect::{
     Attention, Explanation, Hint, HintsFor, Load, NodeOverview, NodeReport, Overview, OwnerCopy, StoredVersion,
 };
 pub use keys::Keys;
+pub use links::{Link, LinkSettings, LinkState};
 pub use options::{Durability, InvalidQuorum, OnUnknown, Options, Page, Quorum};
 pub use problem::{Outcome, Problem};
 pub use regions::{Region, RegionState};

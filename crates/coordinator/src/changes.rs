@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use annulus_causality::Version;
+use annulus_causality::{Export, Origin, Version};
 use annulus_ring::{Bucket, Key, Position};
 use bytes::Bytes;
 
@@ -42,12 +42,28 @@ pub enum Since {
 }
 
 /// Whether events have values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Values {
     /// They have values.
     Included,
     /// The `value` of each version is empty.
     LeftOut,
+    /// Each event is a [`KeyState::Exported`], for a linked cluster.
+    Exported {
+        /// The bucket that follows.
+        receiver: Origin,
+        /// A page of the present state has events for these keys even if they do not exist.
+        held: HeldKeys,
+    },
+}
+
+/// The keys that a linked cluster has, from the beginning of a page on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HeldKeys {
+    /// The keys.
+    pub keys: Vec<Key>,
+    /// It may have further ones from here on, so the page must end before. `None` if it has no others.
+    pub until: Option<Bytes>,
 }
 
 /// One of several equal parts of a feed, numbered from 1. Each key belongs to one part.
@@ -119,6 +135,8 @@ pub struct ChangesPage {
     pub events: Vec<Event>,
     /// The next page begins here. Everything before it has been sent.
     pub token: String,
+    /// While the present state is being sent: the first key that is left.
+    pub next_key: Option<Bytes>,
     /// Whether the next page can follow at once. This may be true even if this page has no events.
     pub has_more: bool,
     /// The events as JSON lines.
@@ -185,6 +203,8 @@ pub enum KeyState {
         /// What removed the last one.
         reason: Removal,
     },
+    /// All that is known of it. See [`Values::Exported`].
+    Exported(Box<Export>),
 }
 
 /// Why a key has no value any more.

@@ -52,6 +52,9 @@ pub enum Failure {
         /// Why, and what to do.
         detail: String,
     },
+    /// A link has read writes of this cluster that the cluster has lost. Only links learn this, as [`NoPage::Restored`](crate::NoPage).
+    #[error("this cluster was restored from a backup, and has lost writes that the token covers")]
+    FeedRestored,
     /// `503`: enough owners answered, but until the deadline none of them knew all that the session has seen.
     #[error(
         "{answered} of {n} owners answered, but they lack {missing} of the writes that this session has seen in partition {partition}"
@@ -77,6 +80,22 @@ pub enum Failure {
     NoSuchConsumer {
         /// The name.
         name: String,
+    },
+    /// `404`: there is no link with this name.
+    #[error("there is no link {name}")]
+    NoSuchLink {
+        /// The name.
+        name: String,
+    },
+    /// `409`: the bucket is a standby, and takes no writes from clients.
+    #[error(
+        "bucket {bucket} is a standby of another cluster, and takes no writes; write there, or promote it: annulus link promote {link}"
+    )]
+    Standby {
+        /// The name of the bucket.
+        bucket: String,
+        /// The link that makes it a standby.
+        link: String,
     },
     /// `404`: there is no account with this name.
     #[error("there is no account {name}")]

@@ -10,6 +10,8 @@ mod consumer;
 mod explanation;
 mod failure;
 mod feed_position;
+mod follow;
+mod link;
 mod overview;
 mod quorum;
 mod read;
@@ -29,12 +31,15 @@ pub use account::{
     AccountView,
 };
 pub use changes::{
-    ChangesPage, ChangesRequest, Event, KeyEvent, KeyState, MAX_CHANGES, Part, Removal, Rendered, Since, Values,
+    ChangesPage, ChangesRequest, Event, HeldKeys, KeyEvent, KeyState, MAX_CHANGES, Part, Removal, Rendered, Since,
+    Values,
 };
 pub use consumer::{Consumer, ConsumerName, ConsumerNameError, ConsumerSpec, ConsumerView};
 pub use explanation::{CopyState, Explanation, HintView, OwnerCopy, VersionState, VersionView};
 pub use failure::{Failure, Outcome};
 pub use feed_position::{FeedPosition, Place};
+pub use follow::{FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, NoPage, SourceRequest};
+pub use link::{Link, LinkCounts, LinkName, LinkRequest, LinkRole, LinkSpec, LinkState, LinkView, SourceCredentials};
 pub use overview::{Attention, HintsFor, Load, LoadView, NodeOverview, NodeReport, Overview, Urgency};
 pub use quorum::{Quorum, Verdict};
 pub use read::{ReadRound, ReadStep, ReadVerdict};

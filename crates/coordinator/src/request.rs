@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_causality::{CausalContext, Change, ConflictPolicy, Count, Version};
+use annulus_causality::{CausalContext, Change, ConflictPolicy, Count, Export, MergeEffect, Version};
 use annulus_ring::{Bucket, Key, Placement, Regions};
 use bytes::Bytes;
 
@@ -15,6 +15,8 @@ use crate::changes::{ChangesPage, ChangesRequest};
 use crate::consumer::{ConsumerName, ConsumerSpec, ConsumerView};
 use crate::explanation::Explanation;
 use crate::failure::Failure;
+use crate::follow::{FollowRequest, Followed};
+use crate::link::{LinkRequest, LinkView};
 use crate::overview::Overview;
 use crate::recording::Recording;
 use crate::rights::Rights;
@@ -211,6 +213,13 @@ pub enum Operation {
         /// The `Annulus-Context` header as it was sent.
         token: Option<String>,
     },
+    /// Merge what a linked cluster has. Only a link asks for this.
+    Merge {
+        /// The policy of the bucket there.
+        conflicts: ConflictPolicy,
+        /// The key there.
+        export: Box<Export>,
+    },
 }
 
 impl Operation {
@@ -225,6 +234,7 @@ impl Operation {
         match (self, policy) {
             (Operation::Change { change, .. }, _) if change.policy() == policy => None,
             (Operation::Change { .. }, _) => Some(takes(policy)),
+            (Operation::Merge { conflicts, .. }, _) if *conflicts != policy => Some(takes(policy)),
             (_, policy) if is_put && policy.is_typed() => Some(takes(policy)),
             _ => None,
         }
@@ -388,6 +398,10 @@ pub enum Request {
     GetConsumer(ConsumerName),
     /// `GET /v1/consumers`.
     ListConsumers,
+    /// `/v1/links`.
+    Links(Box<LinkRequest>),
+    /// `POST /v1/follow/{bucket}`.
+    Follow(Box<FollowRequest>),
     /// `GET /v1/cluster`.
     Cluster,
     /// `GET /v1/ring`.
@@ -513,7 +527,15 @@ pub enum Answer {
     Consumer(ConsumerView),
     /// All consumers, sorted by name.
     Consumers(Vec<ConsumerView>),
-    /// A consumer or the declaration of a bucket was removed.
+    /// A link.
+    Link(Box<LinkView>),
+    /// All links, sorted by name.
+    Links(Vec<LinkView>),
+    /// The answer to a [`Request::Follow`].
+    Followed(Box<Followed>),
+    /// The answer to an [`Operation::Merge`].
+    Merged(MergeEffect),
+    /// A consumer, a link or the declaration of a bucket was removed.
     Dropped,
     /// The answer to `/v1/cluster`.
     Cluster(ClusterView),

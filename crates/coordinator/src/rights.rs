@@ -66,6 +66,8 @@ impl Rights {
             Request::Locate(bucket, key) | Request::ExplainKey(bucket, key) => self.need_key(May::Read, bucket, key.as_bytes()),
             Request::List(request) => self.need_prefix(&request.bucket, &request.prefix),
             Request::Changes(request) => self.need_prefix(&request.bucket, &request.prefix),
+            Request::Follow(request) => self.need_prefix(&request.bucket, b""),
+            Request::Links(request) if !request.writes() => self.need_monitor(),
             Request::GetBucket(bucket) => need(self.sees(bucket), || format!("a right in bucket {bucket}")),
             Request::PutConsumer(..) | Request::DeleteConsumer(_) if !self.is_admin => {
                 return Ok(Request::WithRights(Box::new((self.clone(), request))));
@@ -86,6 +88,7 @@ impl Rights {
             | Request::ChangeRing(_)
             | Request::CancelRingChange(_)
             | Request::Access(_)
+            | Request::Links(_)
             // Its log lines can name keys.
             | Request::Recording
             // These are made after the check.
@@ -111,6 +114,10 @@ impl Rights {
             | Answer::Page(_)
             | Answer::Changes(_)
             | Answer::Bucket(_)
+            | Answer::Link(_)
+            | Answer::Links(_)
+            | Answer::Followed(_)
+            | Answer::Merged(_)
             | Answer::Dropped
             | Answer::Cluster(_)
             | Answer::Ring(_)

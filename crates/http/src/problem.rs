@@ -55,6 +55,7 @@ kinds! {
     NO_SUCH_KEY = "no-such-key", NOT_FOUND, "The key holds no value";
     NO_SUCH_BUCKET = "no-such-bucket", NOT_FOUND, "The bucket is not declared";
     NO_SUCH_CONSUMER = "no-such-consumer", NOT_FOUND, "There is no such consumer";
+    NO_SUCH_LINK = "no-such-link", NOT_FOUND, "There is no such link";
     NO_SUCH_ACCOUNT = "no-such-account", NOT_FOUND, "There is no such account";
     NO_SUCH_ROUTE = "no-such-route", NOT_FOUND, "Nothing is served at this path";
     METHOD_NOT_ALLOWED = "method-not-allowed", METHOD_NOT_ALLOWED, "The path does not support this method";
@@ -64,6 +65,7 @@ kinds! {
     CERTIFICATE_IN_USE = "certificate-in-use", CONFLICT, "A node cannot revoke its own certificate";
     FEED_TOKEN_TOO_OLD = "feed-token-too-old", GONE, "The changes after this token are no longer known";
     BUCKET_HOLDS_KEYS = "bucket-holds-keys", CONFLICT, "The bucket holds keys";
+    STANDBY = "standby", CONFLICT, "The bucket is a standby";
     WRONG_OPERATION = "wrong-operation", BAD_REQUEST, "The bucket does not support this operation";
     LIMIT_REACHED = "limit-reached", CONFLICT, "A limit has been reached";
     UNRESOLVED_SIBLINGS = "unresolved-siblings", CONFLICT, "The key has several values";
@@ -251,7 +253,7 @@ impl From<Failure> for Problem {
             Failure::InvalidContext { .. } => INVALID_CONTEXT.because(detail),
             Failure::InvalidSession { .. } => INVALID_SESSION.because(detail),
             Failure::InvalidFeedToken { .. } => INVALID_FEED_TOKEN.because(detail),
-            Failure::FeedTokenTooOld { .. } => FEED_TOKEN_TOO_OLD.because(detail),
+            Failure::FeedTokenTooOld { .. } | Failure::FeedRestored => FEED_TOKEN_TOO_OLD.because(detail),
             Failure::FeedUnavailable { .. } => NOT_READY.because(detail).outcome(Outcome::None),
             Failure::SessionBehind {
                 partition,
@@ -274,6 +276,12 @@ impl From<Failure> for Problem {
             }
             Failure::NoSuchBucket { bucket } => NO_SUCH_BUCKET.because(detail).fact("bucket", bucket),
             Failure::NoSuchConsumer { name } => NO_SUCH_CONSUMER.because(detail).fact("consumer", name),
+            Failure::NoSuchLink { name } => NO_SUCH_LINK.because(detail).fact("link", name),
+            Failure::Standby { bucket, link } => STANDBY
+                .because(detail)
+                .fact("bucket", bucket)
+                .fact("link", link)
+                .outcome(Outcome::None),
             Failure::NoSuchAccount { name } => NO_SUCH_ACCOUNT.because(detail).fact("account", name),
             Failure::AccountConflict { name } => ACCOUNT_CONFLICT.because(detail).fact("account", name),
             Failure::Unauthenticated { .. } => UNAUTHENTICATED.because(detail).outcome(Outcome::None).header(

@@ -18,8 +18,8 @@ use crate::{
     request_head,
     response::{Body, CONTEXT, META_PREFIX, Response, SESSION},
     routes::{
-        accounts, batch, buckets, certificates, change, cluster, consumers, feed, inspect, kv, list, operations,
-        regions, replication, ring_changes, traffic,
+        accounts, batch, buckets, certificates, change, cluster, consumers, feed, follow, inspect, kv, links, list,
+        operations, regions, replication, ring_changes, traffic,
     },
     state::{Connection, Service},
     target::{Target, Verb, not_allowed, refuse_dots},
@@ -242,6 +242,15 @@ async fn dispatch<S: Service>(
             Box::pin(consumers::one(connection, name, verb, head, body)).await,
         ),
         (Target::Consumers, Verb::Get) => (Route::Consumers, Box::pin(consumers::all(connection, head)).await),
+        (Target::Link(name), verb @ (Verb::Get | Verb::Put | Verb::Post | Verb::Delete)) => (
+            Route::Cluster,
+            Box::pin(links::one(connection, name, verb, head, body)).await,
+        ),
+        (Target::Links, Verb::Get) => (Route::Cluster, Box::pin(links::all(connection, head)).await),
+        (Target::Follow(bucket), Verb::Post) => (
+            Route::Changes,
+            Box::pin(follow::page(connection, bucket, head, body, entered)).await,
+        ),
         (Target::Account(name), verb @ (Verb::Get | Verb::Put | Verb::Post | Verb::Delete)) => (
             Route::Accounts,
             Box::pin(accounts::one(connection, name, verb, head, body)).await,

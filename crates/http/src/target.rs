@@ -1,6 +1,6 @@
 //! Finds out what the method and path of a request refer to.
 
-use annulus_coordinator::{AccountName, ConsumerName, Serial, SerialError};
+use annulus_coordinator::{AccountName, ConsumerName, LinkName, Serial, SerialError};
 use annulus_ring::{Bucket, Key};
 use http::{HeaderValue, Method, header};
 
@@ -42,6 +42,9 @@ pub(crate) enum Target {
     Buckets,
     Consumer(ConsumerName),
     Consumers,
+    Link(LinkName),
+    Links,
+    Follow(Bucket),
     Account(AccountName),
     Accounts,
     Revocation(Serial),
@@ -70,7 +73,7 @@ impl Target {
     pub(crate) fn is_about_data(&self) -> bool {
         matches!(
             self,
-            Target::Key(..) | Target::List(_) | Target::Changes(_) | Target::Batch
+            Target::Key(..) | Target::List(_) | Target::Changes(_) | Target::Follow(_) | Target::Batch
         )
     }
 
@@ -96,6 +99,13 @@ impl Target {
         if let Some(name) = path.strip_prefix("/v1/consumers/") {
             return Ok(Target::Consumer(consumer_name(name)?));
         }
+        if let Some(name) = path.strip_prefix("/v1/links/") {
+            let name = LinkName::parse(name).map_err(|flaw| invalid("link", &flaw.to_string()));
+            return name.map(Target::Link);
+        }
+        if let Some(name) = path.strip_prefix("/v1/follow/") {
+            return Ok(Target::Follow(bucket(name)?));
+        }
         if let Some(name) = path.strip_prefix("/v1/accounts/") {
             let name = AccountName::parse(name).map_err(|error| invalid("account", &error.to_string()));
             return name.map(Target::Account);
@@ -119,6 +129,7 @@ impl Target {
             "/v1/batch" => Ok(Target::Batch),
             "/v1/buckets" => Ok(Target::Buckets),
             "/v1/consumers" => Ok(Target::Consumers),
+            "/v1/links" => Ok(Target::Links),
             "/v1/accounts" => Ok(Target::Accounts),
             "/v1/revocations" => Ok(Target::Revocations),
             "/v1/security" => Ok(Target::Security),
@@ -147,6 +158,9 @@ impl Target {
             Target::Buckets => "/v1/buckets",
             Target::Consumer(_) => "/v1/consumers/{consumer}",
             Target::Consumers => "/v1/consumers",
+            Target::Link(_) => "/v1/links/{link}",
+            Target::Links => "/v1/links",
+            Target::Follow(_) => "/v1/follow/{bucket}",
             Target::Account(_) => "/v1/accounts/{account}",
             Target::Accounts => "/v1/accounts",
             Target::Revocation(_) => "/v1/revocations/{serial}",
@@ -179,6 +193,7 @@ impl Target {
             | Target::Explain(bucket, _)
             | Target::List(bucket)
             | Target::Changes(bucket)
+            | Target::Follow(bucket)
             | Target::Bucket(bucket) => Some(bucket),
             _ => None,
         }
@@ -186,10 +201,10 @@ impl Target {
 
     pub(crate) fn allowed(&self) -> &'static str {
         match self {
-            Target::Key(..) | Target::Account(_) => "GET, HEAD, PUT, POST, DELETE",
+            Target::Key(..) | Target::Account(_) | Target::Link(_) => "GET, HEAD, PUT, POST, DELETE",
             Target::Revocation(_) => "PUT",
             Target::Bucket(_) | Target::Consumer(_) => "GET, HEAD, PUT, DELETE",
-            Target::Batch | Target::Repair | Target::RingPlan => "POST",
+            Target::Batch | Target::Follow(_) | Target::Repair | Target::RingPlan => "POST",
             Target::RingChanges => "GET, HEAD, POST",
             Target::RingChange(_) => "GET, HEAD, DELETE",
             Target::List(_)
@@ -197,6 +212,7 @@ impl Target {
             | Target::RingPath(_)
             | Target::Buckets
             | Target::Consumers
+            | Target::Links
             | Target::Accounts
             | Target::Revocations
             | Target::Security
@@ -307,6 +323,7 @@ mod tests {
                 .replace("{bucket}", "b")
                 .replace("{key}", "k")
                 .replace("{consumer}", "c")
+                .replace("{link}", "l")
                 .replace("{account}", "a")
                 .replace("{serial}", "1")
                 .replace("{id}", "1");
@@ -326,7 +343,7 @@ mod tests {
             );
         }
         // One for each kind of target.
-        assert_eq!(paths.len(), 31);
+        assert_eq!(paths.len(), 34);
     }
 
     #[test]

@@ -123,11 +123,27 @@ pub enum Mutant {
     EditRestoresToken,
     /// The explanation of a key calls an owner current that has missed a delete.
     MissedDeleteUnexplained,
+    /// A version that returns from a linked cluster is stored again.
+    EchoApplied,
+    /// A version that was replaced is stored again when a linked cluster sends it.
+    ReplacedReturns,
+    /// A cluster that never had a version does not pass its delete on.
+    DeleteNotPassedOn,
+    /// A deleted key is forgotten before all linked clusters have confirmed the delete.
+    DeleteForgottenEarly,
+    /// A counter's total from a linked cluster counts twice if two coordinators have stored it.
+    TotalCountsTwice,
+    /// A node adds an increment to a total from a linked cluster, because it has stored that total under its own dot.
+    ForeignTotalAddedTo,
+    /// A link that copies a bucket again does not ask for the keys that only its own cluster has.
+    HeldKeysNotAsked,
+    /// A standby takes clients' writes.
+    StandbyTakesWrites,
 }
 
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Mutant; 58] = [
+    pub const ALL: [Mutant; 66] = [
         Mutant::AcknowledgeBeforeSync,
         Mutant::FailedSyncIgnored,
         Mutant::HintCountsForRead,
@@ -186,6 +202,14 @@ impl Mutant {
         Mutant::RestartForgetsLag,
         Mutant::EditRestoresToken,
         Mutant::MissedDeleteUnexplained,
+        Mutant::EchoApplied,
+        Mutant::ReplacedReturns,
+        Mutant::DeleteNotPassedOn,
+        Mutant::DeleteForgottenEarly,
+        Mutant::TotalCountsTwice,
+        Mutant::ForeignTotalAddedTo,
+        Mutant::HeldKeysNotAsked,
+        Mutant::StandbyTakesWrites,
     ];
 }
 

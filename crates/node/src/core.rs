@@ -62,6 +62,7 @@ use crate::core::staleness::Gaps;
 use crate::core::traffic::TrafficCounts;
 use crate::core::witness::Witness;
 use crate::io::{Effect, Severity};
+use crate::links::known::KnownLinks;
 use crate::metrics::Counters;
 use crate::replication::closing::Frozen;
 use crate::replication::handoff;
@@ -104,6 +105,7 @@ pub(crate) struct Core {
     pub(crate) knows_declarations: bool,
     pub(crate) consumers: Registry<ConsumerRecord>,
     pub(crate) access: AccessRecords,
+    pub(crate) links: KnownLinks,
     pub(crate) clock: HybridClock,
     pub(crate) cluster_time: ClusterTime,
     pub(crate) silence: Silence,
@@ -202,6 +204,7 @@ impl Core {
             knows_declarations: settles_at.is_none(),
             consumers: memory.consumers,
             access: AccessRecords::decoded(memory.access),
+            links: KnownLinks::decoded(memory.links, memory.link_progress),
             clock,
             cluster_time: ClusterTime::starting(now),
             silence: Silence::default(),

@@ -121,7 +121,7 @@ impl Node {
     /// An owner of protocol 9 has answered a survey.
     pub(crate) fn on_read_for_survey(&mut self, id: TaskId, from: NodeId, result: Result<Known, Refusal>) {
         let copy = match result {
-            Ok(Known::Object(object) | Known::Unconfirmed(object)) => Ok(Outline::of(object)),
+            Ok(Known::Object(object) | Known::Unconfirmed(object)) => Ok(Outline::of(&object)),
             Ok(Known::Same) => return self.on_inspected(id, from, None),
             Err(refusal) => Err(refusal),
         };
@@ -157,8 +157,12 @@ impl Core {
             return without_hints(Err(Refusal::NotOwner));
         };
         KeyFinding {
-            copy: self.own_copy(&address).map(Outline::of),
-            hinted: self.replica.hinted(&address).map(Outline::of).unwrap_or_default(),
+            copy: self.own_copy(&address).map(|object| Outline::of(&object)),
+            hinted: self
+                .replica
+                .hinted(&address)
+                .map(|object| Outline::of(&object))
+                .unwrap_or_default(),
             hinted_for: self.replica.hinted_owners(&address).into_iter().collect(),
         }
     }

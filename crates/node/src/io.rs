@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use annulus_coordinator::{Load, Reply, Request};
+use annulus_coordinator::{Followed, Load, Reply, Request, SourceCredentials, SourceRequest};
 use annulus_membership::{Contact, Hello};
 use annulus_protocol::{Heartbeat, Message};
 use annulus_ring::NodeId;
@@ -71,6 +71,13 @@ pub enum Input {
         /// The peer's side of the handshake.
         hello: Hello,
     },
+    /// A call to another cluster has ended.
+    Called {
+        /// See [`Call::number`].
+        number: u64,
+        /// The answer, if a page was asked for. Or why the call has failed, for an operator.
+        result: Result<Option<Box<Followed>>, String>,
+    },
     /// A sync completed. All batches up to this one survive power loss.
     Synced {
         /// The number from [`Effect::Sync`].
@@ -124,6 +131,8 @@ pub enum Effect {
         /// Whom to dial, and where.
         contact: Contact,
     },
+    /// Send a request to a node of another cluster. Every call must end in an [`Input::Called`], also if that node hangs.
+    Call(Box<Call>),
     /// Sync the engine, then pass in [`Input::Synced`] with the same number.
     Sync {
         /// The last batch that was applied.
@@ -143,6 +152,19 @@ pub enum Effect {
         /// Whole sentences for an operator.
         text: String,
     },
+}
+
+/// A link's request to its source.
+#[derive(Debug)]
+pub struct Call {
+    /// Identifies the call among those of this node.
+    pub number: u64,
+    /// The URL of a node.
+    pub address: String,
+    /// For a source with certificates.
+    pub credentials: SourceCredentials,
+    /// The request.
+    pub request: SourceRequest,
 }
 
 /// The level of a log line.

@@ -7,6 +7,7 @@ mod core;
 mod feeds;
 mod inspect;
 mod io;
+mod links;
 mod metrics;
 mod node;
 mod peers;
@@ -17,7 +18,7 @@ mod settings;
 
 pub use crate::core::Replica;
 pub use crate::core::records::OpenError;
-pub use io::{ClientId, Effect, Input, Measures, Severity};
+pub use io::{Call, ClientId, Effect, Input, Measures, Severity};
 pub use metrics::{Figures, Usage};
 pub use node::Node;
 pub use settings::{Now, Settings};

@@ -3,7 +3,7 @@
 //! **Every metric is always there**, because an alert on a missing one never fires. So they are not written from the node, which may be
 //! closed, but from [`Figures`], which have a value for each.
 
-use annulus_coordinator::{ConsumerView, Failure, RegionView, Reply};
+use annulus_coordinator::{ConsumerView, Failure, LinkCounts, LinkState, LinkView, RegionView, Reply};
 use annulus_membership::{Liveness, MemberState};
 use annulus_metrics::Text;
 use annulus_ring::{NodeId, PartitionId};
@@ -114,6 +114,8 @@ counters! {
     hints_lost: "hints_lost_total",
     /// Expired versions that this node has deleted on all owners.
     versions_expired: "expired_versions_dropped_total",
+    /// Deleted keys from linked clusters whose records this node has removed, because all clusters have confirmed the delete.
+    deletes_forgotten: "linked_deletes_forgotten_total",
     /// Damaged or missing records found by reads and the scrub.
     damaged: "damaged_records_total",
     /// Objects received from other owners while catching up.
@@ -272,11 +274,18 @@ pub struct Figures {
     peers: Vec<PeerGauges>,
     consumers: Vec<ConsumerView>,
     regions: Vec<RegionView>,
+    /// Each with what this node has done for it.
+    links: Vec<(LinkView, LinkCounts)>,
 }
 
 impl Figures {
     pub(crate) fn of(node: &Node) -> Figures {
+        let with_counts = |view: LinkView| {
+            let counts = node.links.counts.get(&view.name).copied();
+            (view, counts.unwrap_or_default())
+        };
         Figures {
+            links: node.core.link_views().into_iter().map(with_counts).collect(),
             counters: node.core.counters.clone(),
             gauges: gauges(node),
             peers: peers(node),
@@ -315,6 +324,7 @@ impl Figures {
         PeerGauges::write(&self.peers, &mut text);
         consumers(&self.consumers, &mut text);
         regions(&self.regions, &mut text);
+        links(&self.links, &mut text);
         text.finish()
     }
 }
@@ -445,5 +455,59 @@ fn regions(regions: &[RegionView], text: &mut Text) {
         "region_behind_bytes",
         "Approximate size of the writes that this node's region has and the other region lacks.",
         &|region| region.behind_bytes as f64,
+    );
+}
+
+fn links(links: &[(LinkView, LinkCounts)], text: &mut Text) {
+    fn labels(view: &LinkView) -> [(&str, &str); 2] {
+        [("link", view.name.as_str()), ("bucket", view.bucket.as_str())]
+    }
+    let mut samples = text.gauge(
+        "link_behind_seconds",
+        "Age of the oldest change that a link to another cluster may not have brought yet.",
+    );
+    links
+        .iter()
+        .for_each(|(view, _)| samples.labelled(&labels(view), view.behind.as_secs_f64()));
+    let mut samples = text.gauge(
+        "link_standby",
+        "1 while the link makes its bucket refuse clients' writes.",
+    );
+    links
+        .iter()
+        .for_each(|(view, _)| samples.labelled(&labels(view), u8::from(view.is_standby)));
+    let mut samples = text.gauge(
+        "link_state",
+        "1 for the state that the link is in: copying, following or failing.",
+    );
+    for (view, _) in links {
+        let [link, bucket] = labels(view);
+        for state in LinkState::NAMES {
+            samples.labelled(
+                &[link, bucket, ("state", state)],
+                u8::from(state == view.state.as_str()),
+            );
+        }
+    }
+    let mut count = |name, help, value: fn(&LinkCounts) -> u64| {
+        let mut samples = text.counter(name, help);
+        links
+            .iter()
+            .for_each(|(view, counts)| samples.labelled(&labels(view), value(counts)));
+    };
+    count(
+        "link_keys_received_total",
+        "Keys that this node has received from the source of a link.",
+        |counts| counts.received,
+    );
+    count(
+        "link_keys_applied_total",
+        "Received keys that have changed something. The others were echoes or repetitions.",
+        |counts| counts.applied,
+    );
+    count(
+        "link_keys_concurrent_total",
+        "Received keys that have brought a value beside one that was here.",
+        |counts| counts.concurrent,
     );
 }

@@ -18,6 +18,8 @@ use crate::core::{Core, Replica};
 use crate::feeds::Feeds;
 use crate::inspect::Overviews;
 use crate::io::{Effect, Input};
+use crate::links::Links;
+use crate::links::forgetting::Forgetting;
 use crate::metrics::{Figures, Usage};
 use crate::replication::catch_up::CatchUp;
 use crate::replication::closing::Closing;
@@ -54,6 +56,8 @@ pub struct Node {
     pub(crate) ring_changes: RingChanges,
     pub(crate) leftovers: Leftovers,
     pub(crate) feeds: Feeds,
+    pub(crate) links: Links,
+    forgetting: Forgetting,
     pub(crate) overviews: Overviews,
     /// When [`Node::each_second`] is due.
     next_second: Instant,
@@ -79,6 +83,8 @@ impl Node {
             ring_changes: RingChanges::default(),
             leftovers: Leftovers::starting(now.monotonic),
             feeds: Feeds::default(),
+            links: Links::default(),
+            forgetting: Forgetting::default(),
             overviews: Overviews::default(),
             next_second: now.monotonic + SECOND,
             actions: Vec::new(),
@@ -126,6 +132,9 @@ impl Node {
                 membership.on_namesake(now, &address, actions);
             }),
             Input::Accepted { hello } => self.on_accepted(&hello),
+            Input::Called { number, result } => {
+                self.links.on_called(&mut self.core, &mut self.requests, number, result)
+            }
             Input::Synced { batch } => self.on_synced(batch),
             Input::StorageFailed { .. } if planted(Mutant::FailedSyncIgnored) => self.on_synced(u64::MAX),
             Input::StorageFailed { reason } => self.core.on_storage_failed(reason),
@@ -146,6 +155,7 @@ impl Node {
         self.ring_changes.follow(&mut self.core, &mut self.requests);
         self.leftovers.follow(&mut self.core);
         self.feeds.follow(&self.core);
+        self.links.follow(&mut self.core, &mut self.requests);
     }
 
     /// Ends a round of inputs. If the staged writes are due, applies them as one engine batch, and requests a sync unless one
@@ -197,6 +207,8 @@ impl Node {
             self.scrub.next_deadline(),
             self.index_check.next_deadline(&self.core),
             self.feeds.next_deadline(),
+            self.links.next_deadline(),
+            self.forgetting.next_deadline(&self.core),
             Some(self.expiry.next_deadline()),
             Some(self.next_second),
         ];
@@ -224,6 +236,8 @@ impl Node {
         self.index_check.check_some(&mut self.core);
         self.expiry.drop_expired(&mut self.core);
         self.feeds.look(&mut self.core, &mut self.catch_up);
+        self.links.on_deadline(&mut self.core, &mut self.requests);
+        self.forgetting.forget_some(&mut self.core);
         self.run_request_timers();
         self.follow_up();
     }
@@ -245,6 +259,7 @@ impl Node {
         self.catch_up.trim_log_if_idle(core);
         self.closing.closing_round(core, requests);
         self.ring_changes.round(core, requests);
+        self.links.each_second(core, requests);
     }
 
     /// Compares clocks with all co-owners and begins to check all stored data, without waiting for the next time.
@@ -409,6 +424,7 @@ impl Node {
                 is_full,
                 regions,
                 access_fingerprint,
+                links_fingerprint,
             } => {
                 let heard = HeardEpoch {
                     epoch: gossip.advertised.epoch,
@@ -423,6 +439,7 @@ impl Node {
                 core.region_lags
                     .on_report(core.now.monotonic, from, regions.map(|report| *report));
                 core.compare_access(from, access_fingerprint);
+                core.compare_links(from, links_fingerprint);
                 self.on_gossip(from, gossip);
                 self.core.compare_consumers(from, consumers_fingerprint);
             }
@@ -444,6 +461,12 @@ impl Node {
             }
             Message::Access(records) => core.merge_access(records),
             Message::DeclareAccess { request, record } => core.on_declare_access(from, request, *record),
+            Message::Links(records) => core.merge_links(records),
+            Message::DeclareLink { request, record } => {
+                core.merge_links([*record]);
+                core.durable.after_sync(Completion::PeerDeclare { peer: from, request });
+            }
+            Message::LinkProgress(reports) => core.merge_link_progress(reports),
             Message::Declared { request } => requests.on_declared(core, request, from, Stored::Yes),
             Message::Write(write) => core.on_peer_write(from, write),
             Message::Relay(relay) => core.on_relay(from, relay),

@@ -99,6 +99,7 @@ impl Node {
                     is_full: self.core.is_full(),
                     regions: self.core.region_report_for(to).map(Box::new),
                     access_fingerprint: self.core.access.fingerprint(),
+                    links_fingerprint: self.core.links.records.fingerprint(),
                 };
                 self.core.send(to, message);
             }
@@ -154,6 +155,7 @@ impl Node {
         }
         if self.core.is_reachable(node) {
             self.core.settle();
+            self.core.send_link_progress(node);
             self.catch_up.catch_up_with(&mut self.core, node);
             self.requests.on_forward_link_up(&mut self.core, node);
         } else {

@@ -11,6 +11,7 @@ pub(crate) mod forwarded;
 pub(crate) mod latency;
 pub(crate) mod list;
 pub(crate) mod list_buckets;
+pub(crate) mod merge;
 pub(crate) mod peer_forward;
 pub(crate) mod peer_write;
 pub(crate) mod read;
@@ -20,7 +21,7 @@ pub(crate) mod task;
 pub(crate) mod terms;
 pub(crate) mod write;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use annulus_causality::CausalContext;
 use annulus_coordinator::{Answer, Failure, Outcome, Reply};
@@ -48,6 +49,8 @@ pub(crate) struct Requests {
     pub(crate) unsettled: BTreeMap<TaskId, Unsettled>,
     pub(crate) sessions: Sessions,
     pub(crate) latency: Latency,
+    /// Replies that the links have not taken yet.
+    pub(crate) for_links: VecDeque<(u64, Reply)>,
 }
 
 impl Requests {
@@ -61,6 +64,7 @@ impl Requests {
             unsettled: BTreeMap::new(),
             sessions: Sessions::default(),
             latency: Latency::default(),
+            for_links: VecDeque::new(),
         }
     }
 
@@ -125,6 +129,7 @@ impl Requests {
                 };
                 core.send(id.origin, message);
             }
+            Requester::Link(number) => self.for_links.push_back((number, reply)),
             Requester::Task(parent, place) => match self.tasks.kind(parent) {
                 Some(Work::Forward(_)) => self.on_forwarded(core, parent, core.me, place as u32, Some(reply)),
                 Some(Work::List(_)) => self.on_list_read(core, parent, place, reply),

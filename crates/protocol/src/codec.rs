@@ -10,6 +10,7 @@ mod changes;
 mod closing;
 mod cluster;
 mod inspect;
+mod links;
 mod replica;
 mod reply;
 mod request;
@@ -77,7 +78,7 @@ impl Message {
 }
 
 value::wire_enum!(Message {
-    1 => Gossip { wall_millis, gossip, silent, consumers_fingerprint, is_epoch_confirmed since 10, is_full since 10, regions since 10, access_fingerprint since 10 },
+    1 => Gossip { wall_millis, gossip, silent, consumers_fingerprint, is_epoch_confirmed since 10, is_full since 10, regions since 10, access_fingerprint since 10, links_fingerprint since 10 },
     2 => Topology(topology),
     3 => Buckets(records),
     4 => Declare { request, record },
@@ -118,6 +119,9 @@ value::wire_enum!(Message {
     39 => DeclareAccess { request, record },
     40 => Inspect { request, question },
     41 => Inspected { request, finding },
+    42 => Links(records),
+    43 => DeclareLink { request, record },
+    44 => LinkProgress(reports),
 });
 
 value::wire_struct!(RegionReport {

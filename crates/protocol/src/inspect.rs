@@ -64,10 +64,9 @@ pub struct VersionOutline {
 
 impl Outline {
     /// The outline of a filled object.
-    pub fn of(object: Object) -> Outline {
-        let (versions, context) = object.into_parts();
-        let versions = versions.into_iter().map(|(dot, version)| VersionOutline {
-            dot,
+    pub fn of(object: &Object) -> Outline {
+        let versions = object.versions().iter().map(|(dot, version)| VersionOutline {
+            dot: *dot,
             modified: version.modified,
             expires: version.expires,
             bytes: version.value.len() as u64,
@@ -75,7 +74,7 @@ impl Outline {
         });
         Outline {
             versions: versions.collect(),
-            context,
+            context: object.context().clone(),
         }
     }
 }

@@ -20,6 +20,7 @@ mod frame;
 mod handshake;
 mod heartbeat;
 mod inspect;
+mod links;
 mod message;
 mod packed;
 mod peer;
@@ -36,6 +37,7 @@ pub use handshake::{
 };
 pub use heartbeat::{HEARTBEATS_SINCE, Heartbeat, MAX_HEARTBEAT_BYTES};
 pub use inspect::{Finding, INSPECT_SINCE, KeyFinding, Outline, Question, VersionOutline};
+pub use links::{LINKS_SINCE, LinkPosition, LinkProgress, LinkRecord};
 pub use message::{
     Asks, BallotStep, BucketRecord, ConsumerRecord, Delta, HintOffer, Known, Message, Refusal, RequestId, WireKey,
     WriteIdentity,

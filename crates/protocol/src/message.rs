@@ -14,6 +14,7 @@ use crate::catch_up::{Caught, ClockRange, PartitionClock, Want};
 use crate::changes::{Pull, Pulled};
 use crate::closing::ClosingStep;
 use crate::inspect::{Finding, Question};
+use crate::links::{LinkProgress, LinkRecord};
 use crate::peer::{PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite};
 use crate::regions::RegionReport;
 
@@ -70,6 +71,8 @@ pub struct Delta {
     pub dots: CausalContext,
     /// The versions with their full context.
     pub object: Object,
+    /// Whether it merges the key from a linked cluster. Then change feeds get an event only if it changes something.
+    pub is_merge: bool,
 }
 
 /// Describes a hint without its values. The owner can tell from it whether it needs the hint.
@@ -109,6 +112,8 @@ pub enum Refusal {
     Recovering,
     /// The node's log no longer names all changes after this place.
     TooOld,
+    /// The node's log has never reached this place, although it has named it. Only requests for linked clusters get this.
+    Restored,
 }
 
 /// What a read asks a replica for.
@@ -194,6 +199,8 @@ pub enum Message {
         regions: Option<Box<RegionReport>>,
         /// The fingerprint of the sender's accounts and revoked certificates.
         access_fingerprint: u64,
+        /// The fingerprint of the sender's declarations of links.
+        links_fingerprint: u64,
     },
     /// The sender's topology, encoded by [`annulus_ring::Topology::encode`]. Answers a node with an older one.
     Topology(Bytes),
@@ -302,6 +309,17 @@ pub enum Message {
         /// The record after the change.
         record: Box<AccessRecord>,
     },
+    /// All declarations of links to other clusters. Answers a node whose fingerprint differs.
+    Links(Vec<LinkRecord>),
+    /// Asks a node to store the declaration of a link. The answer is [`Message::Declared`].
+    DeclareLink {
+        /// The request number.
+        request: u64,
+        /// The declaration.
+        record: Box<LinkRecord>,
+    },
+    /// How far some links have come.
+    LinkProgress(Vec<LinkProgress>),
     /// Asks for the undeclared buckets that the receiver has keys of.
     ListBuckets {
         /// The request number.

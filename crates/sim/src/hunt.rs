@@ -8,6 +8,7 @@ use annulus_mutants::{Mutant, plant};
 
 use crate::campaign::run_safely;
 use crate::oracles::Violation;
+use crate::plan::linked::Shape;
 use crate::plan::{Plan, Scope};
 use crate::run::Readable;
 
@@ -132,7 +133,17 @@ fn scope(mutant: Mutant) -> Scope {
         // Some nodes of the region must be no owners.
         Mutant::HintsForAfar => (&["region-away"], &["registers"], Some(8)),
         Mutant::RestartForgetsLag => (&[], &["registers"], Some(6)),
+        Mutant::TotalCountsTwice => (&["isolate", "lost-answer", "pause"], &[], None),
         _ => (&[], &[], None),
+    };
+    let shape = match mutant {
+        Mutant::EchoApplied | Mutant::TotalCountsTwice | Mutant::ForeignTotalAddedTo | Mutant::DeleteForgottenEarly => {
+            Some(Shape::Pair)
+        }
+        Mutant::ReplacedReturns => Some(Shape::Mesh),
+        Mutant::DeleteNotPassedOn => Some(Shape::Cycle),
+        Mutant::HeldKeysNotAsked | Mutant::StandbyTakesWrites => Some(Shape::Chain),
+        _ => None,
     };
     let is_about_feeds = matches!(
         mutant,
@@ -159,6 +170,7 @@ fn scope(mutant: Mutant) -> Scope {
         },
         readers: Some(if is_about_feeds { 3 } else { 0 }),
         regions: Some(if is_about_regions { 2 } else { 1 }),
+        links: shape.map(Some),
         measure: None,
     }
 }

@@ -80,6 +80,9 @@ impl Link {
             | Message::Release { .. }
             | Message::Access(_)
             | Message::DeclareAccess { .. }
+            | Message::Links(_)
+            | Message::DeclareLink { .. }
+            | Message::LinkProgress(_)
             | Message::Write(_)
             | Message::Relay(_)
             | Message::Relayed { .. }

@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use annulus_mutants::Mutant;
-use annulus_sim::{Campaign, Plan, Readable, Scope, Summary, campaign, explain, run_safely};
+use annulus_sim::{Campaign, Plan, Readable, Scope, Shape, Summary, campaign, explain, run_safely};
 use clap::Parser;
 
 #[global_allocator]
@@ -67,6 +67,9 @@ struct Arguments {
     /// Number of regions that the nodes are in, 1 to 3. By default the seed decides.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3))]
     regions: Option<u8>,
+    /// Run several linked clusters, in this shape or in one that the seed draws. By default, one seed in 16 does.
+    #[arg(long, value_name = "SHAPE", conflicts_with_all = ["regions", "workloads", "readers", "joiners"])]
+    links: Option<Option<Shape>>,
     /// List all faults and workloads.
     #[arg(long)]
     list: bool,
@@ -132,6 +135,7 @@ fn main() -> ExitCode {
         joiners: arguments.joiners.map(usize::from),
         readers: arguments.readers.map(usize::from),
         regions: arguments.regions.map(usize::from),
+        links: arguments.links,
         measure: arguments.measure.then_some((5, 50, 100)),
     };
     if let Err(error) = scope.check() {
@@ -299,12 +303,17 @@ fn narrowed(arguments: &Arguments) -> String {
     let regions = arguments
         .regions
         .map_or(String::new(), |regions| format!(" --regions {regions}"));
+    let links = arguments.links.map_or(String::new(), |shape| {
+        let name = shape.map_or(String::new(), |shape| format!(" {shape:?}").to_lowercase());
+        format!(" --links{name}")
+    });
     list("faults", &arguments.faults)
         + &list("workloads", &arguments.workloads)
         + &nodes
         + &joiners
         + &readers
         + &regions
+        + &links
         + &mutant
 }
 

@@ -3,6 +3,7 @@
 //! Each plan omits some kinds of faults and workloads at random, because this finds more bugs than always using all of them
 //! (Groce et al., "Swarm Testing", ISSTA 2012). A plan is plain data, so it can be shrunk and saved to a file.
 
+pub(crate) mod linked;
 pub(crate) mod regions;
 
 use rand::rngs::StdRng;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::faults::{self, Bursts, Weakens};
 use crate::queue::{MICROSECOND, MILLISECOND, Nanos, SECOND};
 use crate::workloads::{self, Style};
+use linked::{PlannedLinks, Shape};
 use regions::PlannedRegions;
 
 /// Most members outside the ring in one plan.
@@ -65,6 +67,9 @@ pub struct Plan {
     /// `None` if all nodes are in one region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) regions: Option<PlannedRegions>,
+    /// `None` if there is one cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) linked: Option<PlannedLinks>,
 }
 
 fn default_history() -> u64 {
@@ -127,6 +132,8 @@ pub struct Scope {
     pub readers: Option<usize>,
     /// Number of regions. `None` draws it.
     pub regions: Option<usize>,
+    /// Several linked clusters, in this shape or in one that the seed draws.
+    pub links: Option<Option<Shape>>,
     /// For measuring speed, without faults: nodes, requests per simulated second, and simulated seconds.
     pub measure: Option<(usize, u32, u32)>,
 }
@@ -143,6 +150,7 @@ impl Plan {
             && (1..=plan.nodes).contains(&plan.zones)
             && (1..=plan.nodes).contains(&usize::from(plan.replicas))
             && plan.partitions.is_power_of_two()
+            && plan.linked.as_ref().is_none_or(PlannedLinks::is_sound)
             && plan.regions.as_ref().is_none_or(|regions| regions.is_sound(plan.nodes));
         if is_sound {
             Ok(plan)
@@ -201,6 +209,7 @@ impl Plan {
             readers: 0,
             history_bytes: default_history(),
             regions: None,
+            linked: None,
         };
         if rng.random_bool(0.5) {
             let node = rng.random_range(0..nodes);
@@ -230,7 +239,10 @@ impl Plan {
             let history = [default_history(), default_history(), 20_000, 2_000];
             plan.history_bytes = *history.choose(&mut rng).unwrap_or(&default_history());
         }
-        plan.draw_regions(scope);
+        match Plan::shape_of(seed, scope) {
+            Some(shape) => plan.link(shape, scope),
+            None => plan.draw_regions(scope),
+        }
         plan
     }
 
@@ -417,6 +429,7 @@ impl Plan {
                 )
             }));
         }
+        lines.extend(self.linked.iter().flat_map(PlannedLinks::describe));
         for fault in &self.faults {
             let seconds = |nanos: Nanos| nanos as f64 / SECOND as f64;
             lines.push(format!(
@@ -437,6 +450,12 @@ fn loses(fault: usize) -> bool {
 }
 
 impl Scope {
+    /// Whether the seed decides everything.
+    fn is_open(&self) -> bool {
+        let numbers = [self.nodes, self.joiners, self.readers, self.regions];
+        self.faults.is_empty() && self.workloads.is_empty() && numbers == [None; 4] && self.measure.is_none()
+    }
+
     fn allows_fault(&self, fault: usize) -> bool {
         let fault = faults::ALL[fault];
         if self.faults.is_empty() {

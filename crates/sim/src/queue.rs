@@ -44,6 +44,11 @@ impl<E> Queue<E> {
         self.free.push(slot);
         self.slots[slot].take().map(|event| (at, event))
     }
+
+    /// The time of the next event.
+    pub(crate) fn next_at(&self) -> Option<Nanos> {
+        self.heap.peek().map(|Reverse((at, ..))| *at)
+    }
 }
 
 #[cfg(test)]

@@ -81,13 +81,12 @@ pub(crate) struct Run<'a> {
 
 /// Runs a plan.
 pub fn run(plan: &Plan, readable: Readable) -> Report {
-    let trace = match readable {
-        Readable::Yes => Trace::readable(),
-        Readable::No => Trace::silent(),
-    };
+    if let Some(links) = &plan.linked {
+        return crate::linked::run(plan, links, readable);
+    }
     let mut run = Run {
         plan,
-        world: World::new(plan, trace),
+        world: World::new(plan, Trace::of(readable), |_| {}),
         clients: Clients::default(),
         report: Report::default(),
         finals: Vec::new(),

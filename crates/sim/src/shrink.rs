@@ -45,6 +45,14 @@ pub(crate) fn shrink(plan: &Plan, report: Report, promise: &str, run: &dyn Fn(&P
         |plan| plan.faults.len(),
         |plan, from, to| drop(plan.faults.drain(from..to)),
     );
+    search.thin_out(
+        |plan| plan.linked.as_ref().map_or(0, |linked| linked.outages.len()),
+        |plan, from, to| {
+            plan.linked
+                .iter_mut()
+                .for_each(|linked| drop(linked.outages.drain(from..to)))
+        },
+    );
     (search.best, search.report)
 }
 

@@ -5,6 +5,7 @@ use annulus_protocol::{Message, PeerForward, PeerList, PeerRead, PeerRelay, Peer
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::queue::{Nanos, SECOND};
+use crate::run::Readable;
 
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
@@ -13,6 +14,13 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
+    pub(crate) fn of(readable: Readable) -> Trace {
+        match readable {
+            Readable::Yes => Trace::readable(),
+            Readable::No => Trace::silent(),
+        }
+    }
+
     /// A trace that keeps only the hash.
     pub(crate) fn silent() -> Trace {
         Trace::default()

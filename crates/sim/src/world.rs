@@ -5,7 +5,7 @@ mod requests;
 use std::time::Duration;
 
 use annulus_coordinator::Reply;
-use annulus_node::{Effect, Input, Node, Now, Settings, Severity, Usage};
+use annulus_node::{Call, Effect, Input, Node, Now, Settings, Severity, Usage};
 use annulus_protocol::{Heartbeat, Message};
 use annulus_ring::{NodeId, NodeName, Partitions, Topology};
 use rand::rngs::StdRng;
@@ -142,6 +142,8 @@ pub(crate) struct World {
     /// Unanswered requests of clients, each with the node that received it.
     pub(crate) waiting: Vec<(u64, usize)>,
     pub(crate) answers: Vec<Answered>,
+    /// Calls to other clusters that have not left yet, each with its node and that node's `starts`.
+    pub(crate) calls: Vec<(usize, u32, Call)>,
     pub(crate) watch: Watch,
     pub(crate) trace: Trace,
     pub(crate) counts: Counts,
@@ -173,7 +175,7 @@ impl World {
         })
     }
 
-    pub(crate) fn new(plan: &Plan, trace: Trace) -> World {
+    pub(crate) fn new(plan: &Plan, trace: Trace, adjust: impl Fn(&mut Settings)) -> World {
         let (founders, count) = (plan.nodes, plan.nodes + plan.joiners);
         let partitions = Partitions::new(plan.partitions).expect("a plan's partitions are a power of two");
         let mut world = World {
@@ -191,6 +193,7 @@ impl World {
             losses: Losses::default(),
             waiting: Vec::new(),
             answers: Vec::new(),
+            calls: Vec::new(),
             watch: Watch::new(),
             trace,
             counts: Counts::default(),
@@ -229,6 +232,7 @@ impl World {
             // Partitions should come back while their former records are still being deleted.
             settings.discard_bytes = 1;
             settings.discard_pause = Duration::from_millis(200);
+            adjust(&mut settings);
             world.processes.push(Process {
                 id,
                 original: settings.clone(),
@@ -594,6 +598,7 @@ impl World {
                         self.try_connect(node, to);
                     }
                 }
+                Effect::Call(call) => self.calls.push((node, self.processes[node].starts, *call)),
                 Effect::Formed { .. } => {}
                 Effect::Log { severity, text } => {
                     self.trace.note(now, || format!("n{} says: {text}", node + 1));

@@ -1,7 +1,7 @@
 //! The key index: keys with live versions, in key order, so that the cost of a listing depends only on the page size.
 //!
 //! A record's key is [`Address::scope`], and its value is the time at which the last version expires. It is written only when a key
-//! appears, disappears, or that time changes.
+//! appears, disappears, or that time changes. A deleted key stays in the index while it remembers versions of linked clusters.
 //!
 //! [`Address::scope`]: annulus_ring::Address::scope
 
@@ -25,6 +25,8 @@ const EXAMINED_BEYOND_PAGE: usize = 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Liveness {
     Absent,
+    /// It has no versions, but remembers which ones of linked clusters it has replaced.
+    Deleted,
     /// Its last version expires at this time, in milliseconds since the Unix epoch.
     Until(u64),
     /// Some version never expires.
@@ -35,21 +37,15 @@ impl Liveness {
     pub(crate) fn of(object: &Object) -> Liveness {
         let versions = object.versions().iter();
         let longest = versions.map(|(_, version)| version.expires.map_or(Liveness::Forever, Liveness::Until));
-        longest.max().unwrap_or(Liveness::Absent)
-    }
-
-    pub(crate) fn is_live(self, wall_ms: u64) -> bool {
-        match self {
-            Liveness::Absent => false,
-            Liveness::Until(expires) => wall_ms < expires,
-            Liveness::Forever => true,
-        }
+        let without_versions = object.replaced().map_or(Liveness::Absent, |_| Liveness::Deleted);
+        longest.max().unwrap_or(without_versions)
     }
 
     /// Encodes the record, or returns `None` for an absent key. 0 means forever, any other number is the expiry time plus 1.
     fn seal(self, scope: &[u8]) -> Option<Bytes> {
         let expires = match self {
             Liveness::Absent => return None,
+            Liveness::Deleted => return Some(Deletion::NEVER_FORGOTTEN.seal(scope)),
             Liveness::Until(expires) => expires.saturating_add(1),
             Liveness::Forever => 0,
         };
@@ -57,11 +53,70 @@ impl Liveness {
     }
 
     fn open(scope: &[u8], frame: &[u8]) -> Result<Liveness, EngineError> {
-        let payload = record::open_slice(Space::Index, scope, frame)?;
-        let read = |reader: &mut Reader| reader.varint("expiry");
-        match record::decode(Space::Index, scope, Bytes::copy_from_slice(payload), read)? {
-            0 => Ok(Liveness::Forever),
-            after => Ok(Liveness::Until(after - 1)),
+        Ok(match open(scope, frame)? {
+            (_, Some(_)) => Liveness::Deleted,
+            (0, None) => Liveness::Forever,
+            (after, None) => Liveness::Until(after - 1),
+        })
+    }
+}
+
+/// When the record of a deleted key was changed last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Deletion {
+    /// The number of the batch.
+    pub batch: u64,
+    /// The time, in milliseconds since the Unix epoch.
+    pub wall_ms: u64,
+}
+
+impl Deletion {
+    const NEVER_FORGOTTEN: Deletion = Deletion {
+        batch: u64::MAX,
+        wall_ms: u64::MAX,
+    };
+
+    /// The record begins like that of a key that has expired at time 0.
+    pub(crate) fn seal(self, scope: &[u8]) -> Bytes {
+        let numbers = [1, self.batch, self.wall_ms];
+        record::seal(Space::Index, scope, |out| {
+            numbers.into_iter().for_each(|number| put_varint(out, number))
+        })
+    }
+}
+
+/// Decodes a record.
+pub(crate) fn open(scope: &[u8], frame: &[u8]) -> Result<(u64, Option<Deletion>), EngineError> {
+    let payload = record::open_slice(Space::Index, scope, frame)?;
+    record::decode(
+        Space::Index,
+        scope,
+        Bytes::copy_from_slice(payload),
+        |reader: &mut Reader| {
+            let expiry = reader.varint("expiry")?;
+            if reader.is_empty() {
+                return Ok((expiry, None));
+            }
+            let (batch, wall_ms) = (reader.varint("batch")?, reader.varint("time")?);
+            Ok((expiry, Some(Deletion { batch, wall_ms })))
+        },
+    )
+}
+
+/// Which keys a listing has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Lists {
+    /// Those with a version that has not expired at this time.
+    LiveAt(u64),
+    /// Also the expired and deleted ones.
+    All,
+}
+
+impl Lists {
+    pub(crate) fn includes(self, liveness: Liveness) -> bool {
+        match self {
+            Lists::LiveAt(wall_ms) => liveness > Liveness::Until(wall_ms),
+            Lists::All => liveness > Liveness::Absent,
         }
     }
 }
@@ -107,7 +162,7 @@ pub(crate) struct Query<'a> {
     pub(crate) prefix: &'a [u8],
     pub(crate) start: &'a [u8],
     pub(crate) limit: usize,
-    pub(crate) wall_ms: u64,
+    pub(crate) lists: Lists,
 }
 
 /// Lists one page of the stored index, merged with staged changes and the keys of hints.
@@ -206,7 +261,7 @@ pub(crate) fn list_buckets(
                 prefix: b"",
                 start: b"",
                 limit: 1,
-                wall_ms,
+                lists: Lists::LiveAt(wall_ms),
             };
             let page = list(engine, staged, hints, query)?;
             // If there are only expired keys so far, others may follow.
@@ -295,7 +350,7 @@ impl Listing<'_> {
             return ControlFlow::Break(());
         }
         self.examined += 1;
-        if liveness.is_live(self.query.wall_ms) {
+        if self.query.lists.includes(liveness) {
             self.page.keys.push(key);
         }
         ControlFlow::Continue(())

@@ -36,9 +36,10 @@ pub use engine::{Engine, EngineError, Syncer};
 pub use fingerprint::SUB_RANGES;
 pub use hints::{DEFAULT_HINT_LIMIT_BYTES, Hint, HintCount, HintError, OverdueHint};
 pub use history::DEFAULT_HISTORY_BYTES;
-pub use index::Page;
+pub use index::{Deletion, Page};
 pub use log::{Done, LogBatch, LogEntry};
 pub use replica::{
-    Applied, ApplyError, Brings, DEFAULT_LOG_LIMIT, Expiring, LayoutError, LogPosition, LoggedChange, LoggedChanges,
-    MAX_COUNTER, Replica, ReplicaSize, Scrubbed, StreamRequest, Streamed, StreamedPart, Supplied, Supply, Volume,
+    Applied, ApplyError, Brings, DEFAULT_LOG_LIMIT, Expiring, Forgotten, LayoutError, LogPosition, LoggedChange,
+    LoggedChanges, MAX_COUNTER, Replica, ReplicaSize, Scrubbed, StreamRequest, Streamed, StreamedPart, Supplied,
+    Supply, Volume,
 };

@@ -4,6 +4,7 @@ mod catch_up;
 mod changes;
 mod commit;
 mod contents;
+mod deleted;
 mod discard;
 mod expiry;
 mod hinted;
@@ -11,6 +12,7 @@ mod index_check;
 mod keys;
 mod known_ranges;
 mod layout;
+mod listing;
 mod named;
 mod recovery;
 mod supply;
@@ -23,12 +25,13 @@ use std::ops::ControlFlow;
 
 use annulus_causality::{Actor, CausalContext, Dot, Object, Span, Timestamp};
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::{Address, Bucket, Halving, PartitionId, Partitions, Placement};
+use annulus_ring::{Address, Halving, PartitionId, Partitions};
 use bytes::Bytes;
 
 use self::catch_up::Stream;
 pub use self::catch_up::{StreamRequest, Streamed, StreamedPart, Supplied, Supply};
 pub use self::changes::{LogPosition, LoggedChange, LoggedChanges};
+pub use self::deleted::Forgotten;
 pub use self::expiry::Expiring;
 use self::index_check::Unchecked;
 pub(crate) use self::keys::SCOPE_OFFSET;
@@ -43,7 +46,7 @@ use crate::engine::{Engine, EngineError, EngineSize, Space, Stored, Syncer};
 use crate::fingerprint::{self, Fingerprints};
 use crate::hints::Hints;
 use crate::history::History;
-use crate::index::{self, BucketQuery, Liveness, Page, Query};
+use crate::index::{self, Liveness};
 use crate::known_ranges::KnownRanges;
 use crate::log::{self, LogBatch, LogWriter};
 use crate::log_index::LogIndex;
@@ -93,6 +96,8 @@ struct Brought<'a> {
     dots: &'a CausalContext,
     before: &'a Object,
     after: &'a Object,
+    /// Whether feeds need no event for the dots.
+    is_quiet: bool,
 }
 
 /// A delta without its values.
@@ -427,6 +432,30 @@ impl<E: Engine> Replica<E> {
     /// The partition's clock gains `dots` and the dots of the delta's versions, but not the delta's context: the replica may not
     /// have the writes that the context covers. Applying a delta again changes nothing.
     pub fn apply(&mut self, address: &Address, delta: Object, dots: &CausalContext) -> Result<Applied, ApplyError> {
+        self.apply_delta(address, delta, dots, false)
+    }
+
+    /// [`Replica::apply`] for the write that merges a key from a linked cluster. If it changes nothing that feeds show, they get no event.
+    /// Otherwise it would echo between the clusters for ever.
+    pub fn apply_merge(
+        &mut self,
+        address: &Address,
+        delta: Object,
+        dots: &CausalContext,
+    ) -> Result<Applied, ApplyError> {
+        // A version that is new here needs an event even if it was replaced already: a reader may have got it from another owner.
+        let clock = self.clocks.get(address.partition);
+        let may_be_quiet = delta.dots().all(|dot| clock.contains(dot));
+        self.apply_delta(address, delta, dots, may_be_quiet)
+    }
+
+    fn apply_delta(
+        &mut self,
+        address: &Address,
+        delta: Object,
+        dots: &CausalContext,
+        may_be_quiet: bool,
+    ) -> Result<Applied, ApplyError> {
         self.check()?;
         debug_assert!(
             address.partition.is_one_of(self.partitions),
@@ -448,6 +477,7 @@ impl<E: Engine> Replica<E> {
             dots: &dots,
             before: &before,
             after: &joined,
+            is_quiet: may_be_quiet && joined.says_the_same_as(&before),
         };
         let new_dots = self.incorporate(address.partition, [brought]);
         let changed = self.stage_object(address.partition, &key, before, joined);
@@ -497,13 +527,13 @@ impl<E: Engine> Replica<E> {
         before: Object,
         (after, unchanged): (Object, CausalContext),
     ) -> bool {
-        let liveness = (Liveness::of(&before), Liveness::of(&after));
         let first_expiry = before.first_expiry();
         let scope = &key[SCOPE_OFFSET..];
         let prints = (fingerprint::of(scope, &before), fingerprint::of(scope, &after));
         // The clock may cover more of the context by now, and that alone is no change.
         let was_record = !before.is_absent();
-        let changed = !before.dots().eq(after.dots()) || unchanged != *after.context();
+        let changed =
+            !before.dots().eq(after.dots()) || unchanged != *after.context() || before.replaced() != after.replaced();
         if after.is_absent() || (planted(Mutant::DeleteDroppedEarly) && after.versions().is_empty()) {
             if was_record {
                 self.staged.delete(Space::Object, key.clone());
@@ -515,7 +545,10 @@ impl<E: Engine> Replica<E> {
         }
         let range = (partition, fingerprint::sub_range_of(position_of(key), self.partitions));
         self.fingerprints.change(range, prints.0, prints.1);
-        index::stage(&mut self.staged, key, liveness.0, liveness.1);
+        match Liveness::of(&after) {
+            Liveness::Deleted if changed => self.stage_deleted(key),
+            liveness => index::stage(&mut self.staged, key, Liveness::of(&before), liveness),
+        }
         expiry::stage(&mut self.staged, key, first_expiry, &after);
         changed
     }
@@ -542,51 +575,6 @@ impl<E: Engine> Replica<E> {
     /// Visits the committed batches after `batch` in order, until `visit` breaks.
     pub fn log_since(&self, batch: u64, visit: &mut dyn FnMut(LogBatch) -> ControlFlow<()>) -> Result<(), EngineError> {
         log::read_since(&self.engine, batch, visit)
-    }
-
-    /// Lists the keys of a bucket with `n` replicas that begin with `prefix` and are not below `start`, in order. A key is listed if it has a live
-    /// version here or in a hint. Returns at most `limit` keys after a bounded amount of work; see [`Page::resume`].
-    pub fn list(
-        &self,
-        bucket: &Bucket,
-        placement: Placement,
-        prefix: &[u8],
-        start: &[u8],
-        limit: usize,
-        wall_ms: u64,
-    ) -> Result<Page, EngineError> {
-        self.check()?;
-        let query = Query {
-            bucket,
-            placement,
-            prefix,
-            start,
-            limit,
-            wall_ms,
-        };
-        let mut page = index::list(&self.engine, &self.staged, &self.hints, query)?;
-        self.keep_existing(&mut page, query)?;
-        Ok(page)
-    }
-
-    /// Lists the `wanted` buckets with `n` replicas that have a live key here or in a hint, in order. Returns at most `limit` buckets, and
-    /// whether there may be more.
-    pub fn list_buckets(
-        &self,
-        placement: Placement,
-        after: Option<&Bucket>,
-        limit: usize,
-        wanted: &dyn Fn(&Bucket) -> bool,
-        wall_ms: u64,
-    ) -> Result<(Vec<Bucket>, bool), EngineError> {
-        self.check()?;
-        let query = BucketQuery {
-            placement,
-            after,
-            limit,
-            wall_ms,
-        };
-        index::list_buckets(&self.engine, &self.staged, &self.hints, query, wanted)
     }
 
     /// Sets the latest timestamp that the node's clock has issued or observed. It is stored with the next batch, but does not

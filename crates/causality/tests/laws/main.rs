@@ -4,6 +4,7 @@
 mod codec;
 mod context;
 mod expiry;
+mod linked;
 mod object;
 mod time;
 mod token;

@@ -136,7 +136,7 @@ pub(super) fn open<S: Service>(server: &Server<S>) -> Result<Feeding, Problem> {
 }
 
 /// Reserves memory for the first page.
-fn page_memory<S: Service>(server: &Server<S>) -> Result<PageMemory, Problem> {
+pub(super) fn page_memory<S: Service>(server: &Server<S>) -> Result<PageMemory, Problem> {
     server.gate.page().ok_or_else(|| {
         let detail = "other clients have asked for changes and do not read them; nothing was skipped, so send the request again, or use another node";
         OVERLOADED.because(detail).fact("outcome", "none")
@@ -184,7 +184,7 @@ fn whole<S: Service>(
     memory: PageMemory,
 ) -> Body {
     server.metrics.feed_events(page.events.len());
-    let events = format.events(page, request.values, server.gate.later_page());
+    let events = format.events(page, &request.values, server.gate.later_page());
     let parts: [Bytes; 3] = [start, events, format.token(&page.token)];
     Body::full(memory.hold(parts.concat().into()))
 }

@@ -287,6 +287,7 @@ impl<S: Service> Connection<S> {
             request_id: self.trace.id(),
             body: document
                 .and_then(|body| serde_json::from_slice(&body).ok())
+                .map(without_token)
                 .unwrap_or_default(),
             reply: None,
         }
@@ -339,6 +340,7 @@ impl Drop for Change<'_> {
 fn changes_cluster(request: &Request) -> bool {
     match request {
         Request::Access(request) => request.writes(),
+        Request::Links(request) => request.writes(),
         Request::DeclareBucket(..) | Request::DropBucket(_) | Request::ChangeRing(_) | Request::CancelRingChange(_) => {
             true
         }
@@ -357,4 +359,12 @@ fn line(head: &Parts) -> String {
         .filter(|at| line.len() - at >= annulus_security::Token::BYTES);
     line.truncate(line.floor_char_boundary(secret.unwrap_or(SHOWN_BYTES).min(SHOWN_BYTES)));
     line
+}
+
+/// The declaration of a link has a secret of another cluster.
+fn without_token(mut document: Value) -> Value {
+    if let Some(token) = document.get_mut("token") {
+        *token = "…".into();
+    }
+    document
 }

@@ -238,6 +238,7 @@ impl Fake {
                 },
             ])),
             Request::Access(_) | Request::WithRights(_) => unreachable!("the tests with real nodes have accounts"),
+            Request::Links(_) | Request::Follow(_) => unreachable!("the tests with real nodes have links"),
             Request::Traffic => Ok(Answer::Traffic(TrafficView {
                 node: "n1".to_owned(),
                 region: "eu".to_owned(),
@@ -298,6 +299,7 @@ impl Fake {
         }
         let address = (request.bucket.as_str().to_owned(), request.key.as_bytes().to_vec());
         match request.operation {
+            Operation::Merge { .. } => unreachable!("no route asks for a merge"),
             Operation::Get => {
                 let versions = self.values.borrow().get(&address).cloned().unwrap_or_default();
                 let etag = etag(&versions.iter().collect::<Vec<_>>());

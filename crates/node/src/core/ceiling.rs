@@ -63,6 +63,9 @@ fn highest_number(message: &Message) -> u64 {
         Message::DeclareConsumer { record, .. } => Some(record.version),
         Message::Access(records) => records.iter().filter_map(highest_version).max(),
         Message::DeclareAccess { record, .. } => highest_version(record),
+        Message::Links(records) => records.iter().map(|record| record.version).max(),
+        Message::DeclareLink { record, .. } => Some(record.version),
+        Message::LinkProgress(reports) => reports.iter().map(|report| report.version).max(),
         Message::ClockHashes { durable, synced, .. } => Some(durable.incarnation.max(durable.batch).max(*synced)),
         Message::Closing { below, .. } => Some(*below),
         Message::Ballot { epoch, ballot, step } => {

@@ -131,6 +131,7 @@ impl Core {
             | Input::Unreached { .. }
             | Input::Namesake { .. }
             | Input::StorageFailed { .. }
+            | Input::Called { .. }
             | Input::FreeSpace { .. }
             | Input::Measured(_) => {}
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use annulus_causality::{Reader, TokenKey, put_varint};
 use annulus_membership::{ClusterId, Known, MemberRecord, Secret, Vote, Witnessed};
-use annulus_protocol::{AccessRecord, BucketRecord, ConsumerRecord};
+use annulus_protocol::{AccessRecord, BucketRecord, ConsumerRecord, LinkProgress, LinkRecord};
 use annulus_ring::{NodeId, Topology};
 use annulus_storage::{EngineError, LayoutError};
 use bytes::Bytes;
@@ -25,6 +25,8 @@ const MEMBERS: &str = "members";
 const BUCKETS: &str = "buckets";
 const CONSUMERS: &str = "consumers";
 const ACCESS: &str = "access";
+const LINKS: &str = "links";
+const LINK_PROGRESS: &str = "link-progress";
 const WITNESS: &str = "witness";
 const LAST_BATCHES: &str = "lives";
 const HISTORY_FROM: &str = "history-from";
@@ -96,6 +98,8 @@ pub(crate) struct Memory {
     pub(crate) buckets: Registry<BucketRecord>,
     pub(crate) consumers: Registry<ConsumerRecord>,
     pub(crate) access: Vec<AccessRecord>,
+    pub(crate) links: Vec<LinkRecord>,
+    pub(crate) link_progress: Vec<LinkProgress>,
     pub(crate) witness: BTreeMap<NodeId, Witnessed>,
     /// The last batch of each earlier incarnation in this directory.
     pub(crate) last_batches: BTreeMap<u64, u64>,
@@ -150,6 +154,8 @@ impl Memory {
             memory.consumers.merge(record);
         }
         memory.access = read_all(replica, ACCESS, AccessRecord::decode)?;
+        memory.links = read_all(replica, LINKS, LinkRecord::decode)?;
+        memory.link_progress = read_all(replica, LINK_PROGRESS, LinkProgress::decode)?;
         Ok(memory)
     }
 }
@@ -218,6 +224,17 @@ pub(crate) fn put_consumers(replica: &mut Replica, records: &[ConsumerRecord]) {
 
 pub(crate) fn put_access(replica: &mut Replica, encoded: &[u8]) {
     replica.put_meta(ACCESS, encoded);
+}
+
+pub(crate) fn put_links<'a>(replica: &mut Replica, records: impl Iterator<Item = &'a LinkRecord>) {
+    replica.put_meta(LINKS, &encoded(|out| records.for_each(|record| record.encode(out))));
+}
+
+pub(crate) fn put_link_progress<'a>(replica: &mut Replica, reports: impl Iterator<Item = &'a LinkProgress>) {
+    replica.put_meta(
+        LINK_PROGRESS,
+        &encoded(|out| reports.for_each(|report| report.encode(out))),
+    );
 }
 
 pub(crate) fn put_witness(replica: &mut Replica, peers: &BTreeMap<NodeId, Witnessed>) {

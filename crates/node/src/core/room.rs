@@ -22,7 +22,9 @@ impl Stores {
     pub(crate) fn by(operation: &Operation) -> Stores {
         match operation {
             Operation::Get | Operation::Write { value: None, .. } => Stores::Nothing,
-            Operation::Write { value: Some(_), .. } | Operation::Change { .. } => Stores::Values,
+            Operation::Write { value: Some(_), .. } | Operation::Change { .. } | Operation::Merge { .. } => {
+                Stores::Values
+            }
         }
     }
 

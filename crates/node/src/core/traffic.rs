@@ -152,7 +152,7 @@ impl Days {
 /// The size of what a request writes.
 fn written_bytes(operation: &Operation) -> usize {
     match operation {
-        Operation::Get => 0,
+        Operation::Get | Operation::Merge { .. } => 0,
         Operation::Write { value, .. } => value.as_ref().map_or(0, |new| new.value.len()),
         Operation::Change { change, .. } => match change {
             Change::Increment(_) => size_of::<i64>(),

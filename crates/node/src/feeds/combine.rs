@@ -80,6 +80,7 @@ impl Core {
         Ok(ChangesPage {
             events,
             token: position.seal(&cluster.key, &request.bucket),
+            next_key,
             has_more,
             lines: Rendered::default(),
             server_sent: Rendered::default(),

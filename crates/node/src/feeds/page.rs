@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::{Answer, ChangesPage, ChangesRequest, Failure, FeedPosition, Outcome, Since};
+use annulus_coordinator::{ChangesPage, ChangesRequest, Failure, FeedPosition, Outcome, Since, Values};
 use annulus_protocol::{Message, Pulled, Refusal};
 use annulus_ring::{Bucket, NodeId, Placement};
 
@@ -58,14 +58,15 @@ impl ChangesWork {
 }
 
 impl Node {
-    pub(crate) fn start_changes(&mut self, requester: Requester, request: ChangesRequest) {
-        if let Err(failure) = self.try_changes(requester, request) {
-            self.requests.reply(&mut self.core, requester, Err(failure));
-        }
-    }
-
-    fn try_changes(&mut self, requester: Requester, mut request: ChangesRequest) -> Result<(), Failure> {
-        self.requests.check_admission(&self.core)?;
+    pub(crate) fn start_changes(&mut self, requester: Requester, mut request: ChangesRequest) {
+        let checked = self.requests.check_admission(&self.core);
+        let position = match checked.and_then(|()| self.core.open_position(&request)) {
+            Ok(position) => position,
+            Err(failure) => {
+                let reply = self.core.changes_reply(requester, &request, Err(failure));
+                return self.requests.reply(&mut self.core, requester, reply);
+            }
+        };
         let now = self.core.now.monotonic;
         let wait_until = now + std::mem::take(&mut request.wait);
         // Many readers follow the same bucket, and are at the same position most of the time. None of them may wait for longer than it wants.
@@ -73,11 +74,9 @@ impl Node {
             && let Some(Work::Changes(work)) = self.requests.tasks.kind_mut(*task)
             && work.wait_until <= wait_until
         {
-            work.also.push((requester, wait_until));
-            return Ok(());
+            return work.also.push((requester, wait_until));
         }
         let begins_at = self.feeds.delayed.remove(&request);
-        let position = self.core.open_position(&request)?;
         let work = ChangesWork {
             placement: self.core.bucket_config(&request.bucket).placement,
             request,
@@ -96,7 +95,6 @@ impl Node {
             Some(at) if at < wait_until => self.ask_later(task, at),
             _ => self.ask_sources(task),
         }
-        Ok(())
     }
 
     /// Takes a page to work on it. [`Node::keep_page`] puts it back.
@@ -187,6 +185,7 @@ impl Node {
                 match refusal {
                     // Soon both nodes will have the same ring.
                     Refusal::OldEpoch => self.ask_again_later(task),
+                    Refusal::Restored => self.end_page(task, Err(Failure::FeedRestored)),
                     Refusal::Overloaded => {
                         let detail = "too many requests wait for changes".to_owned();
                         self.end_page(task, Err(Failure::Overloaded { detail }));
@@ -275,7 +274,7 @@ impl Node {
                     self.start_changes(requester, request);
                 }
                 _ => {
-                    let reply = page.clone().map(Answer::Changes);
+                    let reply = self.core.changes_reply(requester, &work.request, page.clone());
                     self.requests.reply(&mut self.core, requester, reply);
                 }
             }
@@ -291,6 +290,9 @@ impl Core {
         };
         let invalid = |detail: String| Failure::InvalidFeedToken { detail };
         let position = self.open_feed_token(&request.bucket, token)?;
+        if matches!(request.values, Values::Exported { .. }) && self.has_lost_before(&request.bucket, token) {
+            return Err(Failure::FeedRestored);
+        }
         if !request.part.is_within(position.part) {
             let part = position.part;
             return Err(invalid(format!(

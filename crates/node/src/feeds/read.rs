@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use annulus_causality::{Object, etag};
-use annulus_coordinator::{KeyEvent, KeyState, Place, Removal, Values};
+use annulus_causality::{Object, Origin, etag};
+use annulus_coordinator::{HeldKeys, KeyEvent, KeyState, Place, Removal, Values};
 use annulus_protocol::{Pull, PullFrom, Pulled, Refusal};
-use annulus_ring::{Address, PartitionId};
-use annulus_storage::{Done, LogPosition, LoggedChange};
+use annulus_ring::{Address, Key, PartitionId};
+use annulus_storage::{Done, LogPosition, LoggedChange, Page};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -44,8 +44,10 @@ impl Core {
         {
             return Err(Refusal::Recovering);
         }
+        let is_for_link = matches!(pull.values, Values::Exported { .. });
         match &pull.from {
             PullFrom::End => Ok(self.nothing(self.place(self.replica.log_end()))),
+            PullFrom::Log(place) if is_for_link && self.has_lost(*place) => Err(Refusal::Restored),
             PullFrom::Log(place) if !self.knows_place(*place) => Err(Refusal::TooOld),
             PullFrom::Log(place) => match self.gaps(pull, *place) {
                 Some(gaps) => Ok(Pulled {
@@ -149,6 +151,9 @@ impl Core {
         if is_replaced {
             return Ok(None);
         }
+        if let Values::Exported { receiver, .. } = pull.values {
+            return self.export_event(&change.address, object, receiver).map(Some);
+        }
         let event = self.state_event(pull, &change.address, &object);
         Ok(Some(event.unwrap_or_else(|| {
             let reason = match change.done {
@@ -197,6 +202,18 @@ impl Core {
         })
     }
 
+    /// The event for a linked cluster, which needs neither an ID nor a token.
+    fn export_event(&self, address: &Address, object: Object, receiver: Origin) -> Result<KeyEvent, Refusal> {
+        let own = self.origin(&address.bucket, address.partition.placement);
+        let export = object.export(own.map_err(|_| Refusal::NotOwner)?, receiver);
+        Ok(KeyEvent {
+            key: address.key.clone(),
+            id: 0,
+            token: String::new(),
+            state: KeyState::Exported(Box::new(export)),
+        })
+    }
+
     fn read_for_feed(&mut self, address: &Address) -> Result<Object, Refusal> {
         self.replica.read(address).map_err(|error| {
             self.on_damaged_record(address.partition, &error);
@@ -208,9 +225,15 @@ impl Core {
     fn read_keys(&mut self, pull: &Pull, start: &Bytes) -> Result<Pulled, Refusal> {
         let placement = pull.placement;
         let (now, limit) = (self.now.wall_millis, pull.limit as usize);
-        let listed = self
-            .replica
-            .list(&pull.bucket, placement, &pull.prefix, start, limit, now);
+        let listed = match &pull.values {
+            Values::Exported { held, .. } => {
+                let stored = self.replica.list_stored(&pull.bucket, placement, start, limit);
+                stored.map(|page| with_held(page, held, start))
+            }
+            _ => self
+                .replica
+                .list(&pull.bucket, placement, &pull.prefix, start, limit, now),
+        };
         let page = listed.map_err(|error| {
             self.on_unreadable("changes", &error);
             Refusal::Damaged
@@ -231,7 +254,11 @@ impl Core {
                 continue;
             }
             let object = self.read_for_feed(&address)?;
-            if let Some(event) = self.state_event(pull, &address, &object) {
+            let event = match pull.values {
+                Values::Exported { receiver, .. } => Some(self.export_event(&address, object, receiver)?),
+                _ => self.state_event(pull, &address, &object),
+            };
+            if let Some(event) = event {
                 bytes += size(&event);
                 pulled.events.push(event);
             }
@@ -240,9 +267,31 @@ impl Core {
     }
 }
 
+/// Adds the keys that a linked cluster holds to a page that begins at `start`. The page then ends where the first of the two lists does.
+fn with_held(page: Page, held: &HeldKeys, start: &[u8]) -> Page {
+    let held_until = held.until.clone().and_then(|until| Key::parse(until).ok());
+    let resume = page.resume.into_iter().chain(held_until).min();
+    let is_within = |key: &Key| key.as_bytes() >= start && resume.as_ref().is_none_or(|resume| key < resume);
+    let keys: BTreeSet<Key> = page
+        .keys
+        .into_iter()
+        .chain(held.keys.iter().cloned())
+        .filter(is_within)
+        .collect();
+    Page {
+        keys: keys.into_iter().collect(),
+        resume,
+    }
+}
+
 fn size(event: &KeyEvent) -> usize {
     let values: usize = match &event.state {
         KeyState::Present { versions, .. } => versions.iter().map(|version| version.value.len() + EVENT_BYTES).sum(),
+        KeyState::Exported(export) => export
+            .versions()
+            .iter()
+            .map(|(_, version)| version.value.len() + EVENT_BYTES)
+            .sum(),
         KeyState::Absent { .. } => 0,
     };
     EVENT_BYTES + event.key.as_bytes().len() + values

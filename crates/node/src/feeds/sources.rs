@@ -197,7 +197,7 @@ impl Core {
                 placement: work.placement,
                 prefix: request.prefix.clone(),
                 part: request.part,
-                values: request.values,
+                values: request.values.clone(),
                 before: before.clone(),
                 from: from.clone(),
                 limit: u32::try_from(limit).unwrap_or(u32::MAX),

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use annulus_coordinator::Urgency::{Critical, Note, Warning};
 use annulus_coordinator::{
-    Attention, ConsumerView, LoadView, NodeOverview, NodeReport, Overview, RegionView, RingChangeView, Urgency,
+    Attention, ConsumerView, LinkView, LoadView, NodeOverview, NodeReport, Overview, RegionView, RingChangeView,
+    Urgency,
 };
 
 use super::{and, counted, roughly};
@@ -33,6 +34,7 @@ pub(super) struct Facts {
     pub(super) regions: Vec<RegionView>,
     pub(super) change: Option<RingChangeView>,
     pub(super) consumers: Vec<ConsumerView>,
+    pub(super) links: Vec<LinkView>,
 }
 
 #[derive(Default)]
@@ -70,6 +72,7 @@ pub(super) fn attention(overview: &Overview, facts: &Facts) -> Vec<Attention> {
     requests(overview, facts, &mut items);
     ring(overview, facts, &mut items);
     consumers(&overview.node, facts, &mut items);
+    links(facts, &mut items);
     items.0.sort_by_key(|item| item.severity);
     shortened(items.0)
 }
@@ -279,6 +282,37 @@ fn ring(overview: &Overview, facts: &Facts, items: &mut Items) {
         what,
         "Finish the upgrade, one node after the other.",
     );
+}
+
+fn links(facts: &Facts, items: &mut Items) {
+    for link in &facts.links {
+        let (name, behind) = (&link.name, roughly(link.behind));
+        if let Some(error) = link.state.error() {
+            let what = format!(
+                "Link {name} is failing, so bucket {} is {behind} behind its source.",
+                link.bucket
+            );
+            items.add(Critical, "link-failing", &[], what, format!("The cause: {error}."));
+        } else if link.current_at_ms.is_some() && link.behind >= FAR_BEHIND {
+            let advice = "If the lag does not shrink, the network to the source has too little bandwidth, or this cluster is overloaded. `annulus link list` has the figures.";
+            items.add(
+                Warning,
+                "link-behind",
+                &[],
+                format!("Link {name} is {behind} behind."),
+                advice,
+            );
+        }
+        if let Some(warning) = &link.warning {
+            items.add(
+                Warning,
+                "link-warning",
+                &[],
+                format!("Link {name} needs a look."),
+                sentence(warning),
+            );
+        }
+    }
 }
 
 fn consumers(node: &str, facts: &Facts, items: &mut Items) {

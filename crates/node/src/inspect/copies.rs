@@ -200,7 +200,7 @@ mod tests {
         #[test]
         fn outlines_tell_the_same_as_objects(steps in prop::collection::vec((0..3usize, 0..3usize, 0..5u8), 0..16)) {
             let objects = replicas(&steps);
-            let outlines = objects.clone().map(Outline::of);
+            let outlines = objects.each_ref().map(Outline::of);
             let joined = Joined::of(&outlines.each_ref());
             let truth = objects.iter().cloned().fold(Object::default(), Object::join);
             prop_assert!(joined.live.keys().copied().eq(truth.dots()));

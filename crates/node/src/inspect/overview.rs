@@ -170,6 +170,7 @@ impl Core {
             regions: self.region_views(),
             change: is_changing.then(|| self.change_views().swap_remove(0)),
             consumers: self.consumer_views(),
+            links: self.link_views(),
         };
         overview.attention = attention(&overview, &facts);
         overview

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_causality::{ConflictPolicy, Instant};
+use annulus_causality::Instant;
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Delta;
 use annulus_storage::Expiring;
@@ -152,7 +152,8 @@ impl Core {
         let delta = Arc::new(Delta {
             at: self.wire(address),
             dots: [dot].into_iter().collect(),
-            object: known.write(dot, None, Some(&expired), ConflictPolicy::Siblings),
+            object: known.expire(dot, &expired),
+            is_merge: false,
         });
         // If a record is damaged, `apply` has begun to recover the partition.
         if self.apply(address, delta.object.clone(), &delta.dots).is_ok() {

@@ -213,6 +213,7 @@ impl Handoff {
                 at: core.wire(&hint.address),
                 dots: hint.dots,
                 object: hint.object,
+                is_merge: false,
             };
             core.send(
                 owner,

@@ -6,7 +6,7 @@ use annulus_coordinator::{
     AccessAnswer, AccessChanged, AccessRequest, AccountName, AccountSettings, AccountView, Answer, Condition, Failure,
     Outcome, Reply, Revocation, Serial, TokenHash,
 };
-use annulus_protocol::{ACCESS_SINCE, AccessRecord, Account, AccountRecord, Edit, Message};
+use annulus_protocol::{AccessRecord, Account, AccountRecord, Edit, Message};
 use annulus_ring::{NodeId, Topology};
 use rand::RngExt;
 
@@ -180,7 +180,7 @@ impl Core {
 
     /// Without a majority, a node only removes accounts and revokes certificates. Any other change would take effect unexpectedly when the
     /// node returns.
-    fn check_majority_is_reachable(&self) -> Result<(), Failure> {
+    pub(crate) fn check_majority_is_reachable(&self) -> Result<(), Failure> {
         let (required, reachable) = (
             self.majority_to_declare(),
             self.count_members(|member| self.is_reachable(member)),
@@ -191,10 +191,10 @@ impl Core {
         Err(self.too_few_members(required, reachable, Outcome::None))
     }
 
-    /// The peers that get a change. Nodes outside the ring are among them: they serve clients too, but do not count towards a majority.
-    pub(crate) fn peers_that_store_access(&self) -> BTreeSet<NodeId> {
+    /// The reachable peers that know this protocol version. Nodes outside the ring are among them, because they serve clients too.
+    pub(crate) fn peers_that_speak(&self, protocol: u16) -> BTreeSet<NodeId> {
         let all = self.shown_members().map(|(state, _)| state.record.id());
-        all.filter(|&node| node != self.me && self.is_reachable(node) && self.speaks(node, ACCESS_SINCE))
+        all.filter(|&node| node != self.me && self.is_reachable(node) && self.speaks(node, protocol))
             .collect()
     }
 

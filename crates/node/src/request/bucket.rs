@@ -8,7 +8,7 @@ use annulus_coordinator::{
     Answer, BucketConfig, BucketSpec, BucketView, Counted, Durability, Failure, Level, ListRequest, Mode, Options,
     Outcome, Reply,
 };
-use annulus_protocol::{BucketRecord, ConsumerRecord, Message};
+use annulus_protocol::{ACCESS_SINCE, BucketRecord, ConsumerRecord, LINKS_SINCE, LinkRecord, Message};
 use annulus_ring::{Bucket, NodeId, Placement, Regions, Topology};
 use bytes::Bytes;
 
@@ -114,6 +114,7 @@ pub(crate) enum Declaration {
     Bucket(BucketRecord),
     Consumer(ConsumerRecord),
     Access(AccessChange),
+    Link(Box<LinkRecord>),
 }
 
 #[derive(Debug)]
@@ -144,6 +145,7 @@ impl Declaration {
         match self.clone() {
             Declaration::Bucket(record) => Message::Declare { request, record },
             Declaration::Consumer(record) => Message::DeclareConsumer { request, record },
+            Declaration::Link(record) => Message::DeclareLink { request, record },
             Declaration::Access(change) => Message::DeclareAccess {
                 request,
                 record: Box::new(change.record),
@@ -157,7 +159,7 @@ impl Work {
         match self {
             Work::Declare(work) => match &work.declaration {
                 Declaration::Bucket(record) => Some(record),
-                Declaration::Consumer(_) | Declaration::Access(_) => None,
+                Declaration::Consumer(_) | Declaration::Access(_) | Declaration::Link(_) => None,
             },
             _ => None,
         }
@@ -381,7 +383,8 @@ impl Requests {
         let declaration = work.declaration.clone();
         let mut waiting = match declaration {
             Declaration::Bucket(_) | Declaration::Consumer(_) => core.reachable_peers(),
-            Declaration::Access(_) => core.peers_that_store_access(),
+            Declaration::Access(_) => core.peers_that_speak(ACCESS_SINCE),
+            Declaration::Link(_) => core.peers_that_speak(LINKS_SINCE),
         };
         for &to in &waiting {
             core.send(to, declaration.message(id));
@@ -395,6 +398,7 @@ impl Requests {
             Declaration::Bucket(record) => core.merge_buckets([record]),
             Declaration::Consumer(record) => core.merge_consumers([record]),
             Declaration::Access(change) => core.merge_access([change.record]),
+            Declaration::Link(record) => core.merge_links([*record]),
         }
         core.await_own_sync(id, Completion::Declare);
         let deadline = task.deadline;
@@ -546,7 +550,7 @@ impl Core {
         })
     }
 
-    /// Notes whether this node has the same declarations and accounts as a member.
+    /// Notes whether this node has the same declarations, accounts and links as a member.
     ///
     /// **The rule.** Declarations decide the terms of a request: where a key is stored (`n`), what conflicts with what, how many owners must
     /// answer, when a value expires. So a node decides them for others only once it has heard of the present declarations:
@@ -564,6 +568,7 @@ impl Core {
             let theirs = self.membership.advertised_by(*peer);
             theirs.is_some_and(|theirs| theirs.buckets_fingerprint == ours || theirs.buckets_fingerprint == 0)
                 && self.access.has_all_of(*peer)
+                && self.links.has_all_of(*peer)
         };
         let members = self.topology().map(Topology::members).unwrap_or_default();
         let asked = if members.iter().any(|member| *member != self.me) {
@@ -614,7 +619,7 @@ impl Core {
         };
         let count = match work.declaration {
             Declaration::Bucket(_) | Declaration::Consumer(_) => stored.len(),
-            Declaration::Access(_) => self.count_members(|member| stored.contains(&member)),
+            Declaration::Access(_) | Declaration::Link(_) => self.count_members(|member| stored.contains(&member)),
         };
         if count < work.required {
             return Err(self.too_few_members(work.required, count, Outcome::Unknown));
@@ -625,6 +630,7 @@ impl Core {
                 config.map(|config| Answer::Bucket(self.bucket_view(record.bucket.clone(), config, true)))
             }
             Declaration::Consumer(record) => self.consumer_view(record).map(Answer::Consumer),
+            Declaration::Link(record) => record.link.as_ref().map(|_| self.read_link(&record.name)).transpose()?,
             Declaration::Access(change) => return self.access_reply(change, stored),
         };
         Ok(view.unwrap_or(Answer::Dropped))

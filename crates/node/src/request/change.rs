@@ -135,6 +135,7 @@ impl Requests {
             at: core.wire(&address),
             dots: [dot].into_iter().collect(),
             object,
+            is_merge: false,
         };
         let seen = change.seen.map(|_| seen);
         let write = PreparedWrite {
@@ -144,6 +145,7 @@ impl Requests {
             unconfirmed: 0,
             count,
             seen,
+            merged: None,
         };
         self.start_write_round(core, requester, plan, write, &terms)
     }

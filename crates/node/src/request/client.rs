@@ -20,6 +20,7 @@ use crate::request::Requests;
 use crate::request::change::NewChange;
 use crate::request::forward::NewForward;
 use crate::request::forwarded::ForwardedWrite;
+use crate::request::merge::NewMerge;
 use crate::request::read::{NewRead, Then};
 use crate::request::task::Requester;
 use crate::request::terms::Terms;
@@ -85,6 +86,8 @@ impl Node {
                 Err(failure) => Err(failure),
             },
             Request::Access(request) => return requests.on_access(core, requester, *request),
+            Request::Links(request) => return requests.on_link_request(core, requester, *request),
+            Request::Follow(request) => return self.start_follow(requester, *request),
             Request::ChangeRing(spec) => return self.ring_changes.begin(core, requests, requester, &spec),
             Request::CancelRingChange(id) => return self.ring_changes.cancel(core, requests, requester, &id),
             Request::PlanRing(spec) => core.plan_change(&spec).map(|(_, view)| Answer::RingPlan(view)),
@@ -132,6 +135,7 @@ impl Requests {
         self.check_admission(core)?;
         if request.operation.writes() {
             core.check_time()?;
+            core.check_may_write(&request)?;
         }
         let config = core.bucket_config(&request.bucket);
         let address = core.address(&request.bucket, &request.key, config.placement)?;
@@ -214,6 +218,7 @@ impl Requests {
         forwarded: Option<Box<ForwardedWrite>>,
         deadline: Instant,
     ) -> Result<(), Failure> {
+        core.check_may_write(&request)?;
         let config = core.bucket_config(&request.bucket);
         let address = core.address(&request.bucket, &request.key, config.placement)?;
         let client = requester.reached(core.me);
@@ -303,6 +308,15 @@ impl Requests {
                 };
                 self.start_change(core, requester, change);
             }
+            Operation::Merge { export, .. } => {
+                let merge = NewMerge {
+                    address,
+                    export: *export,
+                    found: None,
+                    terms,
+                };
+                self.start_merge(core, requester, merge);
+            }
             Operation::Write {
                 value,
                 token,
@@ -333,6 +347,14 @@ impl Requests {
 }
 
 impl Core {
+    /// Only links write to the bucket of a standby.
+    fn check_may_write(&self, request: &KeyRequest) -> Result<(), Failure> {
+        match request.operation {
+            Operation::Get | Operation::Merge { .. } => Ok(()),
+            Operation::Write { .. } | Operation::Change { .. } => self.check_no_standby(&request.bucket),
+        }
+    }
+
     /// The nodes that can coordinate a read that this node does not serve itself, the best one first.
     fn read_coordinators(&mut self, who: &RequestNodes) -> Vec<NodeId> {
         let mut owners = self.shuffled(who.live_owners().collect());

@@ -197,6 +197,13 @@ impl Core {
         known.min().copied()
     }
 
+    /// The consumer has read everything that this node's log names before this batch. `None` if that is not known.
+    pub(crate) fn batch_read_by(&self, consumer: &Consumer) -> Option<u64> {
+        let position = self.open_feed_token(&consumer.bucket, consumer.token.as_ref()?).ok()?;
+        let place = self.place_of(consumer).filter(|_| position.snapshot.is_none())?;
+        Some(place.batch)
+    }
+
     pub(crate) fn read_consumer(&self, name: &ConsumerName) -> Reply {
         let view = self.consumers.get(name).and_then(|record| self.consumer_view(record));
         view.map(Answer::Consumer).ok_or_else(|| no_such_consumer(name))

@@ -60,15 +60,17 @@ impl Core {
         }
         self.observe_stamps(&delta);
         self.check_not_frozen(address.partition, &delta.dots, is_repair && hint_for.is_none())?;
-        let Delta { dots, object, .. } = Arc::unwrap_or_clone(delta);
+        let delta = Arc::unwrap_or_clone(delta);
         match hint_for {
-            Some(owner) => self.store_hint(owner, &address, &dots, object).map_err(|error| {
-                self.hint_refused(owner, &error);
-                Refusal::Overloaded
-            }),
+            Some(owner) => self
+                .store_hint(owner, &address, &delta.dots, delta.object)
+                .map_err(|error| {
+                    self.hint_refused(owner, &error);
+                    Refusal::Overloaded
+                }),
             None if !self.holds(address.partition) && epoch < self.epoch() => Err(Refusal::HandedOver),
             None if !self.holds(address.partition) => Err(Refusal::NotOwner),
-            None => self.apply(&address, object, &dots).map_err(|_| Refusal::Damaged),
+            None => self.apply_delta(&address, delta).map_err(|_| Refusal::Damaged),
         }
     }
 

@@ -16,6 +16,7 @@ use crate::core::room::Stores;
 use crate::request::Requests;
 use crate::request::change::NewChange;
 use crate::request::forwarded::ForwardedWrite;
+use crate::request::merge::NewMerge;
 use crate::request::session::Pause;
 use crate::request::task::{Requester, Task, TaskId, Work};
 use crate::request::terms::Terms;
@@ -81,6 +82,8 @@ pub(crate) enum Then {
     Write(Option<Box<InformedWrite>>),
     /// An operation whose client has seen more than the coordinator knew.
     Change(Option<Box<NewChange>>),
+    /// A merge of a key whose linked cluster has seen more than the coordinator knew.
+    Merge(Option<Box<NewMerge>>),
 }
 
 /// A write that needs to know what other owners have.
@@ -321,6 +324,13 @@ impl Requests {
             {
                 self.reply(core, requester, Err(failure))
             }
+            Then::Merge(_) if verdict != ReadVerdict::Met => self.reply(core, requester, Err(failure)),
+            Then::Merge(merge) => {
+                if let Some(merge) = merge.take() {
+                    let found = Some(work.round.merged().clone());
+                    self.start_merge(core, requester, NewMerge { found, ..*merge });
+                }
+            }
             Then::Reply => {
                 let reply = core.found(work, answered);
                 self.reply(core, requester, reply);
@@ -484,6 +494,7 @@ impl Core {
             at: self.wire(address),
             dots,
             object: merged,
+            is_merge: false,
         });
         self.counters.read_repairs += stale.len() as u64;
         if stale.contains(&self.me) {

@@ -33,6 +33,8 @@ pub(crate) enum Requester {
     Peer(RequestId, u32, Instant),
     /// Another task of this node. The second number tells the task which of its requests was answered.
     Task(TaskId, usize),
+    /// A link to another cluster that this node runs, with the number of its request.
+    Link(u64),
 }
 
 impl Requester {
@@ -40,7 +42,7 @@ impl Requester {
     pub(crate) fn reached(self, me: NodeId) -> NodeId {
         match self {
             Requester::Peer(id, ..) => id.origin,
-            Requester::Client(..) | Requester::Task(..) => me,
+            Requester::Client(..) | Requester::Task(..) | Requester::Link(_) => me,
         }
     }
 
@@ -49,6 +51,7 @@ impl Requester {
         match self {
             Requester::Client(id, _) => 1 << 52 | id.0,
             Requester::Peer(id, ..) => 1 << 51 | id.number & FIRST_NUMBER_MASK,
+            Requester::Link(number) => 1 << 50 | number,
             Requester::Task(id, _) => id,
         }
     }
@@ -57,7 +60,7 @@ impl Requester {
     pub(crate) fn since(self) -> Option<Instant> {
         match self {
             Requester::Client(_, since) | Requester::Peer(_, _, since) => Some(since),
-            Requester::Task(..) => None,
+            Requester::Task(..) | Requester::Link(_) => None,
         }
     }
 }

@@ -6,14 +6,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use annulus_causality::{CausalContext, ConflictPolicy, Count, Instant, Object, Timestamp, Version};
+use annulus_causality::{CausalContext, ConflictPolicy, Count, Instant, MergeEffect, Object, Timestamp, Version};
 use annulus_coordinator::{
     Answer, Durability, Failure, NewValue, Outcome, Reply, Spread, Verdict, WriteRound, WriteStep, Written,
 };
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Delta, Message, PeerRelay, PeerWrite, WriteIdentity};
 use annulus_ring::{Address, NodeId, Partitions};
-use annulus_storage::{ApplyError, EngineError};
+use annulus_storage::{Applied, ApplyError, EngineError};
 
 use crate::core::Core;
 use crate::core::durable::Completion;
@@ -96,6 +96,8 @@ pub(crate) struct PreparedWrite {
     pub(crate) count: Option<Count>,
     /// What the session has seen after this write, if there is one.
     pub(crate) seen: Option<CausalContext>,
+    /// What it changes, if it merges a key from a linked cluster.
+    pub(crate) merged: Option<MergeEffect>,
 }
 
 /// The nodes that take part in a write, and the first steps of its round.
@@ -300,6 +302,7 @@ impl Core {
             unconfirmed: write.unconfirmed,
             count: None,
             seen: in_session.then_some(seen),
+            merged: None,
         })
     }
 
@@ -351,7 +354,15 @@ impl Core {
         }
         seen.union(&dots);
         let at = self.wire(address);
-        Ok((Delta { at, dots, object }, seen))
+        Ok((
+            Delta {
+                at,
+                dots,
+                object,
+                is_merge: false,
+            },
+            seen,
+        ))
     }
 
     /// The timestamp of a new write, and the time at which it expires.
@@ -387,6 +398,7 @@ impl Core {
             at: self.wire(address),
             dots,
             object: known,
+            is_merge: false,
         };
         (delta, seen)
     }
@@ -477,7 +489,7 @@ impl Core {
     fn store_own(&mut self, write: &PreparedWrite) -> Result<(), Failure> {
         let (address, Delta { object, dots, .. }) = (&write.address, &*write.delta);
         if self.is_epoch_confirmed() {
-            return self.apply(address, object.clone(), dots);
+            return self.apply_delta(address, Delta::clone(&write.delta));
         }
         let kept = self.store_hint(self.me, address, dots, object.clone());
         kept.map_err(|error| Failure::StorageUnavailable {
@@ -500,6 +512,22 @@ impl Core {
     /// Fails if this node no longer stores the partition. Its former data may not be deleted yet, and must not be mixed with new data. Also
     /// fails while its epoch is unconfirmed.
     pub(crate) fn apply(&mut self, address: &Address, delta: Object, dots: &CausalContext) -> Result<(), Failure> {
+        self.check_may_apply(address)?;
+        let applied = self.replica.apply(address, delta, dots);
+        self.check_applied(address, applied)
+    }
+
+    /// [`Core::apply`] for a delta that comes straight from its coordinator.
+    pub(crate) fn apply_delta(&mut self, address: &Address, delta: Delta) -> Result<(), Failure> {
+        if !delta.is_merge {
+            return self.apply(address, delta.object, &delta.dots);
+        }
+        self.check_may_apply(address)?;
+        let applied = self.replica.apply_merge(address, delta.object, &delta.dots);
+        self.check_applied(address, applied)
+    }
+
+    fn check_may_apply(&self, address: &Address) -> Result<(), Failure> {
         if !self.is_epoch_confirmed() {
             return Err(Failure::NotReady {
                 reason: "it has restarted, and other members must confirm that its ring is the present one".into(),
@@ -510,7 +538,11 @@ impl Core {
                 reason: "the ring has changed, and this node does not store the key any more".into(),
             });
         }
-        match self.replica.apply(address, delta, dots) {
+        Ok(())
+    }
+
+    fn check_applied(&mut self, address: &Address, applied: Result<Applied, ApplyError>) -> Result<(), Failure> {
+        match applied {
             Ok(_) => Ok(()),
             Err(error @ ApplyError::ImplausibleDot { .. }) => Err(Failure::Damaged {
                 detail: error.to_string(),
@@ -553,6 +585,7 @@ impl Core {
         let is_regional = work.write.address.partition.placement.is_regional();
         match work.round.verdict() {
             Verdict::Pending => None,
+            Verdict::Met if work.write.merged.is_some() => work.write.merged.map(|effect| Ok(Answer::Merged(effect))),
             Verdict::Met => Some(Ok(Answer::Written(Written {
                 token: std::mem::take(&mut work.write.token),
                 answered: quorum.answered(),

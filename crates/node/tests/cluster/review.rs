@@ -303,7 +303,12 @@ fn a_hint_from_the_far_future_is_stored_and_does_not_advance_the_clock() {
         bucket: annulus_ring::Bucket::parse("b").unwrap(),
         key: annulus_ring::Key::parse("k").unwrap(),
     };
-    let delta = annulus_protocol::Delta { at, dots, object };
+    let delta = annulus_protocol::Delta {
+        is_merge: false,
+        at,
+        dots,
+        object,
+    };
     world.inject(
         owners[0],
         owners[1],

@@ -423,6 +423,7 @@ fn writes_of_an_old_epoch_are_refused() {
         let dots: CausalContext = [dot].into_iter().collect();
         let address = crate::testbed::address("k");
         let delta = Delta {
+            is_merge: false,
             at: WireKey {
                 placement: Placement::anywhere(3),
                 dot_bits: 0,

@@ -1,7 +1,7 @@
 //! Encodings of the messages for change feeds and their consumers.
 
 use annulus_causality::{DecodeError, Reader, put_bytes};
-use annulus_coordinator::{Consumer, ConsumerName, KeyEvent, KeyState, Part, Place, Removal, Values};
+use annulus_coordinator::{Consumer, ConsumerName, HeldKeys, KeyEvent, KeyState, Part, Place, Removal, Values};
 
 use super::value::{Wire, wire_enum, wire_struct};
 use crate::changes::{Pull, PullFrom, Pulled};
@@ -45,13 +45,17 @@ wire_struct!(Place {
 wire_enum!(Values {
     0 => Included,
     1 => LeftOut,
+    2 => Exported { receiver, held },
 });
+
+wire_struct!(HeldKeys { keys, until });
 
 wire_struct!(KeyEvent { key, id, token, state });
 
 wire_enum!(KeyState {
     0 => Present { etag, versions },
     1 => Absent { reason },
+    2 => Exported(export),
 });
 
 wire_enum!(Removal {

@@ -10,7 +10,7 @@ wire_struct!(WireKey {
     key
 });
 
-wire_struct!(Delta { at, dots, object });
+wire_struct!(Delta { at, dots, object, is_merge since 10 });
 
 wire_struct!(HintOffer {
     sequence,
@@ -30,6 +30,7 @@ wire_enum!(Refusal {
     6 => HandedOver,
     7 => OldEpoch,
     8 => TooOld,
+    9 => Restored,
 });
 
 wire_enum!(Asks {

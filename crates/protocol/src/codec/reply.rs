@@ -38,6 +38,7 @@ const UNKNOWN_PARAMETER: &str = "parameter";
 const FOUND: u8 = 0;
 const WRITTEN: u8 = 1;
 const FAILED: u8 = 2;
+const MERGED: u8 = 3;
 
 impl Wire for Reply {
     fn put(&self, out: &mut Vec<u8>, protocol: u16) {
@@ -49,6 +50,10 @@ impl Wire for Reply {
             Ok(Answer::Written(written)) => {
                 put_u8(out, WRITTEN);
                 written.put(out, protocol);
+            }
+            Ok(Answer::Merged(effect)) => {
+                put_u8(out, MERGED);
+                effect.put(out, protocol);
             }
             Ok(_) => {
                 put_u8(out, FAILED);
@@ -68,6 +73,7 @@ impl Wire for Reply {
         match reader.u8(what)? {
             FOUND => Found::read(reader, what, protocol).map(|found| Ok(Answer::Found(found))),
             WRITTEN => Written::read(reader, what, protocol).map(|written| Ok(Answer::Written(written))),
+            MERGED => Wire::read(reader, what, protocol).map(|effect| Ok(Answer::Merged(effect))),
             FAILED => Failure::read(reader, what, protocol).map(Err),
             _ => Err(reader.malformed(what)),
         }
@@ -135,6 +141,9 @@ wire_enum!(Failure {
     25 => AccountConflict { name },
     26 => Forbidden { needed },
     27 => Unauthenticated { detail },
+    28 => Standby { bucket, link },
+    29 => NoSuchLink { name },
+    30 => FeedRestored,
 });
 
 /// The name of a request parameter. No other message field is a static string.

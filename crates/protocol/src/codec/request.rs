@@ -48,6 +48,7 @@ wire_enum!(Operation {
     0 => Get,
     1 => Write { value, token, condition },
     2 => Change { change, token },
+    3 => Merge { conflicts, export },
 });
 
 wire_enum!(Change {

@@ -14,26 +14,26 @@ use crate::samples;
 
 const BYTES_A_LINE: usize = 32;
 
-fn golden(name: &str) -> PathBuf {
+pub(crate) fn golden(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/golden")
         .join(name)
         .with_extension("hex")
 }
 
-fn seed(target: &str, name: &str) -> PathBuf {
+pub(crate) fn seed(target: &str, name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../../fuzz/seeds")
         .join(target)
         .join(name)
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     let line = |line: &[u8]| line.iter().map(|byte| format!("{byte:02x}")).collect::<String>() + "\n";
     bytes.chunks(BYTES_A_LINE).map(line).collect()
 }
 
-fn assert_golden(path: &Path, expected: &[u8]) {
+pub(crate) fn assert_golden(path: &Path, expected: &[u8]) {
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, expected).unwrap();

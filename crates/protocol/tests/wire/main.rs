@@ -9,6 +9,7 @@ mod handshake;
 mod heartbeats;
 mod hostile;
 mod inspect;
+mod links;
 mod members;
 mod messages;
 mod packed;

@@ -75,10 +75,15 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
                         is_full,
                         regions,
                         access_fingerprint,
+                        links_fingerprint: !access_fingerprint,
                     }
                 }
             ),
-        prop_oneof![crate::access::message(), crate::inspect::message()],
+        prop_oneof![
+            crate::access::message(),
+            crate::inspect::message(),
+            crate::links::message()
+        ],
         bytes(64).prop_map(Message::Topology),
         vec(record(), 0..4).prop_map(Message::Buckets),
         (number(), record()).prop_map(|(request, record)| Message::Declare { request, record }),

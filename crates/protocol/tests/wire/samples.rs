@@ -75,6 +75,7 @@ fn delta() -> Delta {
         at: at(),
         dots,
         object: object(),
+        is_merge: false,
     }
 }
 
@@ -238,6 +239,7 @@ pub(crate) fn messages() -> Vec<Message> {
             is_epoch_confirmed: Some(true),
             is_full: true,
             access_fingerprint: 0x5566,
+            links_fingerprint: 0x7788,
             regions: Some(Box::new(RegionReport {
                 is_recovering: true,
                 unheard: vec![NodeId(8)],
@@ -368,6 +370,7 @@ pub(crate) fn messages() -> Vec<Message> {
     ]);
     messages.extend(crate::access::samples());
     messages.extend(crate::inspect::samples());
+    messages.extend(crate::links::samples());
     messages
 }
 

@@ -177,7 +177,12 @@ fn caught() -> impl Strategy<Value = Caught> {
 }
 
 fn delta() -> impl Strategy<Value = Delta> {
-    (wire_key(), context(), object()).prop_map(|(at, dots, object)| Delta { at, dots, object })
+    (wire_key(), context(), object(), any::<bool>()).prop_map(|(at, dots, object, is_merge)| Delta {
+        at,
+        dots,
+        object,
+        is_merge,
+    })
 }
 
 fn hint_offer() -> impl Strategy<Value = HintOffer> {

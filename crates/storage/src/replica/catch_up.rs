@@ -222,6 +222,7 @@ impl<E: Engine> Replica<E> {
             dots,
             before: &nothing,
             after: &nothing,
+            is_quiet: false,
         });
         self.log_dots(partition, partition, elsewhere);
         Ok(())
@@ -263,6 +264,7 @@ impl<E: Engine> Replica<E> {
             dots: &joined.dots,
             before: &joined.before,
             after: &joined.after,
+            is_quiet: false,
         });
         self.incorporate(partition, brought);
     }
@@ -332,8 +334,8 @@ impl<E: Engine> Replica<E> {
         })
     }
 
-    /// Whether an object of this sub-range has replaced a version that the partition's clock does not cover yet. Fingerprints do
-    /// not show that. If the stream skipped such a sub-range, the receiver would accept the replaced version when it arrives
+    /// Whether an object of this sub-range has replaced a version that the partition's clock does not cover yet, or one of a
+    /// linked cluster. Fingerprints do not show that. If the stream skipped such a sub-range, the receiver would accept the replaced version when it arrives
     /// later. Reads about `max_bytes` at a time.
     fn knows_beyond_clock(&self, partition: PartitionId, index: usize, max_bytes: usize) -> Result<bool, EngineError> {
         let clock = self.clocks.get(partition);
@@ -342,7 +344,8 @@ impl<E: Engine> Replica<E> {
         while let Some(from) = next {
             let (frames, stopped) = self.frames(&from, &until, max_bytes)?;
             for (key, frame) in frames {
-                if !read_object(&key, frame)?.context().is_subset(clock) {
+                let object = read_object(&key, frame)?;
+                if !object.context().is_subset(clock) || object.replaced().is_some() {
                     return Ok(true);
                 }
             }
@@ -410,9 +413,7 @@ impl<E: Engine> Replica<E> {
             let known = known.of(self, partition, &key);
             // Keep the context that the object had beyond the clock, for the same reason as in `stage_object`.
             let unchanged = before.context().difference(self.clocks.get(partition));
-            let (versions, mut context) = after.strip(known).into_parts();
-            context.union(&unchanged);
-            let stripped = (Object::new(versions, context), unchanged);
+            let stripped = (after.strip(known).covering(&unchanged), unchanged);
             self.stage_stripped(partition, &key, before, stripped);
         }
         if is_last {

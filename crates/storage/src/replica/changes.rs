@@ -163,7 +163,10 @@ impl<E: Engine> Replica<E> {
                     return ControlFlow::Break(());
                 }
                 looks += 1;
-                if entry.partition.placement != placement || !entry.scope.starts_with(&scope) {
+                if entry.done == Done::Confirmed
+                    || entry.partition.placement != placement
+                    || !entry.scope.starts_with(&scope)
+                {
                     continue;
                 }
                 let address = parse_scope(placement, &entry.scope, self.partitions);
@@ -190,7 +193,8 @@ impl<E: Engine> Replica<E> {
         log::read_since(&self.engine, from.batch.saturating_sub(1), &mut |batch| {
             is_named &= batch.number == next && batch.unnamed.is_empty();
             next = batch.number + 1;
-            scopes.extend(batch.entries.into_iter().map(|entry| entry.scope));
+            let changes = batch.entries.into_iter().filter(|entry| entry.done != Done::Confirmed);
+            scopes.extend(changes.map(|entry| entry.scope));
             ControlFlow::Continue(())
         })?;
         Ok((is_named && next == self.log_end().batch).then_some(scopes))
@@ -236,6 +240,8 @@ impl<E: Engine> Replica<E> {
         let is_written = |dot: Dot| dot.actor == first.actor && counters.contains(&dot.counter);
         let done = if brought.after.dots().any(is_written) {
             Done::Written
+        } else if brought.is_quiet {
+            Done::Confirmed
         } else {
             brought.removal(self.wall_ms)
         };

@@ -146,11 +146,10 @@ impl<E: Engine> Replica<E> {
         for key in page.keys.drain(..) {
             let address = Address::new(query.bucket.clone(), key, query.placement, self.partitions);
             let exists = !self.unchecked.contains(address.partition)
-                || self.liveness(&address)?.is_live(query.wall_ms)
-                || self
-                    .hints
-                    .liveness(&index::scope_of(&object_key(&address)))
-                    .is_live(query.wall_ms);
+                || query.lists.includes(self.liveness(&address)?)
+                || query
+                    .lists
+                    .includes(self.hints.liveness(&index::scope_of(&object_key(&address))));
             kept.extend(exists.then_some(address.key));
         }
         page.keys = kept;

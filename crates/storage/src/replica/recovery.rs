@@ -223,7 +223,10 @@ impl<E: Engine> Replica<E> {
             let (frames, _) = self.frames(&from, &until, usize::MAX)?;
             for (key, frame) in frames {
                 let object = read_object(&key, frame)?;
-                index::stage(&mut self.staged, &key, Liveness::Absent, Liveness::of(&object));
+                match Liveness::of(&object) {
+                    Liveness::Deleted => self.stage_deleted(&key),
+                    liveness => index::stage(&mut self.staged, &key, Liveness::Absent, liveness),
+                }
                 expiry::stage(&mut self.staged, &key, None, &object);
             }
         }

@@ -54,7 +54,7 @@ impl Format {
     }
 
     /// The events of a page. Readers of the same page share them, and their memory.
-    pub(super) fn events(self, page: &ChangesPage, values: Values, memory: PageMemory) -> Bytes {
+    pub(super) fn events(self, page: &ChangesPage, values: &Values, memory: PageMemory) -> Bytes {
         match self {
             Format::Lines => page.lines.get_or_render(|| memory.hold(lines(&page.events, values))),
             Format::ServerSentEvents => page.server_sent.get_or_render(|| {
@@ -111,7 +111,7 @@ impl Format {
     }
 }
 
-fn lines(events: &[Event], values: Values) -> Bytes {
+fn lines(events: &[Event], values: &Values) -> Bytes {
     let mut lines = Vec::new();
     for event in events {
         lines.extend_from_slice(&response::to_json(&Line::of(event, values)));
@@ -147,7 +147,7 @@ enum Line<'e> {
 }
 
 impl<'e> Line<'e> {
-    fn of(event: &'e Event, values: Values) -> Line<'e> {
+    fn of(event: &'e Event, values: &Values) -> Line<'e> {
         match event {
             Event::SnapshotBegin => Line::Snapshot { state: "begin" },
             Event::SnapshotEnd => Line::Snapshot { state: "end" },
@@ -155,7 +155,7 @@ impl<'e> Line<'e> {
         }
     }
 
-    fn of_key(event: &'e KeyEvent, values: Values) -> Line<'e> {
+    fn of_key(event: &'e KeyEvent, values: &Values) -> Line<'e> {
         let key = json_bytes(event.key.as_bytes());
         let id = format!("{:032x}", event.id);
         let context = event.token.as_str();
@@ -170,6 +170,7 @@ impl<'e> Line<'e> {
                 versions: (versions.len() > 1)
                     .then(|| versions.iter().map(|version| State::of(version, values)).collect()),
             },
+            KeyState::Exported(_) => unreachable!("only links ask for exports, and they get no lines"),
             KeyState::Absent { reason } => Line::Delete {
                 key,
                 id,
@@ -197,14 +198,14 @@ struct State<'v> {
 }
 
 impl<'v> State<'v> {
-    fn of(version: &'v Version, values: Values) -> State<'v> {
+    fn of(version: &'v Version, values: &Values) -> State<'v> {
         let meta = version.meta.iter();
         State {
             modified: response::modified(version),
             content_type: response::content_type(version),
             meta: meta.map(|(name, value)| (name.as_str(), value.as_str())).collect(),
             expires: response::expires(version),
-            value: (values == Values::Included).then(|| STANDARD.encode(&version.value)),
+            value: (*values == Values::Included).then(|| STANDARD.encode(&version.value)),
         }
     }
 }
@@ -220,6 +221,7 @@ mod tests {
     #[test]
     fn readers_of_a_page_share_its_lines() {
         let page = ChangesPage {
+            next_key: None,
             events: vec![Event::SnapshotBegin, Event::SnapshotEnd],
             token: "t".to_owned(),
             has_more: false,
@@ -227,9 +229,9 @@ mod tests {
             server_sent: Rendered::default(),
         };
         let gate = Gate::new(&Limits::default());
-        let [first, second] = [(); 2].map(|()| Format::Lines.events(&page, Values::LeftOut, gate.later_page()));
+        let [first, second] = [(); 2].map(|()| Format::Lines.events(&page, &Values::LeftOut, gate.later_page()));
         assert_eq!(first.as_ptr(), second.as_ptr());
-        let events = Format::ServerSentEvents.events(&page, Values::LeftOut, gate.later_page());
+        let events = Format::ServerSentEvents.events(&page, &Values::LeftOut, gate.later_page());
         let expected =
             "data: {\"op\":\"snapshot\",\"state\":\"begin\"}\n\ndata: {\"op\":\"snapshot\",\"state\":\"end\"}\n\n";
         assert_eq!(events, expected);

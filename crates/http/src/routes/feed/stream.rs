@@ -88,7 +88,7 @@ impl<S: Service> Stream<S> {
     fn add(&mut self, page: &ChangesPage, memory: PageMemory) {
         if !page.events.is_empty() {
             self.connection.server.metrics.feed_events(page.events.len());
-            let events = self.format.events(page, self.request.values, memory);
+            let events = self.format.events(page, &self.request.values, memory);
             self.unsent.push_back(events);
         }
         self.has_more = page.has_more;
@@ -225,6 +225,7 @@ mod tests {
     #[test]
     fn token_follows_once_a_second_and_after_each_heartbeat() {
         let page = |events: &[Event], has_more| ChangesPage {
+            next_key: None,
             events: events.to_vec(),
             token: "t".to_owned(),
             has_more,

@@ -125,7 +125,7 @@ impl Changes {
         let mut later = all.iter().enumerate().skip(from).filter(|(_, event)| wanted(event));
         let (mut events, mut end) = (Vec::new(), all.len());
         for (at, (_, event)) in later.by_ref().take(request.limit) {
-            events.push(shown(event, request.values));
+            events.push(shown(event, request.values.clone()));
             end = at + 1;
         }
         let has_more = later.next().is_some();
@@ -133,6 +133,7 @@ impl Changes {
             end = all.len();
         }
         ChangesPage {
+            next_key: None,
             events,
             token: format!("{}:{end}", request.bucket),
             has_more,

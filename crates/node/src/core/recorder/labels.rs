@@ -10,6 +10,7 @@ pub(super) fn of_request(request: &Request) -> &'static str {
             Operation::Write { value: Some(_), .. } => "put",
             Operation::Write { value: None, .. } => "delete",
             Operation::Change { .. } => "operation",
+            Operation::Merge { .. } => "merge",
         },
         Request::Explained(request) => of_request(request),
         Request::WithRights(both) => of_request(&both.1),
@@ -19,6 +20,8 @@ pub(super) fn of_request(request: &Request) -> &'static str {
         Request::DropBucket(_) => "drop bucket",
         Request::PutConsumer(..) => "put consumer",
         Request::DeleteConsumer(_) => "delete consumer",
+        Request::Follow(_) => "follow",
+        Request::Links(request) if request.writes() => "change link",
         Request::Repair => "repair",
         Request::ChangeRing(_) => "change ring",
         Request::CancelRingChange(_) => "cancel ring change",
@@ -54,7 +57,9 @@ pub(super) fn is_about_data(reply: &Reply) -> bool {
 /// What a message asks or answers, and the number of its task. `None` for heartbeats and the like, which would crowd out the others.
 pub(super) fn of_message(message: &Message) -> Option<(&'static str, u64)> {
     Some(match message {
-        Message::Gossip { .. } | Message::Echo { .. } | Message::Echoed { .. } => return None,
+        Message::Gossip { .. } | Message::Echo { .. } | Message::Echoed { .. } | Message::LinkProgress(_) => {
+            return None;
+        }
         Message::Write(write) | Message::Relayed { write, .. } => (of_write(write), write.request),
         Message::Relay(relay) => ("Relay", relay.write.request),
         Message::WriteDone { request, result } => (result.map_or_else(refused, |()| "stored"), *request),
@@ -78,6 +83,7 @@ pub(super) fn of_message(message: &Message) -> Option<(&'static str, u64)> {
         | Message::Hold { request, .. }
         | Message::DeclareConsumer { request, .. }
         | Message::DeclareAccess { request, .. }
+        | Message::DeclareLink { request, .. }
         | Message::Changes { request, .. }
         | Message::ListBuckets { request, .. }
         | Message::Inspect { request, .. } => (message.kind(), *request),
@@ -120,5 +126,6 @@ fn refused(refusal: Refusal) -> &'static str {
         Refusal::Expired => "refused: deadline passed",
         Refusal::Recovering => "refused: recovering",
         Refusal::TooOld => "refused: log too short",
+        Refusal::Restored => "refused: restored from a backup",
     }
 }

@@ -76,7 +76,12 @@ impl Names {
             Message::Hold { bucket, .. } | Message::Release { bucket } => bucket.as_str().to_owned(),
             Message::Consumers(records) => list(records.iter().map(|record| record.name.as_str().to_owned())),
             Message::Access(records) => format!("{} records", records.len()),
-            Message::DeclareAccess { .. } | Message::Inspect { .. } | Message::Inspected { .. } => String::new(),
+            Message::Links(records) => format!("{} links", records.len()),
+            Message::DeclareLink { record, .. } => record.name.to_string(),
+            Message::LinkProgress(_)
+            | Message::DeclareAccess { .. }
+            | Message::Inspect { .. }
+            | Message::Inspected { .. } => String::new(),
             Message::DeclareConsumer { record, .. } => record.name.as_str().to_owned(),
             Message::Write(PeerWrite {
                 durability,
@@ -284,6 +289,7 @@ impl Names {
         let at = key_name(&request.bucket, &request.key);
         let shown = match &request.operation {
             Operation::Get => format!("GET {at}"),
+            Operation::Merge { .. } => format!("MERGE {at}"),
             Operation::Write {
                 value,
                 token,
@@ -422,6 +428,7 @@ fn list(items: impl Iterator<Item = String>) -> String {
 fn refused(refusal: &Refusal) -> String {
     match refusal {
         Refusal::Storage => "refused: the disk is full or failing",
+        Refusal::Restored => "refused: restored from a backup",
         Refusal::Damaged => "refused: the record is damaged",
         Refusal::Overloaded => "refused: overloaded",
         Refusal::NotOwner => "refused: not an owner",

@@ -65,6 +65,7 @@ impl Story {
         let name = self.names.node(node);
         match input {
             Input::Client { id, .. } if *id == LOOKING => (String::new(), false),
+            Input::Called { .. } => unreachable!("a script has one cluster"),
             Input::Client { id, request } => {
                 let request = self.names.request_of_client(request);
                 (format!("{name} <- client {}: {request}", id.0), true)
@@ -100,6 +101,7 @@ impl Story {
         let name = self.names.node(node);
         match effect {
             Effect::Reply { id, .. } if *id == LOOKING => None,
+            Effect::Call(_) => unreachable!("a script has one cluster"),
             Effect::Reply { id, reply } => Some(format!("{name} -> client {}: {}", id.0, self.names.reply(reply))),
             Effect::Send { to, message } => {
                 let (title, details) = (self.names.title(node, *to, message), self.names.details(message));

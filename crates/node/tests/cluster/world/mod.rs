@@ -313,6 +313,7 @@ impl<W: Watch> World<W> {
 
     fn carry_out(&mut self, node: NodeId, effect: Effect) {
         match effect {
+            Effect::Call(_) => unreachable!("the simulator tests linked clusters"),
             Effect::Reply { id, reply } => {
                 assert!(self.replies.insert(id.0, reply).is_none(), "a client got two replies");
             }

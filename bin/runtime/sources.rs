@@ -1,0 +1,140 @@
+//! Calls the clusters that this one's links follow. Each call ends in exactly one input, and has one attempt: the node decides what to retry.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use annulus_client::{Cause, Client, Consumer, Error};
+use annulus_coordinator::{FOLLOW_MEDIA_TYPE, Followed, SourceCredentials, SourceRequest};
+use annulus_node::{Call, Input};
+use tokio::task::JoinSet;
+
+use super::inbox::Inbox;
+
+/// A source that sends nothing for this long is taken for dead. It may hold a request for a heartbeat, and then needs up to its own timeout.
+const SILENCE: Duration = Duration::from_secs(8);
+/// Clients that are kept with their connections. A link uses one at a time.
+const MAX_CLIENTS: usize = 256;
+/// At most so much of what another cluster says is repeated to operators.
+const SHOWN_CHARACTERS: usize = 400;
+
+const NO_ANNULUS: &str = "this is not the HTTP port of an annulus node";
+
+/// The calls in progress. They end when this is dropped.
+pub(crate) struct Sources {
+    inbox: Rc<Inbox>,
+    /// The one that was used last is last.
+    clients: Vec<(String, SourceCredentials, Client)>,
+    calls: JoinSet<()>,
+}
+
+impl Sources {
+    pub(crate) fn new(inbox: Rc<Inbox>) -> Sources {
+        Sources {
+            inbox,
+            clients: Vec::new(),
+            calls: JoinSet::new(),
+        }
+    }
+
+    pub(crate) fn call(&mut self, call: Call) {
+        while self.calls.try_join_next().is_some() {}
+        let Call {
+            number,
+            address,
+            credentials,
+            request,
+        } = call;
+        let (client, inbox) = (self.client(address, credentials), Rc::clone(&self.inbox));
+        self.calls.spawn_local(async move {
+            let result = match client {
+                Ok(client) => send(&client, request).await,
+                Err(error) => Err(reason(&error)),
+            };
+            inbox.push(Input::Called { number, result });
+        });
+    }
+
+    fn client(&mut self, address: String, credentials: SourceCredentials) -> Result<Client, Error> {
+        let clients = &mut self.clients;
+        let known = clients
+            .iter()
+            .position(|known| known.0 == address && known.1 == credentials);
+        let client = match known {
+            Some(index) => clients.remove(index).2,
+            None => {
+                let builder = Client::builder().attempts(1).attempt_limit(SILENCE);
+                let builder = builder.only_credentials(credentials.token.as_deref(), credentials.authority.as_deref());
+                builder.build([&address])?
+            }
+        };
+        if clients.len() == MAX_CLIENTS {
+            clients.remove(0);
+        }
+        clients.push((address, credentials, client.clone()));
+        Ok(client)
+    }
+}
+
+async fn send(client: &Client, request: SourceRequest) -> Result<Option<Box<Followed>>, String> {
+    let done = match request {
+        SourceRequest::Page(request) => {
+            let body = client.follow_as_link(
+                request.bucket.as_str(),
+                FOLLOW_MEDIA_TYPE,
+                request.encode().into(),
+                SILENCE,
+            );
+            let followed = Followed::decode(body.await.map_err(|error| reason(&error))?);
+            let followed = followed.map_err(|error| format!("this version cannot read its answer ({error})"))?;
+            return Ok(Some(Box::new(followed)));
+        }
+        SourceRequest::Confirm {
+            consumer,
+            bucket,
+            token,
+        } => {
+            let position = Consumer {
+                token: Some(token),
+                ..Consumer::new(bucket.as_str())
+            };
+            client.put_consumer(consumer.as_str(), &position).await.map(drop)
+        }
+        SourceRequest::Leave(consumer) => client.delete_consumer(consumer.as_str()).await,
+    };
+    done.map(|()| None).map_err(|error| reason(&error))
+}
+
+/// Why a call has failed, and what to do. It never repeats what another server than a node has sent.
+fn reason(error: &Error) -> String {
+    let text = match (error.cause(), error.problem()) {
+        (_, Some(problem)) => {
+            let detail = problem.detail.as_deref().unwrap_or(&problem.title);
+            match (problem.kind.rsplit_once(':').filter(|_| problem.kind.contains("annulus")), problem.status) {
+                (None, status @ (502..=504)) => format!("a proxy answers {status}; check the nodes behind it"),
+                (None, status) => format!("it answers {status}; {NO_ANNULUS}"),
+                (Some(_), 404) if problem.kind.ends_with("no-such-route") => {
+                    "it has no route for links, so it runs an earlier version of annulus, or the URL has a wrong path; upgrade that cluster".to_owned()
+                }
+                (Some(_), 401) => format!("it refuses the link's credentials ({detail}); add the link again with a valid token"),
+                (Some(_), status) => format!("it answers {status}: {detail}"),
+            }
+        }
+        (Cause::Unreachable(why), _) => {
+            format!(
+                "cannot connect: {}",
+                why.replace(", for example with ANNULUS_AUTHORITY", " as the link's authority")
+            )
+        }
+        (Cause::Lost(why), _) => format!(
+            "the connection broke ({why}); if that goes on, check that this is the HTTP port of an annulus node"
+        ),
+        (Cause::TimedOut(limit), _) => format!("it has sent nothing for {} seconds", limit.as_secs()),
+        (Cause::Unreadable(_), _) => format!("its answer is not what a node sends; {NO_ANNULUS}"),
+        (Cause::Invalid(why), _) => why.clone(),
+        _ => error.to_string(),
+    };
+    text.chars()
+        .filter(|character| !character.is_control())
+        .take(SHOWN_CHARACTERS)
+        .collect()
+}

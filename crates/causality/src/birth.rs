@@ -1,0 +1,150 @@
+//! A birth identifies a write in all linked clusters. A dot does so only in one partition of one cluster.
+
+use std::collections::BTreeMap;
+
+use crate::codec::{DecodeError, Reader, put_varint};
+use crate::context::CausalContext;
+use crate::dot::Dot;
+
+/// A bucket of a cluster, as the place where versions are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Origin(pub u64);
+
+/// Where a version was written, and its dot there. It stays the same on every hop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Birth {
+    /// The bucket that a client wrote to.
+    pub origin: Origin,
+    /// The dot that the write got there.
+    pub dot: Dot,
+}
+
+impl Birth {
+    /// Appends the encoding.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.origin.0);
+        self.dot.encode(out);
+    }
+
+    /// Reads the encoding of [`Birth::encode`].
+    pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let origin = Origin(reader.varint("origin")?);
+        let dot = Dot::decode(reader)?;
+        Ok(Self { origin, dot })
+    }
+}
+
+/// A set of births of one key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Births(BTreeMap<Origin, CausalContext>);
+
+impl Births {
+    pub(crate) fn contains(&self, birth: Birth) -> bool {
+        self.0.get(&birth.origin).is_some_and(|dots| dots.contains(birth.dot))
+    }
+
+    pub(crate) fn add(&mut self, origin: Origin, dots: &CausalContext) {
+        if !dots.is_empty() {
+            self.0.entry(origin).or_default().union(dots);
+        }
+    }
+
+    fn union(&mut self, other: &Self) {
+        other.0.iter().for_each(|(origin, dots)| self.add(*origin, dots));
+    }
+
+    fn intersection(&self, other: &Self) -> Self {
+        let mut both = Self::default();
+        for (origin, mine) in &self.0 {
+            if let Some(theirs) = other.0.get(origin) {
+                both.add(*origin, &mine.difference(&mine.difference(theirs)));
+            }
+        }
+        both
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.0.len() as u64);
+        for (origin, dots) in &self.0 {
+            put_varint(out, origin.0);
+            dots.encode(out);
+        }
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        const LEAST_ENTRY_BYTES: usize = 6;
+        let mut births = BTreeMap::new();
+        for _ in 0..reader.count(LEAST_ENTRY_BYTES, "births")? {
+            let origin = Origin(reader.varint("origin")?);
+            let dots = CausalContext::decode(reader)?;
+            if dots.is_empty() || births.last_key_value().is_some_and(|(last, _)| *last >= origin) {
+                return Err(reader.malformed("births"));
+            }
+            births.insert(origin, dots);
+        }
+        Ok(Self(births))
+    }
+}
+
+/// What a key remembers of other clusters: which of their versions were replaced or deleted. It only grows.
+///
+/// A cluster needs no such record of its own versions, because the partition's clock says the same.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Replaced {
+    /// These are dead. Most of the dots belong to other keys, because they come from the clocks of partitions. That does no harm, and makes
+    /// the set compact.
+    pub(crate) births: Births,
+    /// For each birth that another cluster than its origin has replaced: all dots of its node up to this one.
+    abroad: Births,
+}
+
+impl Replaced {
+    /// Whether some version was replaced in another cluster than its origin. The origin may still have it.
+    pub fn has_any_abroad(&self) -> bool {
+        !self.abroad.0.is_empty()
+    }
+
+    /// The dead births that their origin may not know of. A cluster must pass them on even if it never had the versions. All other deaths
+    /// take the same ways as the versions did.
+    pub(crate) fn to_pass_on(&self) -> Births {
+        self.births.intersection(&self.abroad)
+    }
+
+    /// Notes that this cluster has replaced a version of another one.
+    pub(crate) fn replace_here(&mut self, birth: Birth) {
+        if self.births.contains(birth) {
+            return;
+        }
+        let Birth { origin, dot } = birth;
+        let mut up_to = CausalContext::closed_below(dot.actor.node, dot.actor.incarnation);
+        up_to.insert_range(dot.actor, 1..=dot.counter);
+        self.abroad.add(origin, &up_to);
+        self.births.add(origin, &CausalContext::from_iter([dot]));
+    }
+
+    pub(crate) fn union(&mut self, other: &Self) {
+        self.births.union(&other.births);
+        self.abroad.union(&other.abroad);
+    }
+
+    /// Removes what it says about one origin, and returns the dead dots of that origin.
+    pub(crate) fn take(&mut self, origin: Origin) -> CausalContext {
+        self.abroad.0.remove(&origin);
+        self.births.0.remove(&origin).unwrap_or_default()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.births.0.is_empty() && self.abroad.0.is_empty()
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        self.births.encode(out);
+        self.abroad.encode(out);
+    }
+
+    pub(crate) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let births = Births::decode(reader)?;
+        let abroad = Births::decode(reader)?;
+        Ok(Self { births, abroad })
+    }
+}

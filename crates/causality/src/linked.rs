@@ -1,0 +1,204 @@
+//! How a key crosses from one cluster to another.
+//!
+//! Between clusters, a key is two sets that only grow: the births that were seen, and those that are dead. So exports can be merged in any
+//! order, by any way and any number of times. Within a cluster, a version from elsewhere gets a dot like any other, and keeps its
+//! [`Birth`]. ADR 35 has the reasons.
+
+use std::collections::BTreeSet;
+
+use annulus_mutants::{Mutant, planted};
+
+use crate::birth::{Birth, Origin, Replaced};
+use crate::codec::{DecodeError, Reader, put_varint};
+use crate::context::CausalContext;
+use crate::dot::Dot;
+use crate::object::Object;
+use crate::version::Version;
+
+/// All that one cluster knows of a key, in terms that the cluster which asked for it understands.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Export {
+    /// The live versions, ascending by birth, except those that were born at the receiver.
+    versions: Vec<(Birth, Version)>,
+    /// The dots of the live versions that were born at the receiver. It needs no values of them.
+    echoed: CausalContext,
+    replaced: Replaced,
+}
+
+/// What an export has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MergeEffect {
+    /// It was an echo or a repetition, or has arrived by another way before.
+    Known,
+    /// It has added or removed versions, or tells of a delete that must be passed on.
+    Applied,
+    /// It has added a version beside one that stays.
+    Concurrent,
+}
+
+/// The write that merges an export.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Merge {
+    /// The delta, filled.
+    pub object: Object,
+    /// One new dot for each added version, or a single one if there is none.
+    pub dots: CausalContext,
+    /// What it changes.
+    pub effect: MergeEffect,
+}
+
+impl Object {
+    /// The key as the bucket `receiver` needs it. `self` is filled, and stored in the bucket `own`.
+    pub fn export(self, own: Origin, receiver: Origin) -> Export {
+        let Object {
+            versions,
+            context,
+            replaced,
+        } = self;
+        let mut replaced = replaced.map(|replaced| *replaced).unwrap_or_default();
+        let live = versions.iter().map(|(dot, _)| *dot).collect();
+        replaced.births.add(own, &context.difference(&live));
+        let born = |(dot, mut version): (Dot, Version)| {
+            let birth = version.birth.take().map_or(Birth { origin: own, dot }, |birth| *birth);
+            (birth, version)
+        };
+        let mut versions: Vec<(Birth, Version)> = versions.into_iter().map(born).collect();
+        versions.sort_by_key(|(birth, _)| *birth);
+        versions.dedup_by_key(|(birth, _)| *birth);
+        let echoed = versions.extract_if(.., |(birth, _)| {
+            birth.origin == receiver && !planted(Mutant::EchoApplied)
+        });
+        let echoed = echoed.map(|(birth, _)| birth.dot).collect();
+        Export {
+            versions,
+            echoed,
+            replaced,
+        }
+    }
+
+    /// Merges an export. `self` is all that the coordinator knows of the key, filled, in the bucket `own`.
+    ///
+    /// There is a write even if the export changes nothing here. Another owner may have a version that it removes, or lack one that an earlier
+    /// attempt has stored only here.
+    pub fn merge(&self, own: Origin, export: Export, mut next_dot: impl FnMut() -> Dot) -> Merge {
+        let Export {
+            versions, mut replaced, ..
+        } = export;
+        let mut dead = Object::new(Vec::new(), replaced.take(own));
+        dead.replaced = (!replaced.is_empty()).then(|| Box::new(replaced));
+        let mut object = self.clone().join(dead);
+        let staying = object.versions.len();
+        let held: BTreeSet<Birth> = object
+            .versions
+            .iter()
+            .filter_map(|(_, version)| version.birth())
+            .collect();
+        let mut dots = CausalContext::new();
+        for (birth, mut version) in versions {
+            // Only this cluster's clocks say which of its own versions exist.
+            let is_own = birth.origin == own && !planted(Mutant::EchoApplied);
+            if !is_own && !held.contains(&birth) && (!object.has_replaced(birth) || planted(Mutant::ReplacedReturns)) {
+                version.birth = Some(Box::new(birth));
+                let dot = next_dot();
+                dots.insert(dot);
+                object.versions.push((dot, version));
+            }
+        }
+        object.versions.sort_by_key(|(dot, _)| *dot);
+        let effect = match (dots.is_empty(), staying) {
+            (true, _) if object.says_the_same_as(self) => MergeEffect::Known,
+            (true, _) | (false, 0) => MergeEffect::Applied,
+            (false, _) => MergeEffect::Concurrent,
+        };
+        if dots.is_empty() {
+            dots.insert(next_dot());
+        }
+        object.context.union(&dots);
+        Merge { object, dots, effect }
+    }
+
+    /// Whether linked clusters that have merged `other` would learn nothing from this object that they need.
+    pub fn says_the_same_as(&self, other: &Object) -> bool {
+        let to_pass_on = |object: &Object| object.replaced().map(Replaced::to_pass_on).unwrap_or_default();
+        self.dots().eq(other.dots()) && (to_pass_on(self) == to_pass_on(other) || planted(Mutant::DeleteNotPassedOn))
+    }
+
+    /// What the key remembers of other clusters. `None` if nothing.
+    pub fn replaced(&self) -> Option<&Replaced> {
+        self.replaced.as_deref()
+    }
+
+    /// The object without what it remembers of other clusters.
+    pub fn without_replaced(self) -> Object {
+        Object { replaced: None, ..self }
+    }
+
+    fn has_replaced(&self, birth: Birth) -> bool {
+        self.replaced().is_some_and(|replaced| replaced.births.contains(birth))
+    }
+
+    /// Finishes a join or a write. `removed` are the versions from other clusters that it has removed by their dots.
+    ///
+    /// Two coordinators may have stored one birth under two dots. So a birth is dead once any of its copies is removed, and then all of them go.
+    /// The exception is a copy whose incarnation `is_closed`: if it was on a lost disk, closing has removed it, and no client.
+    #[cold]
+    pub(crate) fn settle_births(&mut self, removed: Vec<(Dot, Birth)>, is_closed: impl Fn(Dot) -> bool) {
+        let mut replaced = self.replaced.take().unwrap_or_default();
+        if !removed.is_empty() {
+            let held: BTreeSet<Birth> = self
+                .versions
+                .iter()
+                .filter_map(|(_, version)| version.birth())
+                .collect();
+            let dead = removed
+                .into_iter()
+                .filter(|(dot, birth)| !(held.contains(birth) && is_closed(*dot)));
+            dead.for_each(|(_, birth)| replaced.replace_here(birth));
+        }
+        let is_dead = |birth| replaced.births.contains(birth) && !planted(Mutant::ReplacedReturns);
+        self.versions
+            .retain(|(_, version)| !version.birth().is_some_and(is_dead));
+        self.replaced = (!replaced.is_empty()).then_some(replaced);
+    }
+}
+
+impl Export {
+    /// The live versions, except those that were born at the receiver.
+    pub fn versions(&self) -> &[(Birth, Version)] {
+        &self.versions
+    }
+
+    /// The dots of the live versions that were born at the receiver.
+    pub fn echoed(&self) -> &CausalContext {
+        &self.echoed
+    }
+
+    /// Appends the encoding.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.versions.len() as u64);
+        for (birth, version) in &self.versions {
+            birth.encode(out);
+            version.encode(out);
+        }
+        self.echoed.encode(out);
+        self.replaced.encode(out);
+    }
+
+    /// Reads the encoding of [`Export::encode`]. Values are slices of the reader's bytes.
+    pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        const LEAST_VERSION_BYTES: usize = 10;
+        let mut versions: Vec<(Birth, Version)> = Vec::new();
+        for _ in 0..reader.count(LEAST_VERSION_BYTES, "export")? {
+            let (birth, version) = (Birth::decode(reader)?, Version::decode(reader)?);
+            if version.birth.is_some() || versions.last().is_some_and(|(last, _)| *last >= birth) {
+                return Err(reader.malformed("export"));
+            }
+            versions.push((birth, version));
+        }
+        Ok(Self {
+            versions,
+            echoed: CausalContext::decode(reader)?,
+            replaced: Replaced::decode(reader)?,
+        })
+    }
+}

@@ -1,0 +1,218 @@
+//! Links, by which a bucket follows a bucket of another cluster.
+
+use std::{fmt, time::Duration};
+
+use bytes::{Bytes, BytesMut};
+use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
+use http_body_util::BodyExt;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    client::{Client, call},
+    error::{Cause, Error},
+    path,
+    transport::{Call, Kind, MAX_ANSWER_BYTES, innermost},
+};
+
+/// What [`Client::put_link`] declares.
+#[derive(Clone, Default, PartialEq, Eq, Serialize)]
+pub struct LinkSettings {
+    /// The URLs of some nodes of the other cluster, the source.
+    pub from: Vec<String>,
+    /// The bucket in this cluster.
+    pub bucket: String,
+    /// The bucket at the source. Default: `bucket`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source_bucket: Option<String>,
+    /// Whether the bucket refuses clients' writes. By default, a new link is no standby, and an existing one stays as it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby: Option<bool>,
+    /// The token of an account at the source that may read the bucket. An existing link keeps its own if `from` stays the same.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+    /// The text of the source's `ca.pem`. It is kept like `token`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub authority: Option<String>,
+}
+
+impl fmt::Debug for LinkSettings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LinkSettings")
+            .field("from", &self.from)
+            .field("bucket", &self.bucket)
+            .field("source_bucket", &self.source_bucket)
+            .field("standby", &self.standby)
+            .finish_non_exhaustive()
+    }
+}
+
+/// What a link is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum LinkState {
+    /// It copies the present state of the bucket.
+    Copying,
+    /// It applies changes.
+    Following,
+    /// It gets no further, and keeps trying. See [`Link::error`].
+    Failing,
+}
+
+impl fmt::Display for LinkState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            LinkState::Copying => "copying",
+            LinkState::Following => "following",
+            LinkState::Failing => "failing",
+        })
+    }
+}
+
+/// A link, as `GET /v1/links/{name}` shows it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Link {
+    /// Its name.
+    #[serde(rename = "link")]
+    pub name: String,
+    /// The bucket in this cluster.
+    pub bucket: String,
+    /// The bucket at the source.
+    pub source_bucket: String,
+    /// The URLs of the source.
+    pub from: Vec<String>,
+    /// Whether the bucket refuses clients' writes because of this link.
+    pub standby: bool,
+    /// What it is doing.
+    pub state: LinkState,
+    /// How old the oldest change may be that has not arrived.
+    pub behind_seconds: f64,
+    /// Why it is failing.
+    pub error: Option<String>,
+    /// What an operator should know, although it works.
+    pub warning: Option<String>,
+    /// The node that runs it.
+    pub node: Option<String>,
+    /// The ID of the source's cluster, once it has answered.
+    pub source_cluster: Option<String>,
+    /// The bucket has everything that the source had at this time, as RFC 3339.
+    pub current_at: Option<String>,
+    /// The keys that it has received.
+    pub received: u64,
+    /// Those that have changed something.
+    pub applied: u64,
+    /// Those that have brought a value beside one that was here.
+    pub concurrent: u64,
+}
+
+impl Client {
+    /// Adds or changes a link. It is accepted even if its source does not answer, and is failing until then.
+    ///
+    /// # Errors
+    /// The status is 400 if a link of this name has other buckets.
+    pub async fn put_link(&self, name: &str, settings: &LinkSettings) -> Result<Link, Error> {
+        let operation = format!("put link {name}");
+        let body = serde_json::to_vec(settings).map_err(|error| Error::invalid(&operation, error.to_string()))?;
+        let call = Call {
+            headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
+            body: body.into(),
+            ..link_call(operation, Method::PUT, name)?
+        };
+        self.transport.call(call).await?.expect_json()
+    }
+
+    /// Returns a link.
+    ///
+    /// # Errors
+    /// The status is 404 if there is none with this name.
+    pub async fn link(&self, name: &str) -> Result<Link, Error> {
+        let call = link_call(format!("link {name}"), Method::GET, name)?;
+        self.transport.call(call).await?.expect_json()
+    }
+
+    /// Returns all links, sorted by name.
+    ///
+    /// # Errors
+    /// If no node answered in time.
+    pub async fn links(&self) -> Result<Vec<Link>, Error> {
+        #[derive(Deserialize)]
+        struct Links {
+            links: Vec<Link>,
+        }
+        let call = call("list links".to_owned(), Method::GET, "/v1/links".to_owned());
+        let all: Links = self.transport.call(call).await?.expect_json()?;
+        Ok(all.links)
+    }
+
+    /// Lets clients write to the bucket of a standby. The link goes on following.
+    ///
+    /// # Errors
+    /// The status is 404 if there is no link with this name.
+    pub async fn promote_link(&self, name: &str) -> Result<Link, Error> {
+        let mut call = link_call(format!("promote link {name}"), Method::POST, name)?;
+        call.path += "?op=promote";
+        self.transport.call(call).await?.expect_json()
+    }
+
+    /// Ends a link. The bucket keeps its keys.
+    ///
+    /// # Errors
+    /// The status is 404 if there is no link with this name.
+    pub async fn remove_link(&self, name: &str) -> Result<(), Error> {
+        let call = link_call(format!("remove link {name}"), Method::DELETE, name)?;
+        self.transport.call(call).await?.expect_success().map(drop)
+    }
+
+    /// Sends the request of a link to its source, and returns the body of the answer. Only nodes need this.
+    ///
+    /// The answer may take any time, as long as some of it arrives within each `silence`.
+    ///
+    /// # Errors
+    /// Also if the answer has another media type than the request.
+    #[doc(hidden)]
+    pub async fn follow_as_link(
+        &self,
+        bucket: &str,
+        media_type: &'static str,
+        body: Bytes,
+        silence: Duration,
+    ) -> Result<Bytes, Error> {
+        let operation = format!("follow {bucket}");
+        let bucket = path::bucket(bucket).map_err(|why| Error::invalid(&operation, why))?;
+        let call = Call {
+            kind: Kind::Stream,
+            headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(media_type))]),
+            body,
+            ..call(operation, Method::POST, format!("/v1/follow/{bucket}"))
+        };
+        let reply = self.transport.call(call).await?.expect_success()?;
+        let failed = |cause| Error::at(&reply.operation, &reply.node, cause);
+        let is_expected = reply.headers.get(CONTENT_TYPE).is_some_and(|sent| sent == media_type);
+        let Some(mut stream) = reply.stream.filter(|_| is_expected) else {
+            return Err(failed(Cause::Unreadable("it has another media type".to_owned())));
+        };
+        let mut body = BytesMut::new();
+        while let Some(frame) = tokio::time::timeout(silence, stream.frame())
+            .await
+            .map_err(|_| failed(Cause::TimedOut(silence)))?
+        {
+            let frame = frame.map_err(|error| failed(Cause::Lost(innermost(&error))))?;
+            body.extend_from_slice(&frame.into_data().unwrap_or_default());
+            if body.len() > MAX_ANSWER_BYTES {
+                return Err(failed(Cause::Unreadable(format!(
+                    "it has more than {MAX_ANSWER_BYTES} bytes"
+                ))));
+            }
+        }
+        Ok(body.freeze())
+    }
+}
+
+fn link_call(operation: String, method: Method, name: &str) -> Result<Call, Error> {
+    // The rules for names are those of buckets.
+    let name = path::bucket(name).map_err(|why| Error::invalid(&operation, why.replace("bucket", "link")))?;
+    Ok(Call {
+        kind: if method == Method::GET { Kind::Read } else { Kind::Write },
+        ..call(operation, method, format!("/v1/links/{name}"))
+    })
+}

@@ -1,0 +1,182 @@
+//! Links as operators declare and see them. A link makes a bucket follow a bucket of another cluster, its *source*.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus_ring::{Bucket, BucketError, NameFlaw};
+
+/// The name of a link. The rules are those for names of buckets. Cheap to clone.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LinkName(Arc<str>);
+
+impl LinkName {
+    /// Validates the name's length and characters.
+    pub fn parse(text: &str) -> Result<LinkName, NameFlaw> {
+        Bucket::parse(text)
+            .map(|_| LinkName(text.into()))
+            .map_err(|BucketError(flaw)| flaw)
+    }
+
+    /// The name as text.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Display for LinkName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// How a link proves who it is, and knows who answers. No answer and no log line shows them.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct SourceCredentials {
+    /// The token of an account at the source.
+    pub token: Option<String>,
+    /// The certificate of the source's authority, as PEM.
+    pub authority: Option<String>,
+}
+
+impl fmt::Debug for SourceCredentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SourceCredentials").finish_non_exhaustive()
+    }
+}
+
+/// Whether clients may write to the bucket of a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LinkRole {
+    /// They may, unless another link is a standby.
+    Active,
+    /// They may not.
+    Standby,
+    /// They may. The link was a standby before.
+    Promoted,
+}
+
+/// A declared link.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Link {
+    /// The URLs of some nodes of the source. There is at least one.
+    pub from: Vec<String>,
+    /// The bucket in this cluster.
+    pub bucket: Bucket,
+    /// The bucket at the source.
+    pub source_bucket: Bucket,
+    /// Whether clients may write.
+    pub role: LinkRole,
+    /// For a source with certificates.
+    pub credentials: SourceCredentials,
+}
+
+/// What an operator declares.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LinkSpec {
+    /// See [`Link::from`].
+    pub from: Vec<String>,
+    /// See [`Link::bucket`].
+    pub bucket: Bucket,
+    /// See [`Link::source_bucket`].
+    pub source_bucket: Bucket,
+    /// `None` leaves an existing link as it is, so that nobody promotes a standby by changing its addresses.
+    pub is_standby: Option<bool>,
+    /// An existing link keeps those that are missing here, if its addresses stay the same.
+    pub credentials: SourceCredentials,
+}
+
+/// A request to `/v1/links`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LinkRequest {
+    /// Adds or changes a link.
+    Put(LinkName, LinkSpec),
+    /// Lets clients write to the bucket. The link goes on.
+    Promote(LinkName),
+    /// Ends a link, and keeps the data.
+    Remove(LinkName),
+    /// Shows one link.
+    Get(LinkName),
+    /// Shows all.
+    List,
+}
+
+impl LinkRequest {
+    /// Whether it changes a link.
+    pub fn writes(&self) -> bool {
+        !matches!(self, LinkRequest::Get(_) | LinkRequest::List)
+    }
+}
+
+/// What a link is doing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LinkState {
+    /// It copies the present state of the bucket.
+    Copying,
+    /// It applies changes.
+    Following,
+    /// It gets no further, for this reason, and keeps trying.
+    Failing(String),
+}
+
+impl LinkState {
+    /// The names of all states.
+    pub const NAMES: [&str; 3] = ["copying", "following", "failing"];
+
+    /// Its name.
+    pub fn as_str(&self) -> &'static str {
+        Self::NAMES[match self {
+            LinkState::Copying => 0,
+            LinkState::Following => 1,
+            LinkState::Failing(_) => 2,
+        }]
+    }
+
+    /// Why the link fails, if it does.
+    pub fn error(&self) -> Option<&str> {
+        match self {
+            LinkState::Failing(error) => Some(error),
+            LinkState::Copying | LinkState::Following => None,
+        }
+    }
+}
+
+/// How many keys a link has brought.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LinkCounts {
+    /// All of them.
+    pub received: u64,
+    /// Those that have changed something.
+    pub applied: u64,
+    /// Those that have brought a value beside one that was here.
+    pub concurrent: u64,
+}
+
+/// A link, as one node sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LinkView {
+    /// Its name.
+    pub name: LinkName,
+    /// See [`Link::from`].
+    pub from: Vec<String>,
+    /// See [`Link::bucket`].
+    pub bucket: Bucket,
+    /// See [`Link::source_bucket`].
+    pub source_bucket: Bucket,
+    /// Whether clients' writes are refused because of this link.
+    pub is_standby: bool,
+    /// What it is doing.
+    pub state: LinkState,
+    /// How old the oldest change may be that has not arrived. The age of the link if it has never caught up.
+    pub behind: Duration,
+    /// What an operator should know, although the link works.
+    pub warning: Option<String>,
+    /// The node that runs it.
+    pub node: Option<String>,
+    /// The ID of the source's cluster, once it has answered.
+    pub source_cluster: Option<String>,
+    /// The bucket has everything that the source had at this time, in milliseconds since the Unix epoch.
+    pub current_at_ms: Option<u64>,
+    /// After a failover, some keys may be counted twice or not at all.
+    pub counts: LinkCounts,
+}

@@ -1,0 +1,56 @@
+//! `POST /v1/follow/{bucket}`: a page of keys for a link of another cluster. Only nodes use this route.
+
+use std::rc::Rc;
+
+use annulus_coordinator::{Answer, FOLLOW_MEDIA_TYPE, FollowRequest, Request};
+use annulus_ring::Bucket;
+use http::{HeaderValue, StatusCode, header, request::Parts};
+
+use super::{feed, unexpected};
+use crate::{
+    body::RequestBody,
+    gate::Entered,
+    parameters::{self, invalid},
+    problem::{Handled, NOT_READY},
+    response::{self, Body},
+    state::{Connection, Service},
+};
+
+/// Room for the most keys that a request may name, each as long as a key can be.
+const MAX_REQUEST_BYTES: usize = 1100 << 10;
+
+pub(crate) async fn page<S: Service>(
+    connection: &Rc<Connection<S>>,
+    bucket: Bucket,
+    head: Parts,
+    body: RequestBody,
+    entered: Entered,
+) -> Handled {
+    parameters::none(head.uri.query())?;
+    let server = &connection.server;
+    let (body, _held) = body.read(MAX_REQUEST_BYTES, &server.gate).await?;
+    let request = FollowRequest::decode(bucket, body).map_err(|error| {
+        let detail = format!(
+            "it is no request of a link that this version knows ({error}); programs read /v1/changes/{{bucket}} instead"
+        );
+        invalid("body", &detail)
+    })?;
+    let _feeding = feed::open(server)?;
+    let memory = feed::page_memory(server)?;
+    drop(entered);
+    let reply = connection
+        .wait_for(connection.ask(Request::Follow(Box::new(request))))
+        .await;
+    let reply = reply.ok_or_else(|| NOT_READY.because("the node is stopping").fact("outcome", "none"))?;
+    let Answer::Followed(followed) = reply? else {
+        return Err(unexpected());
+    };
+    server
+        .metrics
+        .feed_events(followed.page.as_ref().map_or(0, |page| page.keys.len()));
+    let mut response = response::new(StatusCode::OK, Body::full(memory.hold(followed.encode().into())));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static(FOLLOW_MEDIA_TYPE));
+    Ok(response)
+}

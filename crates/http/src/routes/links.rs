@@ -1,0 +1,277 @@
+//! Links to other clusters as JSON. The answer to a GET is also a valid PUT.
+
+use std::rc::Rc;
+
+use annulus_coordinator::{Answer, LinkName, LinkRequest, LinkSpec, LinkView, Request, SourceCredentials};
+use annulus_ring::Bucket;
+use http::{StatusCode, Uri, request::Parts};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use super::{buckets::accept_json, unexpected};
+use crate::{
+    body::RequestBody,
+    parameters::{self, invalid},
+    problem::{Handled, INVALID_BUCKET, INVALID_JSON, Problem},
+    response::{self, Body},
+    state::{Connection, Service},
+    target::{Verb, refuse_dots},
+};
+
+/// Most addresses of a source. A link needs only one that answers.
+const MAX_ADDRESSES: usize = 16;
+
+/// The members of a link that only a GET has. A PUT ignores them.
+const SHOWN_ONLY: [&str; 10] = [
+    "state",
+    "behind_seconds",
+    "error",
+    "warning",
+    "node",
+    "source_cluster",
+    "current_at",
+    "received",
+    "applied",
+    "concurrent",
+];
+
+/// `GET /v1/links`.
+pub(crate) async fn all<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
+    parameters::none(head.uri.query())?;
+    ask(connection, LinkRequest::List).await
+}
+
+/// `PUT`, `POST`, `GET` and `DELETE /v1/links/{name}`.
+pub(crate) async fn one<S: Service>(
+    connection: &Rc<Connection<S>>,
+    name: LinkName,
+    verb: Verb,
+    head: Parts,
+    body: RequestBody,
+) -> Handled {
+    if verb == Verb::Post {
+        let [op] = parameters::parse(head.uri.query(), ["op"])?;
+        if op.as_deref() != Some(b"promote") {
+            return Err(invalid(
+                "op",
+                "POST to a link needs `op=promote`, which lets clients write to its bucket",
+            ));
+        }
+    } else {
+        parameters::none(head.uri.query())?;
+    }
+    let request = match verb {
+        Verb::Put => {
+            accept_json(&head.headers)?;
+            let spec = parse(&name, &connection.read_document(body).await?)?;
+            LinkRequest::Put(name, spec)
+        }
+        Verb::Post => LinkRequest::Promote(name),
+        Verb::Delete => LinkRequest::Remove(name),
+        _ => LinkRequest::Get(name),
+    };
+    ask(connection, request).await
+}
+
+async fn ask<S: Service>(connection: &Rc<Connection<S>>, request: LinkRequest) -> Handled {
+    #[derive(Serialize)]
+    struct Links<'v> {
+        links: Vec<LinkJson<'v>>,
+    }
+    match connection.ask(Request::Links(Box::new(request))).await? {
+        Answer::Link(view) => Ok(response::json(StatusCode::OK, &LinkJson::new(&view))),
+        Answer::Links(views) => {
+            let links = views.iter().map(LinkJson::new).collect();
+            Ok(response::json(StatusCode::OK, &Links { links }))
+        }
+        Answer::Dropped => Ok(response::new(StatusCode::NO_CONTENT, Body::empty())),
+        _ => Err(unexpected()),
+    }
+}
+
+/// The body of a PUT.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Given {
+    link: Option<String>,
+    from: Vec<String>,
+    bucket: String,
+    source_bucket: Option<String>,
+    standby: Option<bool>,
+    token: Option<String>,
+    authority: Option<String>,
+}
+
+fn parse(name: &LinkName, body: &[u8]) -> Result<LinkSpec, Problem> {
+    let not_a_link = |error| {
+        INVALID_JSON.because(format!(
+            "the body must describe a link, with `from` (a list of URLs) and `bucket`: {error}"
+        ))
+    };
+    let mut members: Map<String, Value> = serde_json::from_slice(body).map_err(not_a_link)?;
+    members.retain(|member, _| !SHOWN_ONLY.contains(&member.as_str()));
+    let given: Given = serde_json::from_value(members.into()).map_err(not_a_link)?;
+    if given.link.is_some_and(|given| given != name.as_str()) {
+        return Err(invalid("link", "it must be the link in the path"));
+    }
+    if matches!(name.as_str(), "." | "..") {
+        return Err(invalid(
+            "link",
+            "HTTP clients resolve this name as a part of the path; choose another one",
+        ));
+    }
+    if !(1..=MAX_ADDRESSES).contains(&given.from.len()) {
+        return Err(invalid(
+            "from",
+            &format!("it must have 1 to {MAX_ADDRESSES} addresses of nodes of the other cluster"),
+        ));
+    }
+    let token = given.token.map(|token| token.trim().to_owned());
+    if token
+        .as_ref()
+        .is_some_and(|token| token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()))
+    {
+        return Err(invalid(
+            "token",
+            "it must be the token of an account at the source: one word, which begins with annulus_",
+        ));
+    }
+    match &given.authority {
+        Some(pem) if pem.contains("PRIVATE KEY") => {
+            return Err(invalid(
+                "authority",
+                "it has a private key; send only the certificate, which is in the source's ca.pem",
+            ));
+        }
+        Some(pem) if !pem.contains("-----BEGIN CERTIFICATE-----") => {
+            return Err(invalid(
+                "authority",
+                "it must be the text of the source's ca.pem, which has -----BEGIN CERTIFICATE-----",
+            ));
+        }
+        _ => {}
+    }
+    let usual_scheme = if given.authority.is_some() { "https" } else { "http" };
+    Ok(LinkSpec {
+        from: given
+            .from
+            .iter()
+            .map(|text| url(text, usual_scheme))
+            .collect::<Result<_, _>>()?,
+        source_bucket: bucket(given.source_bucket.as_ref().unwrap_or(&given.bucket))?,
+        bucket: bucket(&given.bucket)?,
+        is_standby: given.standby,
+        credentials: SourceCredentials {
+            token,
+            authority: given.authority,
+        },
+    })
+}
+
+fn bucket(name: &str) -> Result<Bucket, Problem> {
+    let bucket = Bucket::parse(name).map_err(|error| INVALID_BUCKET.because(error.to_string()).fact("bucket", name))?;
+    refuse_dots(&bucket).map(|()| bucket)
+}
+
+/// The address of a node as a URL without a final slash. It may have a path, if a proxy serves the node below one.
+fn url(text: &str, usual_scheme: &str) -> Result<String, Problem> {
+    if text.contains(['@', '?', '#']) {
+        // The problem must not repeat a secret.
+        return Err(invalid(
+            "from",
+            "a URL must have no user, password, query or fragment; send a token as `token`",
+        ));
+    }
+    let bad = |why: &str| invalid("from", &format!("{text:?} {why}; use a URL like http://10.1.0.1:8101"));
+    let (scheme, rest) = text.trim().split_once("://").unwrap_or((usual_scheme, text.trim()));
+    let scheme = scheme.to_ascii_lowercase();
+    if scheme != "http" && scheme != "https" {
+        return Err(bad("has another scheme than http or https"));
+    }
+    if rest.contains(',') {
+        return Err(bad("has several addresses, but each must be an element of the list"));
+    }
+    let url = format!("{scheme}://{}", rest.trim_end_matches('/'));
+    let uri: Uri = url.parse().map_err(|_| bad("is no URL"))?;
+    match uri.authority().filter(|authority| !authority.host().is_empty()) {
+        None => Err(bad("has no host")),
+        Some(authority)
+            if authority.as_str() != authority.host() && authority.port_u16().is_none_or(|port| port == 0) =>
+        {
+            Err(bad("has no port from 1 to 65535"))
+        }
+        Some(_) => Ok(url),
+    }
+}
+
+/// A link as JSON.
+#[derive(Serialize)]
+struct LinkJson<'v> {
+    link: &'v str,
+    bucket: &'v str,
+    source_bucket: &'v str,
+    from: &'v [String],
+    standby: bool,
+    state: &'static str,
+    behind_seconds: f64,
+    error: Option<&'v str>,
+    warning: Option<&'v str>,
+    node: Option<&'v str>,
+    source_cluster: Option<&'v str>,
+    current_at: Option<String>,
+    received: u64,
+    applied: u64,
+    concurrent: u64,
+}
+
+impl<'v> LinkJson<'v> {
+    fn new(view: &'v LinkView) -> Self {
+        Self {
+            link: view.name.as_str(),
+            bucket: view.bucket.as_str(),
+            source_bucket: view.source_bucket.as_str(),
+            from: &view.from,
+            standby: view.is_standby,
+            state: view.state.as_str(),
+            behind_seconds: view.behind.as_millis() as f64 / 1000.0,
+            error: view.state.error(),
+            warning: view.warning.as_deref(),
+            node: view.node.as_deref(),
+            source_cluster: view.source_cluster.as_deref(),
+            current_at: view.current_at_ms.map(response::time),
+            received: view.counts.received,
+            applied: view.counts.applied,
+            concurrent: view.counts.concurrent,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_become_urls() {
+        for (given, expected) in [
+            ("10.1.0.1:8101", "http://10.1.0.1:8101"),
+            (" HTTPS://db.example/annulus/ ", "https://db.example/annulus"),
+            ("http://[::1]:8101/", "http://[::1]:8101"),
+        ] {
+            assert_eq!(url(given, "http").ok().as_deref(), Some(expected));
+        }
+        for given in [
+            "",
+            "http://",
+            "ftp://a",
+            "a:99999",
+            "a:",
+            "a:1,b:2",
+            "http://a b",
+            "http://user:secret@a",
+            "a:1?token=secret",
+        ] {
+            let problem = url(given, "http").expect_err(given);
+            assert!(!problem.detail().contains("secret"), "{given}");
+        }
+    }
+}

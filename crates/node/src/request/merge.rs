@@ -1,0 +1,81 @@
+//! Coordinates the write that merges a key from a linked cluster. Any owner may begin it, any number of times.
+
+use std::sync::Arc;
+
+use annulus_causality::{Export, Merge, MergeEffect, Object};
+use annulus_coordinator::Failure;
+use annulus_protocol::Delta;
+use annulus_ring::Address;
+
+use crate::core::Core;
+use crate::core::room::Stores;
+use crate::request::Requests;
+use crate::request::read::{NewRead, Then};
+use crate::request::task::Requester;
+use crate::request::terms::Terms;
+use crate::request::write::PreparedWrite;
+
+/// A merge that this node coordinates.
+#[derive(Debug)]
+pub(crate) struct NewMerge {
+    pub(crate) address: Address,
+    pub(crate) export: Export,
+    /// The result of the read that preceded the merge, if there was one.
+    pub(crate) found: Option<Object>,
+    pub(crate) terms: Terms,
+}
+
+impl Requests {
+    pub(crate) fn start_merge(&mut self, core: &mut Core, requester: Requester, merge: NewMerge) {
+        if let Err(failure) = self.try_merge(core, requester, merge) {
+            self.reply(core, requester, Err(failure));
+        }
+    }
+
+    /// If this fails, nothing was written.
+    fn try_merge(&mut self, core: &mut Core, requester: Requester, merge: NewMerge) -> Result<(), Failure> {
+        let (address, terms) = (merge.address.clone(), merge.terms);
+        core.check_room(Stores::Values)?;
+        let own = core.origin(&address.bucket, address.partition.placement)?;
+        let plan = core.plan_write(&address, &terms, Stores::Values)?;
+        let known = core.known(&address, &plan)?;
+        if merge.found.is_none() && !merge.export.echoed().is_subset(known.context()) {
+            // The other cluster has a write of this one that is missing here. The merge would remove what that write has replaced, and leave
+            // nothing in its place.
+            let read = NewRead {
+                address,
+                terms,
+                seen: None,
+                then: Then::Merge(Some(Box::new(merge))),
+            };
+            self.start_read(core, requester, read);
+            return Ok(());
+        }
+        let known = known.join(merge.found.unwrap_or_default());
+        let actor = core.actor();
+        let Merge { object, dots, effect } =
+            known.merge(own, merge.export, || core.replica.next_dot(address.partition, actor));
+        core.observe(object.versions().iter().map(|(_, version)| version));
+        let effect = match effect {
+            // The parts of a counter, a set or a map are no conflict.
+            MergeEffect::Concurrent if terms.policy.is_typed() => MergeEffect::Applied,
+            effect => effect,
+        };
+        let delta = Delta {
+            at: core.wire(&address),
+            dots,
+            object,
+            is_merge: true,
+        };
+        let write = PreparedWrite {
+            address,
+            delta: Arc::new(delta),
+            token: String::new(),
+            unconfirmed: 0,
+            count: None,
+            seen: None,
+            merged: Some(effect),
+        };
+        self.start_write_round(core, requester, plan, write, &terms)
+    }
+}

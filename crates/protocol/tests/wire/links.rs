@@ -1,0 +1,200 @@
+//! Links to other clusters: the samples and strategies of their messages, and the bodies that two clusters exchange.
+
+use std::time::Duration;
+
+use annulus_causality::{
+    Actor, CausalContext, ConflictPolicy, Dot, Export, Object, Origin, Reader, Timestamp, Version,
+};
+use annulus_coordinator::{
+    FollowRequest, Followed, FollowedPage, HeldKeys, Link, LinkCounts, LinkName, LinkRole, NoPage, SourceCredentials,
+};
+use annulus_protocol::{LinkPosition, LinkProgress, LinkRecord, Message, PROTOCOL_MAX};
+use annulus_ring::{Bucket, Key, NodeId};
+use proptest::collection::vec;
+use proptest::option;
+use proptest::prelude::*;
+
+use crate::golden::{assert_golden, golden, hex, seed};
+use crate::strategies::{bucket, bytes, node, number, text};
+
+fn carts() -> Bucket {
+    Bucket::parse("carts").unwrap()
+}
+
+fn record() -> LinkRecord {
+    LinkRecord {
+        name: LinkName::parse("dr").unwrap(),
+        version: 9,
+        by: NodeId(7),
+        created: 8,
+        link: Some(Link {
+            from: vec!["https://10.1.0.1:8101".to_owned()],
+            bucket: carts(),
+            source_bucket: carts(),
+            role: LinkRole::Standby,
+            credentials: SourceCredentials {
+                token: Some("token".to_owned()),
+                authority: None,
+            },
+        }),
+    }
+}
+
+fn progress() -> LinkProgress {
+    LinkProgress {
+        name: LinkName::parse("dr").unwrap(),
+        version: 10,
+        by: NodeId(7),
+        created: 8,
+        bucket: carts(),
+        source_bucket: carts(),
+        source_cluster: Some("ab".repeat(16)),
+        position: LinkPosition::Following("token".to_owned()),
+        error: Some("why".to_owned()),
+        unconfirmed: None,
+        current_at_ms: Some(1_800_000_000_000),
+        lag_ms: 3,
+        is_source_promoted: true,
+        is_source_behind: false,
+        counts: LinkCounts {
+            received: 3,
+            applied: 2,
+            concurrent: 1,
+        },
+    }
+}
+
+pub(crate) fn samples() -> [Message; 3] {
+    [
+        Message::Links(vec![record()]),
+        Message::DeclareLink {
+            request: 5,
+            record: Box::new(record()),
+        },
+        Message::LinkProgress(vec![progress()]),
+    ]
+}
+
+pub(crate) fn message() -> impl Strategy<Value = Message> {
+    let role = prop_oneof![
+        Just(LinkRole::Active),
+        Just(LinkRole::Standby),
+        Just(LinkRole::Promoted)
+    ];
+    let link = (
+        vec(text(), 0..3),
+        bucket(),
+        bucket(),
+        role,
+        option::of(text()),
+        option::of(text()),
+    );
+    let link = link.prop_map(|(from, bucket, source_bucket, role, token, authority)| Link {
+        from,
+        bucket,
+        source_bucket,
+        role,
+        credentials: SourceCredentials { token, authority },
+    });
+    let record = (number(), node(), option::of(link)).prop_map(|(version, by, link)| LinkRecord {
+        version,
+        by,
+        link,
+        ..record()
+    });
+    let record = record.boxed();
+    let position = prop_oneof![
+        Just(LinkPosition::Beginning),
+        text().prop_map(LinkPosition::Checking),
+        (text(), bytes(8)).prop_map(|(token, next_key)| LinkPosition::Copying { token, next_key }),
+        text().prop_map(LinkPosition::Following),
+    ];
+    let report = (position, option::of(text()), option::of(number()));
+    let report = report.prop_map(|(position, error, current_at_ms)| LinkProgress {
+        position,
+        error,
+        current_at_ms,
+        ..progress()
+    });
+    prop_oneof![
+        vec(record.clone(), 0..3).prop_map(Message::Links),
+        (number(), record.prop_map(Box::new)).prop_map(|(request, record)| Message::DeclareLink { request, record }),
+        vec(report, 0..3).prop_map(Message::LinkProgress),
+    ]
+}
+
+/// A key with a version from a third cluster, one from the receiver, and one that was replaced abroad.
+fn export() -> Export {
+    let dot = |node, counter| Dot::new(Actor { node, incarnation: 300 }, counter);
+    let (own, receiver) = (Origin(1), Origin(2));
+    let (mut object, mut counter) = (Object::default(), 0);
+    for origin in [receiver, Origin(3), Origin(4)] {
+        let version = Version::new("value".into(), None, Vec::new(), Timestamp::default(), Some(5));
+        let written = Object::default().write(dot(origin.0, 1), Some(version), None, ConflictPolicy::Siblings);
+        counter += 1;
+        object = object
+            .merge(own, written.export(origin, own), || dot(1, counter))
+            .object;
+    }
+    let last = CausalContext::from_iter([dot(1, counter)]);
+    object
+        .write(dot(1, 9), None, Some(&last), ConflictPolicy::Siblings)
+        .export(own, receiver)
+}
+
+/// Clusters are upgraded independently, so these files never change.
+#[test]
+fn the_bodies_between_clusters_match_their_golden_files() {
+    let key = Key::parse("eve").unwrap();
+    let request = FollowRequest {
+        bucket: carts(),
+        receiver: Origin(2),
+        since: Some("token".to_owned()),
+        held: HeldKeys {
+            keys: vec![key.clone()],
+            until: Some("fay".into()),
+        },
+        wait: Duration::from_secs(2),
+    };
+    let page = FollowedPage {
+        keys: vec![(key, export())],
+        token: "next".to_owned(),
+        next_key: Some("fay".into()),
+        has_more: true,
+        waited: Duration::from_millis(7),
+    };
+    let mut bodies = vec![("request", request.encode())];
+    assert_eq!(FollowRequest::decode(carts(), request.encode().into()), Ok(request));
+    for (name, page) in [
+        ("page", Ok(page)),
+        ("copy-again", Err(NoPage::CopyAgain)),
+        ("restored", Err(NoPage::Restored)),
+    ] {
+        let followed = Followed {
+            cluster: "ab".repeat(16),
+            conflicts: ConflictPolicy::Set,
+            is_promoted: true,
+            is_behind: false,
+            witnessed: Some("seen".to_owned()),
+            page,
+        };
+        bodies.push((name, followed.encode()));
+        assert_eq!(Followed::decode(followed.encode().into()), Ok(followed));
+    }
+    for (name, body) in bodies {
+        assert_golden(&golden(&format!("follow-1/{name}")), hex(&body).as_bytes());
+        assert_golden(&seed("follow", name), &body);
+    }
+}
+
+#[test]
+fn a_stored_link_of_a_later_version_is_refused() {
+    let mut stored = Vec::new();
+    record().encode(&mut stored);
+    assert_eq!(
+        LinkRecord::decode(&mut Reader::new(stored.clone().into())),
+        Ok(record())
+    );
+    stored[0] = PROTOCOL_MAX as u8 + 1;
+    assert!(LinkRecord::decode(&mut Reader::new(stored.into())).is_err());
+}

@@ -1,0 +1,308 @@
+//! Runs a plan with several linked clusters: forms and links them, starts clients and faults, heals all faults, and checks every promise.
+
+mod clients;
+mod clusters;
+mod promises;
+
+use annulus_causality::ConflictPolicy;
+use annulus_coordinator::{
+    Answer, BucketSpec, LinkName, LinkRequest, LinkSpec, LinkState, Reply, Request, SourceCredentials,
+};
+use annulus_ring::Bucket;
+
+use self::clients::Clients;
+use self::clusters::Clusters;
+use crate::faults::{self, Dice};
+use crate::oracles::Violation;
+use crate::plan::Plan;
+use crate::plan::linked::{PlannedLinks, Shape};
+use crate::queue::{MILLISECOND, Nanos, Queue, SECOND};
+use crate::run::{Readable, Report};
+use crate::world::Death;
+
+/// Time limit for each step that must succeed once all faults have ended.
+const WITHIN: Nanos = 180 * SECOND;
+
+/// The buckets that clients write to. A run uses two of them, because each one has its own links.
+const BUCKETS: [(&str, ConflictPolicy); 5] = [
+    ("values", ConflictPolicy::Siblings),
+    ("counters", ConflictPolicy::Counter),
+    ("sets", ConflictPolicy::Set),
+    ("latest", ConflictPolicy::LastWriteWins),
+    ("maps", ConflictPolicy::Map),
+];
+
+/// Something that the plan makes happen.
+#[derive(Clone, Copy, Debug)]
+enum Planned {
+    Call(usize),
+    Begin(usize),
+    Step(usize, u32),
+    End(usize),
+    OutageBegins(usize),
+    OutageEnds(usize),
+    Promote,
+    Rejoin,
+}
+
+struct Run<'a> {
+    plan: &'a Plan,
+    links: &'a PlannedLinks,
+    clusters: Clusters,
+    clients: Clients,
+    planned: Queue<Planned>,
+}
+
+type Stage = Result<(), Violation>;
+
+pub(crate) fn run(plan: &Plan, links: &PlannedLinks, readable: Readable) -> Report {
+    let second = 1 + (plan.seed / 16) as usize % (BUCKETS.len() - 1);
+    let mut run = Run {
+        plan,
+        links,
+        clusters: Clusters::new(plan, links, readable),
+        clients: Clients::new(links.shape, [BUCKETS[0], BUCKETS[second]]),
+        planned: Queue::new(),
+    };
+    let stopped = run.run_stages().err();
+    let mut report = run.clusters.into_report();
+    report
+        .violations
+        .extend(run.clients.violations.drain(..).chain(stopped));
+    (report.operations, report.succeeded) = run.clients.counts();
+    for fault in &plan.faults {
+        *report.faults.entry(faults::ALL[fault.fault].name()).or_default() += 1;
+    }
+    report.faults.insert("link-outage", links.outages.len() as u64);
+    report
+}
+
+impl Run<'_> {
+    fn run_stages(&mut self) -> Stage {
+        self.form()?;
+        self.work();
+        self.clusters.heal();
+        if self.links.shape == Shape::Switch {
+            // Faults may have kept the operator's requests from succeeding.
+            self.change_links(1, promotion)?;
+            self.change_links(0, |bucket| link(1, bucket, None))?;
+        }
+        self.advance(15 * SECOND);
+        self.wait_until("links catch up", Self::are_following)?;
+        self.check_eventually(promises::EQUAL, Self::compare)?;
+        self.check_quiet()?;
+        self.check_one_event_per_link()?;
+        self.check_forgotten()?;
+        // Forgetting must not have brought anything back.
+        self.check_eventually(promises::EQUAL, Self::compare)
+    }
+
+    fn form(&mut self) -> Stage {
+        for cluster in 0..self.clusters.count() {
+            for node in 0..self.plan.nodes {
+                self.wait_until("the clusters form", |run| {
+                    matches!(run.ask(cluster, node, Request::Ready), Some(Ok(_)))
+                })?;
+            }
+            for (bucket, conflicts) in self.clients.buckets {
+                let spec = BucketSpec {
+                    conflicts: Some(conflicts),
+                    ..BucketSpec::default()
+                };
+                self.insist(cluster, &Request::DeclareBucket(named(bucket), spec))?;
+            }
+        }
+        let shape = self.links.shape;
+        let is_standby = matches!(shape, Shape::Chain | Shape::Switch);
+        for &(source, follower) in shape
+            .links()
+            .iter()
+            .filter(|link| shape != Shape::Switch || **link == (0, 1))
+        {
+            self.change_links(follower, |bucket| link(source, bucket, Some(is_standby)))?;
+            self.clients.standbys.extend(is_standby.then_some(follower));
+        }
+        self.advance(2 * SECOND);
+        Ok(())
+    }
+
+    /// Runs the planned requests and faults.
+    fn work(&mut self) {
+        let begin = self.clusters.now;
+        let mut end = self.plan.length;
+        for (index, call) in self.plan.calls.iter().enumerate() {
+            self.planned.push(begin + call.at, Planned::Call(index));
+        }
+        for (index, fault) in self.plan.faults.iter().enumerate() {
+            self.planned.push(begin + fault.at, Planned::Begin(index));
+            let steps = faults::ALL[fault.fault].steps();
+            for step in 1..=steps {
+                let after = fault.lasts * u64::from(step) / u64::from(steps + 1);
+                self.planned.push(begin + fault.at + after, Planned::Step(index, step));
+            }
+            self.planned.push(begin + fault.at + fault.lasts, Planned::End(index));
+            end = end.max(fault.at + fault.lasts);
+        }
+        for (index, outage) in self.links.outages.iter().enumerate() {
+            self.planned.push(begin + outage.at, Planned::OutageBegins(index));
+            self.planned
+                .push(begin + outage.at + outage.lasts, Planned::OutageEnds(index));
+            end = end.max(outage.at + outage.lasts);
+        }
+        if self.links.shape == Shape::Switch {
+            self.planned.push(begin + self.links.switch.0, Planned::Promote);
+            self.planned.push(begin + self.links.switch.1, Planned::Rejoin);
+        }
+        self.clusters
+            .worlds
+            .iter_mut()
+            .for_each(|world| world.begin_random_losses());
+        self.advance(end + MILLISECOND);
+    }
+
+    fn on_planned(&mut self, planned: Planned) {
+        match planned {
+            Planned::Call(index) => self.clients.begin(&mut self.clusters, self.plan.calls[index].dice),
+            Planned::Begin(index) | Planned::Step(index, _) | Planned::End(index) => {
+                let drawn = self.plan.faults[index];
+                let (fault, dice) = (faults::ALL[drawn.fault], Dice::of(drawn.dice));
+                let world = self.clusters.world((drawn.dice >> 32) as usize % self.clusters.count());
+                world.trace.note(world.now, || format!("{} {planned:?}", fault.name()));
+                match planned {
+                    Planned::Begin(_) => fault.begin(world, dice),
+                    Planned::Step(_, step) => fault.step(world, dice, step),
+                    _ => fault.end(world, dice),
+                }
+            }
+            Planned::OutageBegins(index) | Planned::OutageEnds(index) => {
+                let (outage, begins) = (self.links.outages[index], matches!(planned, Planned::OutageBegins(_)));
+                let link = self.links.shape.links()[outage.link];
+                if !outage.is_source_down {
+                    return self.clusters.set_cut(link, begins);
+                }
+                let world = self.clusters.world(link.0);
+                for node in 0..world.count() {
+                    if begins {
+                        faults::put_down(world, node, Death::PowerLoss { kept: 0 })
+                    } else {
+                        faults::put_up(world, node)
+                    }
+                }
+            }
+            Planned::Promote => {
+                self.clients.standbys.clear();
+                for (bucket, _) in self.clients.buckets {
+                    self.clusters.world(1).operate(0, promotion(bucket));
+                }
+            }
+            Planned::Rejoin => {
+                for (bucket, _) in self.clients.buckets {
+                    self.clusters.world(0).operate(0, link(1, bucket, None));
+                }
+            }
+        }
+    }
+
+    fn are_following(&mut self) -> bool {
+        (0..self.clusters.count()).all(|cluster| {
+            match self.ask(cluster, 0, Request::Links(Box::new(LinkRequest::List))) {
+                Some(Ok(Answer::Links(links))) => links
+                    .iter()
+                    .all(|link| link.state == LinkState::Following && link.behind.as_secs() < 5),
+                _ => false,
+            }
+        })
+    }
+
+    // Requests and the passing of time.
+
+    /// Lets time pass. Planned requests and faults that are due happen.
+    fn advance(&mut self, by: Nanos) {
+        let end = self.clusters.now + by;
+        loop {
+            let until = self.planned.next_at().map_or(end, |at| at.min(end));
+            match self.clusters.run_until(until) {
+                Some((number, reply)) => self.clients.on_reply(&mut self.clusters, number, reply),
+                None if until == end => return,
+                None => self
+                    .planned
+                    .pop()
+                    .into_iter()
+                    .for_each(|(_, planned)| self.on_planned(planned)),
+            }
+        }
+    }
+
+    /// Sends a request that is not part of the history, and waits for the reply.
+    fn ask(&mut self, cluster: usize, node: usize, request: Request) -> Option<Reply> {
+        let number = self.clients.ask_aside(&mut self.clusters, cluster, node, request)?;
+        for _ in 0..2000 {
+            if let Some(reply) = self.clients.aside.remove(&number) {
+                return reply;
+            }
+            self.advance(10 * MILLISECOND);
+        }
+        None
+    }
+
+    fn insist(&mut self, cluster: usize, request: &Request) -> Stage {
+        self.wait_until("an operator's request succeeds", |run| {
+            matches!(run.ask(cluster, 0, request.clone()), Some(Ok(_)))
+        })
+    }
+
+    fn change_links(&mut self, cluster: usize, request: impl Fn(&str) -> Request) -> Stage {
+        self.clients
+            .buckets
+            .into_iter()
+            .try_for_each(|(bucket, _)| self.insist(cluster, &request(bucket)))
+    }
+
+    fn wait_until(&mut self, what: &'static str, mut done: impl FnMut(&mut Self) -> bool) -> Stage {
+        self.check_eventually("progress", |run| {
+            done(run)
+                .then_some(())
+                .ok_or_else(|| format!("{what}: not done after {} s", WITHIN / SECOND))
+        })
+    }
+
+    /// Repeats a check until it passes. Reports its last error if it does not pass in time.
+    fn check_eventually(
+        &mut self,
+        promise: &'static str,
+        mut check: impl FnMut(&mut Self) -> Result<(), String>,
+    ) -> Stage {
+        let (end, mut pause) = (self.clusters.now + WITHIN, 100 * MILLISECOND);
+        loop {
+            match check(self) {
+                Ok(()) => return Ok(()),
+                Err(detail) if self.clusters.now > end => return Err(Violation { promise, detail }),
+                Err(_) => self.advance(pause),
+            }
+            pause = (2 * pause).min(5 * SECOND);
+        }
+    }
+}
+
+fn named(bucket: &str) -> Bucket {
+    Bucket::parse(bucket).expect("the names of the buckets are valid")
+}
+
+fn link_name(source: usize, bucket: &str) -> LinkName {
+    LinkName::parse(&format!("{bucket}-from-{source}")).expect("the names of the buckets are short")
+}
+
+fn link(source: usize, bucket: &str, is_standby: Option<bool>) -> Request {
+    let spec = LinkSpec {
+        from: (0..3).map(|node| clusters::address(source, node)).collect(),
+        bucket: named(bucket),
+        source_bucket: named(bucket),
+        is_standby,
+        credentials: SourceCredentials::default(),
+    };
+    Request::Links(Box::new(LinkRequest::Put(link_name(source, bucket), spec)))
+}
+
+fn promotion(bucket: &str) -> Request {
+    Request::Links(Box::new(LinkRequest::Promote(link_name(0, bucket))))
+}

@@ -1,0 +1,186 @@
+//! Plans with several clusters: how they are linked, and what happens between them.
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use serde::{Deserialize, Serialize};
+
+use super::{Plan, Scope};
+use crate::faults;
+use crate::queue::{MILLISECOND, Nanos, SECOND};
+
+/// The faults that strike single clusters of such a plan. None of them loses a write.
+const FAULTS: [&str; 14] = [
+    "blackout",
+    "bridge",
+    "crash",
+    "disk-full",
+    "halving",
+    "isolate",
+    "lost-answer",
+    "one-way",
+    "partition",
+    "pause",
+    "power-loss",
+    "reset",
+    "ring-change",
+    "slow-disk",
+];
+
+/// One seed in so many has several clusters, unless the scope says otherwise.
+const ONE_IN: u64 = 16;
+
+/// How clusters are linked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Shape {
+    /// Two clusters follow each other.
+    Pair,
+    /// Each of three follows both others.
+    Mesh,
+    /// Each of three follows the one before it.
+    Cycle,
+    /// Three standbys, each of the one before it.
+    Chain,
+    /// One follows two others.
+    Hub,
+    /// Two follow the first, and the last follows both.
+    Diamond,
+    /// A standby is promoted, and later its source follows it too.
+    Switch,
+}
+
+impl Shape {
+    const ALL: [Shape; 7] = [
+        Shape::Pair,
+        Shape::Mesh,
+        Shape::Cycle,
+        Shape::Chain,
+        Shape::Hub,
+        Shape::Diamond,
+        Shape::Switch,
+    ];
+
+    /// The links at the end of a run, each as source and follower.
+    pub(crate) fn links(self) -> &'static [(usize, usize)] {
+        match self {
+            Shape::Pair | Shape::Switch => &[(0, 1), (1, 0)],
+            Shape::Mesh => &[(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)],
+            Shape::Cycle => &[(0, 1), (1, 2), (2, 0)],
+            Shape::Chain => &[(0, 1), (1, 2), (2, 3)],
+            Shape::Hub => &[(0, 2), (1, 2)],
+            Shape::Diamond => &[(0, 1), (0, 2), (1, 3), (2, 3)],
+        }
+    }
+
+    pub(crate) fn clusters(self) -> usize {
+        self.links()
+            .iter()
+            .map(|(source, follower)| source.max(follower) + 1)
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// Whether the writes of one cluster get to another, or to the same.
+    pub(crate) fn reaches(self, from: usize, to: usize) -> bool {
+        let mut reached = vec![from];
+        while let Some((_, next)) = self
+            .links()
+            .iter()
+            .find(|(source, next)| reached.contains(source) && !reached.contains(next))
+        {
+            reached.push(*next);
+        }
+        reached.contains(&to)
+    }
+}
+
+/// The part of a plan that is about several clusters. Each planned call and fault happens in one of them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct PlannedLinks {
+    pub(crate) shape: Shape,
+    /// The longest time that a request or an answer takes between clusters.
+    pub(crate) distance: Nanos,
+    pub(crate) outages: Vec<Outage>,
+    /// With [`Shape::Switch`]: when the standby is promoted, and when its source begins to follow it.
+    pub(crate) switch: (Nanos, Nanos),
+}
+
+/// A time in which a link is cut, or a whole cluster is down.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Outage {
+    pub(crate) at: Nanos,
+    pub(crate) lasts: Nanos,
+    /// An index into [`Shape::links`].
+    pub(crate) link: usize,
+    /// Whether all nodes of the link's source lose power.
+    pub(crate) is_source_down: bool,
+}
+
+impl Plan {
+    /// The shape of the seed's plan. `None` if it has one cluster.
+    pub(super) fn shape_of(seed: u64, scope: &Scope) -> Option<Shape> {
+        let is_drawn = scope.is_open() && seed % ONE_IN == ONE_IN - 1;
+        let drawn = || Shape::ALL[StdRng::seed_from_u64(!seed).random_range(0..Shape::ALL.len())];
+        match scope.links {
+            Some(shape) => Some(shape.unwrap_or_else(drawn)),
+            None => is_drawn.then(drawn),
+        }
+    }
+
+    /// Turns a plan for one cluster into one for several.
+    pub(super) fn link(&mut self, shape: Shape, scope: &Scope) {
+        let rng = &mut StdRng::seed_from_u64(self.seed ^ 0x11e4);
+        self.nodes = scope.nodes.unwrap_or(*[3, 3, 4].choose(rng).unwrap_or(&3));
+        (self.joiners, self.zones, self.replicas, self.readers) = (0, 1, 3, 0);
+        (self.regions, self.lost_node, self.max_tasks) = (None, None, self.max_tasks.max(64));
+        self.history_bytes = *[self.history_bytes, 2_000].choose(rng).unwrap_or(&2_000);
+        self.faults
+            .retain(|fault| FAULTS.contains(&faults::ALL[fault.fault].name()));
+        let longest = *[SECOND, 8 * SECOND, 40 * SECOND].choose(rng).unwrap_or(&SECOND);
+        let outages = (0..rng.random_range(0..10)).map(|_| Outage {
+            at: rng.random_range(0..self.length),
+            lasts: rng.random_range(1..longest),
+            link: rng.random_range(0..shape.links().len()),
+            is_source_down: rng.random_bool(0.2),
+        });
+        let outages = outages.collect();
+        let promoted = rng.random_range(0..self.length);
+        self.linked = Some(PlannedLinks {
+            shape,
+            distance: *[1, 1, 40, 300].choose(rng).unwrap_or(&1) * MILLISECOND,
+            outages,
+            switch: (promoted, rng.random_range(promoted..self.length)),
+        });
+    }
+}
+
+impl PlannedLinks {
+    pub(super) fn is_sound(&self) -> bool {
+        self.distance > 0 && self.outages.iter().all(|outage| outage.link < self.shape.links().len())
+    }
+
+    pub(super) fn describe(&self) -> impl Iterator<Item = String> {
+        let seconds = |nanos: Nanos| nanos as f64 / SECOND as f64;
+        let outages = self.outages.iter().map(move |outage| {
+            let (source, follower) = self.shape.links()[outage.link];
+            let what = if outage.is_source_down {
+                "the source is down"
+            } else {
+                "the link is cut"
+            };
+            format!(
+                "c{follower} follows c{source}: at {:.3} s for {:.3} s {what}",
+                seconds(outage.at),
+                seconds(outage.lasts)
+            )
+        });
+        let first = format!(
+            "{} clusters as a {:?}, up to {} ms apart",
+            self.shape.clusters(),
+            self.shape,
+            self.distance / MILLISECOND
+        );
+        std::iter::once(first).chain(outages)
+    }
+}
