@@ -13,6 +13,7 @@ mod explanations;
 mod failures;
 mod hostile;
 mod import;
+mod links;
 mod options;
 mod quorum;
 mod regions;

@@ -32,7 +32,7 @@ impl Cluster {
     }
 
     /// Runs a client command as the administrator, and returns its output.
-    fn administer(&self, node: usize, command: &str) -> String {
+    pub(crate) fn administer(&self, node: usize, command: &str) -> String {
         let admin = self.certificate("admin.pem");
         succeed(&format!(
             "{command} --url {} --certificate {}",
@@ -42,7 +42,7 @@ impl Cluster {
     }
 
     /// Creates an account with these flags, and returns its token.
-    fn add_account(&self, flags: &str) -> String {
+    pub(crate) fn add_account(&self, flags: &str) -> String {
         self.administer(0, &format!("account add {flags}")).trim().to_owned()
     }
 

@@ -62,7 +62,7 @@ fn delete(number: usize) -> String {
     format!(r#"{{"op":"delete","bucket":"b","key":"k{number}"}}"#)
 }
 
-fn copy_directory(from: &Path, to: &Path) {
+pub(crate) fn copy_directory(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
