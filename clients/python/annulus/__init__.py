@@ -27,6 +27,7 @@ from ._errors import (
     ForbiddenError,
     OutcomeUnknownError,
     SiblingsError,
+    StandbyError,
     TokenTooOldError,
     UnauthenticatedError,
 )
@@ -44,6 +45,7 @@ from ._inspect import (
     Storage,
     StoredVersion,
 )
+from ._links import Link
 from ._tracing import Step, Timing, explaining
 from ._values import Entry, Version
 
@@ -72,6 +74,7 @@ __all__ = [
     "ForbiddenError",
     "Hint",
     "HintsFor",
+    "Link",
     "Load",
     "MapBucket",
     "NodeOverview",
@@ -83,6 +86,7 @@ __all__ = [
     "Right",
     "SetBucket",
     "SiblingsError",
+    "StandbyError",
     "Step",
     "Storage",
     "StoredVersion",

@@ -32,6 +32,7 @@ from ._errors import (
     Outcome,
     OutcomeUnknownError,
     SiblingsError,
+    StandbyError,
     error_for,
 )
 from ._http import Response
@@ -404,7 +405,7 @@ class Values(BaseBucket):
             except AnnulusError as error:
                 if error.status == 404:
                     return False
-                if error.status != 409 or not self._merge:
+                if error.status != 409 or isinstance(error, StandbyError) or not self._merge:
                     raise
             # There are several values. After the merge, there is one to be touched.
             yield from self._update(key, lambda value: value, idempotent=True, options=options)

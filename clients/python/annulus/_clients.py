@@ -25,6 +25,7 @@ from ._cluster import MAX_TOGETHER, Pause, Plan, Together, Turn, UpdateTurn
 from ._credentials import Cert, Credentials, File, Verify
 from ._errors import UnauthenticatedError
 from ._http import TransportError
+from ._links import Links
 from ._methods import Awaiting, Blocking
 from ._options import Duration, ReadOptions, check_names
 from ._pool import Pool, PoolClosedError, Ticket
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class Client(Accounts, Blocking):
+class Client(Accounts, Links, Blocking):
     """A client of one cluster. Threads can share it, and processes that are forked later.
 
     `urls` are one or more nodes. The client learns the others from them. Set `discover` to false if it cannot reach the
@@ -189,7 +190,7 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_unlock_sessions)
 
 
-class AsyncClient(Accounts, Awaiting):
+class AsyncClient(Accounts, Links, Awaiting):
     """As `Client`, for asyncio. Its methods are coroutines.
 
     Several event loops can share it. Each has its own connections, and its own order of updates.

@@ -160,9 +160,13 @@ def load_context(authority: File | None, cert: Cert | None) -> ssl.SSLContext:
 
 
 def certificates(path: File) -> list[str]:
-    found = re.findall(r"-----BEGIN CERTIFICATE-----[\w\s+/=]+-----END CERTIFICATE-----", read(path), re.ASCII)
+    return certificates_in(read(path), str(path))
+
+
+def certificates_in(text: str, name: str) -> list[str]:
+    found = re.findall(r"-----BEGIN CERTIFICATE-----[\w\s+/=]+-----END CERTIFICATE-----", text, re.ASCII)
     if not found:
-        raise ValueError(f"cannot use {path}: it has no certificate in the format PEM")
+        raise ValueError(f"cannot use {name}: it has no certificate in the format PEM")
     return found
 
 

@@ -54,6 +54,10 @@ class ForbiddenError(AnnulusError):
     """The account does not have the right to do this. Nothing was written."""
 
 
+class StandbyError(AnnulusError):
+    """The bucket is a standby of another cluster. Nothing was written. Write there, or promote the link."""
+
+
 class TokenTooOldError(AnnulusError):
     """A change feed cannot continue, because the nodes no longer know what followed. Read the bucket again."""
 
@@ -107,6 +111,8 @@ def error_for(
         cls = UnauthenticatedError
     elif status == 403:
         cls = ForbiddenError
+    elif problem.get("type") == "urn:annulus:problem:standby":  # Other problems have the status 409, too.
+        cls = StandbyError
     elif status == 412:
         cls = ConditionFailedError
     elif status == 410:

@@ -63,7 +63,16 @@ def is_ready(url: str) -> bool:
 
 
 def empty(client: Client) -> None:
-    """Deletes all keys, declarations and consumers of a cluster."""
+    """Deletes all links, keys, declarations and consumers of a cluster."""
+    try:
+        links = client.links()
+    except AnnulusError as error:
+        if error.status != 404:
+            raise
+        links = []  # Earlier nodes have no links.
+    # First, because a link would bring new keys, and a standby would refuse to delete them.
+    for link in links:
+        client.delete_link(link.name)
     for consumer in client.consumers():
         client.delete_consumer(consumer["consumer"])
     for found in client.buckets():

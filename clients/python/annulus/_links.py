@@ -1,0 +1,145 @@
+"""Links, which make a bucket follow a bucket of another cluster. Each method is a plan (see `_cluster.py`)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Literal
+
+from ._buckets import BaseClient, check_name
+from ._cluster import Plan, Request
+from ._credentials import File, certificates, certificates_in
+from ._methods import method
+from ._values import parse_time
+
+
+@dataclass(frozen=True)
+class Link:
+    """A link, as a node has returned it. No node shows its token or its authority."""
+
+    name: str
+    bucket: str
+    """The bucket of this cluster that follows."""
+    source_urls: list[str]
+    """Nodes of the other cluster, the source."""
+    source_bucket: str
+    standby: bool
+    """Whether clients' writes to the bucket are refused with `StandbyError`."""
+    state: Literal["copying", "following", "failing"]
+    behind_seconds: float
+    """How far the bucket is behind the source."""
+    error: str | None
+    """Why the link is failing. `None` in the other states."""
+    warning: str | None
+    """What needs attention, for example that both clusters were promoted."""
+    node: str | None
+    """The node that runs the link."""
+    source_cluster: str | None
+    """The ID of the source, once it has answered."""
+    current_at: datetime | None
+    """The bucket has everything that the source had at this time."""
+    received: int
+    """How many keys were received."""
+    applied: int
+    """How many of them changed something here."""
+    concurrent: int
+    """How many of them met a concurrent write."""
+
+
+class Links(BaseClient):
+    """The methods of a client for links. Reading needs the right to monitor, and changing needs an administrator."""
+
+    @method
+    def put_link(
+        self,
+        name: str,
+        bucket: str,
+        source_urls: str | Iterable[str],
+        *,
+        source_bucket: str | None = None,
+        standby: bool | None = None,
+        token: str | None = None,
+        authority: File | None = None,
+    ) -> Plan[Link]:
+        """Creates or changes a link: `bucket` follows `source_bucket` of the cluster with the nodes `source_urls`.
+
+        `source_bucket` defaults to `bucket`. A `standby` refuses clients' writes to the bucket. If you leave that out,
+        a new link is no standby, and an existing one stays as it is. A source that does not answer is accepted, and the
+        link is `"failing"` until it does.
+
+        `token` belongs to an account at the source that may read the bucket. `authority` is the source's authority: a
+        path such as `ca.pem`, or PEM text. An existing link keeps both if you leave them out and keep `source_urls`.
+        """
+        urls = source_urls.split(",") if isinstance(source_urls, str) else source_urls
+        document = {
+            "from": [url.strip() for url in urls],
+            "bucket": bucket,
+            "source_bucket": source_bucket,
+            "standby": standby,
+            "token": None if token is None else token.strip(),
+            "authority": None if authority is None else pem_of(authority),
+        }
+        content = json.dumps({member: value for member, value in document.items() if value is not None}).encode()
+        headers = {"content-type": "application/json"}
+        # Not idempotent: a second attempt could undo a promotion.
+        return self._link(Request(f"put link {name}", "PUT", path_of(name), True, {}, headers, content))
+
+    @method
+    def link(self, name: str) -> Plan[Link]:
+        """Returns a link. If there is none, the error has the status 404."""
+        return self._link(Request(f"get link {name}", "GET", path_of(name)))
+
+    @method
+    def links(self) -> Plan[list[Link]]:
+        """Returns all links, sorted by name."""
+        return [link_of(members) for members in (yield from self._list("links", "/v1/links"))]
+
+    @method
+    def promote_link(self, name: str) -> Plan[Link]:
+        """Lets the bucket of a standby take clients' writes. The link goes on following. Can be repeated."""
+        request = Request(f"promote link {name}", "POST", path_of(name), True, {"op": "promote"}, is_idempotent=True)
+        return self._link(request)
+
+    @method
+    def delete_link(self, name: str) -> Plan[None]:
+        """Removes a link. The data stays. If there is none, the error has the status 404."""
+        yield from self._cluster.send(
+            Request(f"delete link {name}", "DELETE", path_of(name), True), self._cluster.end()
+        )
+
+    def _link(self, request: Request) -> Plan[Link]:
+        return link_of((yield from self._cluster.send(request, self._cluster.end())).json())
+
+
+def path_of(name: str) -> str:
+    check_name("link", name)
+    return f"/v1/links/{name}"
+
+
+def pem_of(authority: File) -> str:
+    """Only the certificates. A file such as `admin.pem` also has a key, which must not leave this machine."""
+    if isinstance(authority, str) and "-----BEGIN" in authority:
+        return "\n".join(certificates_in(authority, "the authority"))
+    return "\n".join(certificates(authority))
+
+
+def link_of(members: Mapping[str, Any]) -> Link:
+    return Link(
+        name=members["link"],
+        bucket=members["bucket"],
+        source_urls=members["from"],
+        source_bucket=members["source_bucket"],
+        standby=members["standby"],
+        state=members["state"],
+        behind_seconds=members["behind_seconds"],
+        error=members["error"],
+        warning=members["warning"],
+        node=members["node"],
+        source_cluster=members["source_cluster"],
+        current_at=parse_time(members["current_at"]),
+        received=members["received"],
+        applied=members["applied"],
+        concurrent=members["concurrent"],
+    )
