@@ -12,6 +12,7 @@ import {
   OutcomeUnknownError,
   outcomeOf,
   SiblingsError,
+  StandbyError,
 } from "./errors.js";
 import { type Explanation, explanationOf } from "./inspect.js";
 import { type Duration, durationText } from "./options.js";
@@ -456,7 +457,7 @@ export class Bucket<T> extends Keys {
       try {
         return (await this.send("POST", key, call, request)).status !== 404;
       } catch (error) {
-        const hasSiblings = error instanceof AnnulusError && error.status === 409;
+        const hasSiblings = error instanceof AnnulusError && error.status === 409 && !(error instanceof StandbyError);
         if (!hasSiblings || !this.#merge || options.ifMatch !== undefined || now() >= call.end) throw error;
       }
       await this.update(key, (value) => value as T, { timeout: Math.max(1, call.end - now()), idempotent: true });

@@ -7,6 +7,7 @@ import { type CallOptions, Cluster, isBrowser } from "./cluster.js";
 import { type CredentialOptions, Credentials } from "./credentials.js";
 import { AnnulusError } from "./errors.js";
 import { type Overview, overviewOf } from "./inspect.js";
+import { Links } from "./links.js";
 import type { Node, Region } from "./nodes.js";
 import { checkNames, type Duration } from "./options.js";
 import type { Trace } from "./tracing.js";
@@ -108,6 +109,8 @@ abstract class Buckets {
 export class Client extends Buckets {
   /** The accounts and revoked certificates. Only for administrators. */
   readonly accounts: Accounts;
+  /** The links to other clusters. Reading them needs the right to monitor, and changing them an administrator. */
+  readonly links: Links;
 
   constructor(urls: string | readonly string[], options: ClientOptions = {}) {
     checkNames(
@@ -119,6 +122,7 @@ export class Client extends Buckets {
     const settings = { timeout, discover, connections, fetch, log, trace: options.trace };
     super(new Cluster(urls, settings, new Credentials(options, fetch)));
     this.accounts = new Accounts(this.cluster);
+    this.links = new Links(this.cluster);
   }
 
   /** Begins a session, or continues the one with this token. */

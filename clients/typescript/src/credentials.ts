@@ -168,7 +168,8 @@ function tlsSettings({ ca, cert, key }: CredentialOptions): TlsSettings {
   return { ca: trusted ?? (chain.length > 1 ? chain.slice(1) : undefined), cert: chain.join("\n"), key: text };
 }
 
-function certificates(pem: Pem, option: string): string[] {
+/** The certificates in `pem`, without any key. `option` names it in errors. */
+export function certificates(pem: Pem, option: string): string[] {
   const [text, name] = load(pem, option);
   const found = text.match(/-----BEGIN CERTIFICATE-----[\w\s+/=]+-----END CERTIFICATE-----/g);
   if (!found) throw new TypeError(`cannot use ${name}: it has no certificate in the format PEM`);

@@ -81,6 +81,9 @@ export class UnauthenticatedError extends AnnulusError {}
 /** The account does not have the right to do this. Nothing was written. */
 export class ForbiddenError extends AnnulusError {}
 
+/** The bucket is a standby of another cluster. Nothing was written. Write there, or promote the link. */
+export class StandbyError extends AnnulusError {}
+
 /** The nodes no longer know which changes followed a token. The message says how to go on. */
 export class TokenTooOldError extends AnnulusError {}
 
@@ -121,7 +124,9 @@ export function failed(operation: string, failure: Failure, outcome: Outcome | u
     410: TokenTooOldError,
     412: ConditionFailedError,
   };
-  const type = outcome === "unknown" ? OutcomeUnknownError : (types[status ?? 0] ?? AnnulusError);
+  // Other problems have the status 409, too.
+  const known = problem.type === "urn:annulus:problem:standby" ? StandbyError : types[status ?? 0];
+  const type = outcome === "unknown" ? OutcomeUnknownError : (known ?? AnnulusError);
   const reason = [problem.title, problem.detail].filter(Boolean).join(": ");
   const consequences = {
     none: " Nothing was written.",

@@ -36,6 +36,7 @@ export {
   ForbiddenError,
   OutcomeUnknownError,
   SiblingsError,
+  StandbyError,
   TokenTooOldError,
   UnauthenticatedError,
 } from "./errors.js";
@@ -49,6 +50,7 @@ export type {
   OwnerCopy,
   StoredVersion,
 } from "./inspect.js";
+export type { Link, LinkSettings, Links } from "./links.js";
 export type { Node, Region } from "./nodes.js";
 export type { Duration } from "./options.js";
 export type { Step, Timing, Trace } from "./tracing.js";

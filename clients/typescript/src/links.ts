@@ -1,0 +1,165 @@
+/** Links, which make a bucket follow a bucket of another cluster. */
+
+import { checkName } from "./changes.js";
+import type { CallOptions, Cluster, Request } from "./cluster.js";
+import { certificates, type Pem } from "./credentials.js";
+import { checkNames } from "./options.js";
+import { toBytes, toText } from "./values.js";
+
+/** What an administrator decides about a link. */
+export interface LinkSettings {
+  /** The bucket of this cluster that follows. */
+  bucket: string;
+  /** The URLs of 1 to 16 nodes of the other cluster, the source. */
+  from: string | readonly string[];
+  /** The bucket at the source. The default is `bucket`. */
+  sourceBucket?: string | undefined;
+  /**
+   * Whether clients' writes to the bucket are refused. If you leave it out, a new link is no standby, and an existing one
+   * stays as it is.
+   */
+  standby?: boolean | undefined;
+  /** The token of an account at the source that may read the bucket. */
+  token?: string | undefined;
+  /** The authority of the source, such as its `ca.pem`. */
+  ca?: Pem | undefined;
+}
+
+/** A link, as a node has returned it. No node shows its token or its authority. */
+export interface Link {
+  name: string;
+  /** The bucket of this cluster that follows. */
+  bucket: string;
+  /** Nodes of the other cluster, the source. */
+  from: string[];
+  sourceBucket: string;
+  /** Whether clients' writes to the bucket are refused with a `StandbyError`. */
+  standby: boolean;
+  state: "copying" | "following" | "failing";
+  /** How far the bucket is behind the source. */
+  behindSeconds: number;
+  /** Why the link is failing. `undefined` in the other states. */
+  error: string | undefined;
+  /** What needs attention, for example that both clusters were promoted. */
+  warning: string | undefined;
+  /** The node that runs the link. */
+  node: string | undefined;
+  /** The ID of the source, once it has answered. */
+  sourceCluster: string | undefined;
+  /** The bucket has everything that the source had at this time. */
+  currentAt: Date | undefined;
+  /** How many keys were received. */
+  received: number;
+  /** How many of them changed something here. */
+  applied: number;
+  /** How many of them met a concurrent write. */
+  concurrent: number;
+}
+
+/** A link in JSON. */
+type StoredLink = Pick<Link, "bucket" | "from" | "standby" | "state" | "received" | "applied" | "concurrent"> & {
+  link: string;
+  source_bucket: string;
+  behind_seconds: number;
+  error: string | null;
+  warning: string | null;
+  node: string | null;
+  source_cluster: string | null;
+  current_at: string | null;
+};
+
+/** The members of a `Link` that are no settings. `put` ignores them, so that it takes what `get` returns. */
+const REPORTED: readonly Exclude<keyof Link, keyof LinkSettings>[] = [
+  "name",
+  "state",
+  "behindSeconds",
+  "error",
+  "warning",
+  "node",
+  "sourceCluster",
+  "currentAt",
+  "received",
+  "applied",
+  "concurrent",
+];
+
+/** The links of a cluster. A call about a link that does not exist throws an error with the status 404. */
+export class Links {
+  readonly #cluster: Cluster;
+
+  constructor(cluster: Cluster) {
+    this.#cluster = cluster;
+  }
+
+  /**
+   * Creates or changes a link. An existing link keeps its `token` and `ca` if you leave them out and keep `from`. A source
+   * that does not answer is accepted, and the link is `"failing"` until it does.
+   */
+  async put(name: string, settings: LinkSettings, options: CallOptions = {}): Promise<Link> {
+    checkNames(settings, ["bucket", "from", "sourceBucket", "standby", "token", "ca"], REPORTED);
+    const { bucket, from, sourceBucket, standby, token, ca } = settings;
+    const document = {
+      from: typeof from === "string" ? from.split(",").map((url) => url.trim()) : from,
+      bucket,
+      source_bucket: sourceBucket,
+      standby,
+      token: token?.trim(),
+      // Only the certificates. A file such as `admin.pem` also has a key, which must not leave this machine.
+      authority: ca === undefined ? undefined : certificates(ca, "ca").join("\n"),
+    };
+    const headers = new Headers({ "content-type": "application/json" });
+    // Not idempotent: a second attempt could undo a promotion.
+    const request = { ...about(name, "put", "PUT"), headers, body: toBytes(JSON.stringify(document)) };
+    return linkOf(await this.#json(request, options));
+  }
+
+  async get(name: string, options: CallOptions = {}): Promise<Link> {
+    return linkOf(await this.#json(about(name, "get", "GET"), options));
+  }
+
+  /** Returns all links, sorted by name. */
+  async list(options: CallOptions = {}): Promise<Link[]> {
+    return (await this.#json({ operation: "list links", method: "GET", path: "/v1/links" }, options)).links.map(linkOf);
+  }
+
+  /** Lets the bucket of a standby take clients' writes. The link goes on following. Can be repeated. */
+  async promote(name: string, options: CallOptions = {}): Promise<Link> {
+    const request = { ...about(name, "promote", "POST"), params: { op: "promote" }, isIdempotent: true };
+    return linkOf(await this.#json(request, options));
+  }
+
+  /** Removes a link. The data stays. */
+  async delete(name: string, options: CallOptions = {}): Promise<void> {
+    await this.#cluster.send(about(name, "delete", "DELETE"), this.#cluster.begin(options));
+  }
+
+  async #json(request: Request, options: CallOptions) {
+    return JSON.parse(toText((await this.#cluster.send(request, this.#cluster.begin(options))).body));
+  }
+}
+
+function about(name: string, operation: string, method: string): Request {
+  checkName("link", name);
+  return { operation: `${operation} link ${name}`, method, path: `/v1/links/${name}`, isWrite: method !== "GET" };
+}
+
+function linkOf(stored: StoredLink): Link {
+  const { link: name, bucket, from, standby, state, received, applied, concurrent } = stored;
+  return {
+    name,
+    bucket,
+    from,
+    sourceBucket: stored.source_bucket,
+    standby,
+    state,
+    behindSeconds: stored.behind_seconds,
+    error: stored.error ?? undefined,
+    warning: stored.warning ?? undefined,
+    node: stored.node ?? undefined,
+    sourceCluster: stored.source_cluster ?? undefined,
+    currentAt: stored.current_at === null ? undefined : new Date(stored.current_at),
+    received,
+    applied,
+    concurrent,
+  };
+}
