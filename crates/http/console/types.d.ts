@@ -121,6 +121,28 @@ interface Consumer {
   behind_bytes: number | null;
 }
 
+/** Makes a bucket of this cluster follow a bucket of another cluster, the source. */
+interface Link {
+  link: string;
+  bucket: string;
+  source_bucket: string;
+  from: string[];
+  standby: boolean;
+  state: "copying" | "following" | "failing";
+  behind_seconds: number;
+  /** Set exactly if the link is failing. */
+  error: string | null;
+  warning: string | null;
+  /** The node that runs the link. */
+  node: string | null;
+  source_cluster: string | null;
+  /** The bucket has everything that the source had at this time. */
+  current_at: string | null;
+  received: number;
+  applied: number;
+  concurrent: number;
+}
+
 interface Bucket {
   bucket: string;
   n: number;

@@ -4,9 +4,9 @@ import { json } from "./api.js";
 import { label, toBytes } from "./bytes.js";
 import { byName } from "./cluster.js";
 import { count, date, duration, millis, size } from "./format.js";
-import { html } from "./lib.js";
+import { html, useState } from "./lib.js";
 import { useLoad } from "./load.js";
-import { card, loaded, needsMonitor, note, status, table } from "./ui.js";
+import { button, Confirm, card, facts, failure, loaded, needsMonitor, note, prose, status, table } from "./ui.js";
 
 const MATRIX_SIDE = 10;
 
@@ -77,12 +77,53 @@ const consumerTable = ({ consumers }) =>
       )
     : note("There are no named consumers of change feeds, or none that this account may see.");
 
+/** @type {Record<Link["state"], Tone>} */
+const TONES = { copying: "note", following: "good", failing: "critical" };
+
+/** @param {{link: Link}} props */
+function LinkView({ link }) {
+  const { link: name, bucket, state, standby, error, warning } = link;
+  const [asking, setAsking] = useState(false);
+  const promote = () => json(`links/${name}?op=promote`, { method: "POST" });
+  // The dialog repeats these, because they say what a promoted bucket would lack.
+  const progress = {
+    State: status(TONES[state], state),
+    Behind: link.current_at ? duration(link.behind_seconds) : "no full copy yet",
+  };
+  const settings = {
+    Bucket: bucket,
+    Standby: standby ? "yes, refuses writes" : "no",
+    "Source bucket": link.source_bucket,
+    Source: link.from.join(", "),
+  };
+  return html`<article class="box" aria-label=${name}>
+    <div class="row title"><h2>${name}</h2>${standby && button("Promote…", () => setAsking(true))}</div>
+    ${facts({ ...progress, ...settings })}
+    ${error && html`<p class="box critical">${prose(error)}</p>`}
+    ${warning && html`<p class="box warning">${prose(warning)}</p>`}
+    ${
+      asking &&
+      html`<${Confirm} title="Promote ${name}" verb="Promote the standby" action=${promote} close=${() => setAsking(false)}>
+        <p>Bucket <b>${bucket}</b> will take writes from clients. The link goes on following, and the source is not stopped.</p>
+        ${facts(progress)}${note(prose(`For a planned switch without loss, use \`annulus link switch ${name}\`.`))}<//>`
+    }
+  </article>`;
+}
+
+function Links() {
+  /** @type {Loaded<{links: Link[]}>} */
+  const { data, error } = useLoad(() => json("links"), [], 2000);
+  const links = data?.links.map((link) => html`<${LinkView} key=${link.link} link=${link} />`) ?? [];
+  return (error || links.length > 0) && card("Links from other clusters", failure(error), links);
+}
+
 /** @param {{cluster: Cluster}} props */
 export function Replication({ cluster: { load, node, nodes } }) {
   const regions = useLoad(() => json("regions"), [], 2000);
   const consumers = useLoad(() => json("consumers"), [], 2000);
   return html`<h1>Replication</h1>
-    ${load ? card("Lag between nodes", matrix(nodes)) : needsMonitor("the lag between nodes, and hints")}
+    ${load && html`<${Links} />`}
+    ${load ? card("Lag between nodes", matrix(nodes)) : needsMonitor("the lag between nodes, hints, and links from other clusters")}
     ${card(html`Regions <small>Compared with the region of ${node}</small>`, loaded(regions, regionTable))}
     ${load && card("Hints", hints(nodes))}
     ${card("Consumers", loaded(consumers, consumerTable))}`;

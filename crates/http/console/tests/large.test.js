@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { go, keep, launch, see, tour, visit } from "./browser.js";
+import { go, keep, launch, PHONE, press, see, tour, visit } from "./browser.js";
 import { startMock } from "./mock.js";
 import { eventually } from "./nodes.js";
 
@@ -45,6 +45,28 @@ test("100 nodes, 10,000 buckets and 65,536 partitions stay readable", () =>
     await page.keyboard.type("way");
     assert.equal(await page.getByLabel("Zone", { exact: true }).inputValue(), "halfway");
     assert.equal(await page.locator("[name=node]").inputValue(), "db-9");
+  }));
+
+test("a link shows all of its addresses, its error and its warning as text, also on a phone", () =>
+  visit(browser, `${mock.url}#/replication`, { ...PHONE, refusals: /503/ }, async (page) => {
+    await see(page.getByRole("article", { name: "archive" }), "no full copy yet");
+    const link = page.getByRole("article", { name: "dr" });
+    await see(link, "90 min");
+    await see(link, "https://db-15.source.example:8101");
+    assert.equal(await link.locator("p.critical").innerText(), mock.links[1]?.error);
+    await see(link, "Both clusters were <b>promoted</b>.");
+    assert.equal(await link.locator("img, b").count(), 0);
+    await keep(page, "links-phone");
+
+    // The dialog stays with its link when the list changes under it.
+    await press(page, "Promote…");
+    mock.links.shift();
+    await page.getByRole("article", { name: "archive" }).waitFor({ state: "detached" });
+    await see(page.getByRole("dialog", { name: "Promote dr" }), "90 min");
+    await keep(page, "links-phone-promote");
+    await page.route(/op=promote/, (route) => route.fulfill({ status: 503, json: { title: "No majority" } }));
+    await press(page, "Promote the standby");
+    await see(page.getByRole("dialog").getByRole("alert"), "No majority");
   }));
 
 test("polls never overlap, pause in a hidden tab, and report a failed disk", () =>

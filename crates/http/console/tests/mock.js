@@ -56,6 +56,38 @@ const settings = {
   max_siblings: 64,
 };
 
+/** @type {Link} */
+const link = {
+  link: "dr",
+  bucket: "bucket-1",
+  source_bucket: "carts",
+  from: ["https://source.example:8101"],
+  standby: false,
+  state: "following",
+  behind_seconds: 0.4,
+  error: null,
+  warning: null,
+  node: "db-2",
+  source_cluster: "s",
+  current_at: "2027-01-31T18:00:00.123Z",
+  received: 123,
+  applied: 100,
+  concurrent: 2,
+};
+/** @type {Link[]} */
+const links = [
+  { ...link, link: "archive", bucket: "bucket-2", state: "copying", current_at: null },
+  {
+    ...link,
+    from: range(16).map((i) => `https://db-${i}.source.example:8101`),
+    standby: true,
+    state: "failing",
+    behind_seconds: 5400,
+    error: `The source says <img src=x onerror=alert(1)> ${"long".repeat(60)}. That is all.`,
+    warning: "Both clusters were <b>promoted</b>. Run `annulus link list`.",
+  },
+];
+
 export async function startMock() {
   const overview = {
     node: "db-1",
@@ -86,11 +118,13 @@ export async function startMock() {
       })),
     },
     consumers: { consumers: [] },
+    links: { links },
     "cluster/changes": { changes: [] },
   };
   const mock = {
     url: `http://127.0.0.1:21400${PREFIX}/`,
     overview,
+    links,
     /** The paths of all requests to the API. @type {string[]} */
     requests: [],
     /** The API answers when this has resolved. @type {Promise<unknown>} */

@@ -1,6 +1,8 @@
 // Signing in, and what accounts with few rights see.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:net";
 import { after, before, test } from "node:test";
 import { go, keep, launch, press, see, VIEWS, visit } from "./browser.js";
 import { Nodes } from "./nodes.js";
@@ -63,6 +65,23 @@ test("a refused merge names the right to write", async () => {
     await press(page, "Replace the siblings");
     await see(page.locator("dialog code"), "--write carts");
   });
+});
+
+test("an account that may monitor sees a link, but cannot promote it", async () => {
+  const source = createServer((socket) => socket.destroy()).unref();
+  await once(source.listen(21302, "127.0.0.1"), "listening");
+  nodes.command("link", "add", "dr", "--bucket", "orders", "--from", "https://127.0.0.1:21302", "--standby");
+  try {
+    await visit(browser, `${nodes.url()}/#/replication`, options, async (page) => {
+      await signIn(page, account("operator", "--monitor"));
+      await press(page, "Promote…");
+      await press(page, "Promote the standby");
+      await see(page.getByRole("dialog"), "Not available to this account");
+    });
+  } finally {
+    nodes.command("link", "remove", "dr");
+    source.close();
+  }
 });
 
 test("an account that may only read meets no errors", () =>

@@ -1,0 +1,87 @@
+// A link between two real clusters, from its start to the loss of its source.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { go, keep, launch, press, see, visit } from "./browser.js";
+import { eventually, Nodes } from "./nodes.js";
+
+const source = new Nodes({ base: 21310, size: 1 });
+const nodes = new Nodes({ base: 21320, size: 1 });
+const browser = await launch();
+const refusals = /409.*v1\/kv\/spare/;
+/** @returns {Promise<Link>} */
+const current = async () => (await nodes.send("GET", "links/dr")).json();
+/** Text as the page shows it: backticks mark code. @param {string} text */
+const shown = (text) => text.replaceAll("`", "");
+
+before(async () => {
+  await Promise.all([source.up(), nodes.up()]);
+  await source.siblings("carts/eve", ["bread", "milk"]);
+  await nodes.send("PUT", "buckets/spare", "{}");
+});
+after(() => Promise.all([browser.close(), source.down(), nodes.down()]));
+
+test("a standby follows, refuses a merge, loses its source, and is promoted", () =>
+  visit(browser, nodes.url(), { refusals }, async (page) => {
+    const card = page.getByRole("heading", { name: "Links from other clusters" });
+    const link = page.getByRole("article", { name: "dr" });
+    const dialog = page.getByRole("dialog");
+    const fact = (/** @type {string} */ name) => link.locator(`dt:text-is("${name}") + dd`).first().innerText();
+    async function merge() {
+      await page.goto(`${nodes.url()}/#/data/spare/eve`);
+      await press(page, "Keep this one");
+      const response = page.waitForResponse((response) => response.request().method() === "PUT");
+      await press(page, "Replace the siblings");
+      return response;
+    }
+
+    await Promise.all([page.waitForResponse(/v1\/links/), go(page, "Replication")]);
+    assert.equal(await card.count(), 0);
+
+    const settings = { from: [source.url()], bucket: "spare", source_bucket: "carts", standby: true };
+    await nodes.send("PUT", "links/dr", JSON.stringify(settings));
+    await see(link, "following");
+    await see(link, /^\d+ s$/);
+    assert.deepEqual(await Promise.all(["Bucket", "Standby", "Source bucket", "Source"].map(fact)), [
+      "spare",
+      "yes, refuses writes",
+      "carts",
+      source.url(),
+    ]);
+    await keep(page, "link-following");
+
+    const problem = await (await merge()).json();
+    assert.match(problem.type, /standby$/);
+    await see(dialog.getByRole("alert"), shown(problem.detail));
+    assert.doesNotMatch(await dialog.innerText(), /may still take effect/);
+    await keep(page, "link-merge-refused");
+    await press(page, "Go back");
+
+    await source.kill(1);
+    await go(page, "Replication");
+    await see(link, "failing");
+    await eventually(
+      async () => (await link.locator("p.critical").innerText()) === shown((await current()).error ?? ""),
+    );
+    await keep(page, "link-failing");
+
+    await press(page, "Promote…");
+    await see(dialog, "failing");
+    await keep(page, "link-promote");
+    await press(page, "Go back");
+    assert.equal((await current()).standby, true);
+
+    await press(page, "Promote…");
+    await press(page, "Promote the standby");
+    await dialog.waitFor({ state: "detached" });
+    assert.equal((await current()).standby, false);
+    await link.getByRole("button").waitFor({ state: "detached" });
+    assert.equal(await fact("Standby"), "no");
+    await merge();
+    await see(page, "The merged value was written");
+
+    await go(page, "Replication");
+    await card.waitFor();
+    await nodes.send("DELETE", "links/dr");
+    await card.waitFor({ state: "detached" });
+  }));
