@@ -24,6 +24,8 @@ tests:
       - {series: 'annulus_partitions_under_replicated{job="shop", instance="a"}', values: 0x90}
       - {series: 'annulus_region_away{job="shop", instance="a", region="us"}', values: 0x90}
       - {series: 'annulus_region_behind_seconds{job="shop", instance="a", region="us"}', values: 2x90}
+      - {series: 'annulus_link_state{job="shop", instance="a", link="dr", bucket="carts", state="failing"}', values: 0x90}
+      - {series: 'annulus_link_behind_seconds{job="shop", instance="a", link="dr", bucket="carts"}', values: 2x90}
       - {series: 'annulus_hints_lost_total{job="shop", instance="a"}', values: 0x90}
       - {series: 'annulus_damaged_records_total{job="shop", instance="a"}', values: 3x90}
       - {series: 'annulus_engine_set_aside{job="shop", instance="a"}', values: 0x90}
@@ -284,6 +286,78 @@ tests:
         eval_time: 30m
         exp_samples:
           - {labels: '{alertname="AnnulusReplicaBehind", job="shop", peer="n2"}', value: 1}
+
+  - name: a link fails, causes one alert, and catches up
+    interval: 1m
+    input_series:
+      - {series: 'annulus_ready{job="shop", instance="a"}', values: 1x50}
+      - {series: 'annulus_ready{job="shop", instance="b"}', values: 1x50}
+      - {series: 'annulus_link_state{job="shop", instance="a", link="dr", bucket="carts", state="failing"}', values: 0 1x29 0x19}
+      - {series: 'annulus_link_behind_seconds{job="shop", instance="a", link="dr", bucket="carts"}', values: 0+60x30 1200 600 1x17}
+      - {series: 'annulus_link_state{job="shop", instance="b", link="dr", bucket="carts", state="failing"}', values: 0 1x29 0x19}
+      - {series: 'annulus_link_behind_seconds{job="shop", instance="b", link="dr", bucket="carts"}', values: 0+60x30 1200 600 1x17}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 5m, exp_samples: []}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="AnnulusLinkFailing", job="shop", link="dr", bucket="carts"}', value: 1}
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="AnnulusLinkFailing", job="shop", link="dr", bucket="carts"}', value: 1}
+      - {expr: *firing, eval_time: 32m, exp_samples: []}
+      - {expr: *firing, eval_time: 50m, exp_samples: []}
+
+  - name: a link is slow, and another fails now and then
+    interval: 1m
+    input_series:
+      - {series: 'annulus_ready{job="shop", instance="a"}', values: 1x20}
+      - {series: 'annulus_link_state{job="shop", instance="a", link="slow", bucket="carts", state="failing"}', values: 0x20}
+      - {series: 'annulus_link_behind_seconds{job="shop", instance="a", link="slow", bucket="carts"}', values: 0+60x20}
+      - {series: 'annulus_link_keys_received_total{job="shop", instance="a", link="slow", bucket="carts"}', values: 0+600x20}
+      - {series: 'annulus_link_state{job="shop", instance="a", link="slow", bucket="carts", state="copying"}', values: 0x20}
+      - {series: 'annulus_link_state{job="shop", instance="a", link="flaps", bucket="orders", state="failing"}', values: 1x2 0 1x2 0 1x2 0 1x2 0 1x2 0 1}
+      - {series: 'annulus_link_behind_seconds{job="shop", instance="a", link="flaps", bucket="orders"}', values: 0+60x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 15m, exp_samples: []}
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="AnnulusLinkBehind", job="shop", link="slow", bucket="carts"}', value: 1}
+          - {labels: '{alertname="AnnulusLinkBehind", job="shop", link="flaps", bucket="orders"}', value: 1}
+
+  - name: a long copy by a link is quiet while keys arrive
+    interval: 1m
+    input_series:
+      - {series: 'annulus_ready{job="shop", instance="a"}', values: 1x30}
+      - {series: 'annulus_ready{job="shop", instance="b"}', values: 1x30}
+      - {series: 'annulus_link_state{job="shop", instance="a", link="new", bucket="carts", state="copying"}', values: 1x30}
+      - {series: 'annulus_link_behind_seconds{job="shop", instance="a", link="new", bucket="carts"}', values: 0+60x30}
+      - {series: 'annulus_link_keys_received_total{job="shop", instance="b", link="new", bucket="carts"}', values: 0+600x30}
+      - {series: 'annulus_link_state{job="shop", instance="a", link="stuck", bucket="orders", state="copying"}', values: 1x30}
+      - {series: 'annulus_link_behind_seconds{job="shop", instance="a", link="stuck", bucket="orders"}', values: 0+60x30}
+      - {series: 'annulus_link_keys_received_total{job="shop", instance="b", link="stuck", bucket="orders"}', values: 600x30}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="AnnulusLinkBehind", job="shop", link="stuck", bucket="orders"}', value: 1}
+
+  - name: what a node that is cut off says about a link does not count
+    interval: 1m
+    input_series:
+      - {series: 'annulus_ready{job="shop", instance="a"}', values: 1x30}
+      - {series: 'annulus_ready{job="shop", instance="b"}', values: 0x30}
+      - {series: 'annulus_link_state{job="shop", instance="a", link="dr", bucket="carts", state="failing"}', values: 0x30}
+      - {series: 'annulus_link_behind_seconds{job="shop", instance="a", link="dr", bucket="carts"}', values: 1x30}
+      - {series: 'annulus_link_state{job="shop", instance="b", link="dr", bucket="carts", state="failing"}', values: 1x30}
+      - {series: 'annulus_link_behind_seconds{job="shop", instance="b", link="dr", bucket="carts"}', values: 0+60x30}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="AnnulusNodeNotReady", job="shop", instance="b"}', value: 1}
 
   - name: disks damage data
     interval: 1m

@@ -175,6 +175,39 @@ groups:
             If another region is lost now, its writes of this time may be lost. Run `annulus regions`. If MISSING grows, the
             link or --region-bandwidth carries less than clients write.
 
+      # --- links from other clusters ---------------------------------------------------------------------------------
+
+      # Every node reports every link. Only ready nodes count, because one that is cut off has old news.
+      - alert: AnnulusLinkFailing
+        expr: |
+          max by (job, link, bucket) (annulus_link_state{state="failing"} and on (job, instance) annulus_ready == 1) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Link {{ $labels.link }} of {{ $labels.job }} is failing, so bucket {{ $labels.bucket }} does not follow its source."
+          description: >-
+            `annulus link list` gives the reason. The link keeps trying. If the source is lost and the bucket is a standby,
+            run `annulus link promote {{ $labels.link }}`. See docs/links.md#when-a-link-fails.
+
+      # A link that fails only now and then never causes the alert above, so it must cause this one. A copy of a whole
+      # bucket may take hours, and is fine while keys arrive.
+      - alert: AnnulusLinkBehind
+        expr: |
+          max by (job, link, bucket) (annulus_link_behind_seconds and on (job, instance) annulus_ready == 1) > 300
+          unless on (job, link) (
+            min_over_time(annulus_link_state{state="failing"}[5m]) == 1 and on (job, instance) annulus_ready == 1
+          )
+          unless on (job, link) (
+            annulus_link_state{state="copying"} == 1 and on (job, link) rate(annulus_link_keys_received_total[5m]) > 0
+          )
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Link {{ $labels.link }} of {{ $labels.job }} is {{ $value | humanizeDuration }} behind its source."
+          description: >-
+            If the source is lost now, bucket {{ $labels.bucket }} lacks the writes of this time. Run `annulus link list`,
+            and check the network between the clusters and the load of both. See docs/links.md#when-a-link-fails.
+
       # --- disks -----------------------------------------------------------------------------------------------------
 
       - alert: AnnulusHintsLost
