@@ -215,6 +215,8 @@ pub(crate) enum Figure {
     Regions,
     /// Catching up after a whole region has missed as many writes as there are keys
     Dark,
+    /// Links between two clusters: lag under load, a planned switch and a disaster
+    Links,
 }
 
 /// The output format.

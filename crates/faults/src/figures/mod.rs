@@ -2,6 +2,7 @@
 
 mod away;
 mod deletes;
+mod links;
 mod load;
 mod measured;
 mod probe;
@@ -83,6 +84,9 @@ async fn measure(arguments: &Figures, home: &Path) -> Result<Measured, Trouble> 
     }
     if is_asked(Figure::Dark) {
         regions::dark(arguments, home, &mut measured).await?;
+    }
+    if is_asked(Figure::Links) {
+        links::measure(arguments, home, &mut measured).await?;
     }
     Ok(measured)
 }
