@@ -224,7 +224,7 @@ options! {
         hint_lifetime: Span = Span(node().hint_lifetime),
         /// How long to remember a deleted key from a linked cluster after all of them have confirmed the delete
         #[arg(value_name = "TIME")]
-        link_memory: Span = Span(node().link_memory),
+        link_delete_lifetime: Span = Span(node().link_delete_lifetime),
         /// Maximum size of the log that is kept for a consumer of a change feed that is away
         #[arg(value_name = "SIZE")]
         consumer_history: Size = Size(node().consumer_history_bytes),
@@ -396,7 +396,7 @@ impl Config {
             ("request-timeout", self.request_timeout),
             ("idle-timeout", self.idle_timeout),
             ("hint-lifetime", self.hint_lifetime),
-            ("link-memory", self.link_memory),
+            ("link-delete-lifetime", self.link_delete_lifetime),
             ("consumer-lifetime", self.consumer_lifetime),
             ("heartbeat", self.heartbeat),
         ];

@@ -519,7 +519,7 @@ fn settings(config: &Config, http: String, peer: String) -> Settings {
         hint_bytes_per_peer: config.hint_bytes_per_peer.0,
         max_log_entries: config.max_log_entries,
         history_bytes: config.change_history.0,
-        link_memory: config.link_memory.0,
+        link_delete_lifetime: config.link_delete_lifetime.0,
         hint_lifetime: config.hint_lifetime.0,
         consumer_history_bytes: config.consumer_history.0,
         consumer_lifetime: config.consumer_lifetime.0,

@@ -1,6 +1,7 @@
 //! Linked clusters of real nodes.
 
 mod bad_input;
+mod played_source;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -309,6 +310,7 @@ fn after_a_disaster_the_returning_source_brings_what_was_missing() {
     source.await_value("b/deleted", None);
     eventually("both to be identical", || source.contents("b") == standby.contents("b"));
     assert_eq!(source.get(0, "/v1/kv/b/both").status, 300);
+    assert!(source.command("explain b both").contains("through a linked cluster"));
 }
 
 #[test]
@@ -367,4 +369,38 @@ fn a_removed_link_keeps_the_keys_and_leaves_its_source() {
     standby.await_value("here/k", Some("v"));
     standby.write("here/k", "w");
     assert_eq!(standby.link("dr")["type"], "urn:annulus:problem:no-such-link");
+}
+
+#[test]
+fn a_delete_is_remembered_until_the_origin_of_the_value_has_learned_of_it() {
+    let [origin, other] = [(); 2].map(|()| Cluster::start_with(1, &["--link-delete-lifetime", "2s"]));
+    for bucket in ["unlinked", "backed-up", "paired"] {
+        origin.write(&format!("{bucket}/k"), "v");
+        other.follow(bucket, bucket, &origin, json!({}));
+        other.await_value(&format!("{bucket}/k"), Some("v"));
+    }
+    other.remove("/v1/links/unlinked");
+    origin.follow(
+        "backup",
+        "backup",
+        &other,
+        json!({"source_bucket": "backed-up", "standby": true}),
+    );
+    origin.follow("paired", "paired", &other, json!({}));
+    for bucket in ["unlinked", "backed-up", "paired"] {
+        other.remove(&format!("/v1/kv/{bucket}/k"));
+    }
+    eventually("the delete that the origin knows to be forgotten", || {
+        // A link that gets keys confirms its position sooner.
+        ["backed-up/other", "paired/other"]
+            .into_iter()
+            .for_each(|key| other.write(key, "v"));
+        other.metric(0, "annulus_linked_deletes_forgotten_total") > 0.0
+    });
+    other.remove("/v1/links/backed-up");
+    for bucket in ["unlinked", "backed-up"] {
+        other.follow(bucket, bucket, &origin, json!({}));
+        other.await_following(bucket);
+        assert_eq!(other.get(0, &format!("/v1/kv/{bucket}/k")).status, 404, "{bucket}");
+    }
 }

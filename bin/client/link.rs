@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use annulus_client::{Client, Link as Shown, LinkSettings, LinkState};
+use annulus_client::{Client, Link as Shown, LinkSettings, LinkState, Page};
 
 use super::{failure::Failure, output, table::Table, target::Target};
 
@@ -13,6 +13,9 @@ use super::{failure::Failure, output, table::Table, target::Target};
 const POLL: Duration = Duration::from_millis(100);
 /// `link add` waits so long for the source's first answer, to show at once what is wrong.
 const FIRST_ANSWER: Duration = Duration::from_secs(2);
+
+/// A link takes no more.
+const MAX_ADDRESSES: usize = 16;
 
 const SOURCE: &str = "Credentials for the source";
 
@@ -38,7 +41,7 @@ pub(crate) enum Link {
     ///
     /// The source becomes a standby of this cluster, and refuses writes. Once this cluster has all its writes, it is promoted.
     Switch(Switch),
-    /// End a link; the bucket keeps its keys, and takes writes
+    /// End a link; the bucket keeps its keys
     Remove {
         name: String,
         #[command(flatten)]
@@ -105,7 +108,7 @@ impl Link {
                 say_who_takes_writes(&client, &link).await?;
                 match (&link.current_at, link.state) {
                     (_, LinkState::Following) => output::line(
-                        "the source is running and may still take writes, which the link merges; `annulus link switch` would stop them",
+                        "the source was running a moment ago, and may still take writes, which the link merges; `annulus link switch` would stop them",
                     ),
                     (Some(at), _) => output::line(format!(
                         "it has all writes of the source until {at}, {} ago; later ones are merged if the source returns",
@@ -138,18 +141,32 @@ impl Add {
             authority: self.source_authority.as_deref().map(read_text).transpose()?,
         };
         let client = self.target.client()?;
-        let mut link = client.put_link(&self.name, &settings).await?;
-        let (end, earlier) = (Instant::now() + FIRST_ANSWER, link.error.clone());
-        while link.state != LinkState::Following && link.error == earlier && Instant::now() < end {
-            tokio::time::sleep(POLL).await;
-            link = client.link(&self.name).await.unwrap_or(link);
-        }
+        let has_other_keys = self.standby && has_unlinked_keys(&client, &settings.bucket).await.unwrap_or(false);
+        let link = client.put_link(&self.name, &settings).await?;
+        let link = first_answer(&client, link, FIRST_ANSWER).await;
         if self.target.json {
-            output::json(&link)
-        } else {
-            show(&[link])
+            return output::json(&link);
         }
+        show(&[link])?;
+        if has_other_keys {
+            output::line(format!(
+                "bucket {} had keys already, and keeps them beside those of the source; imported ones become siblings, or count twice; \
+                 for an exact copy, begin with an empty bucket",
+                settings.bucket
+            ))?;
+        }
+        Ok(())
     }
+}
+
+/// Whether a bucket has keys, although it neither follows another cluster nor is followed by one.
+async fn has_unlinked_keys(client: &Client, bucket: &str) -> Result<bool, Failure> {
+    let follows = client.links().await?.iter().any(|link| link.bucket == bucket);
+    let consumers = client.consumers().await?;
+    let is_followed = consumers
+        .iter()
+        .any(|consumer| consumer.bucket == bucket && consumer.name.starts_with("link-"));
+    Ok(!follows && !is_followed && !client.list(bucket, &Page::default()).await?.keys.is_empty())
 }
 
 impl Switch {
@@ -159,7 +176,7 @@ impl Switch {
         let link = client.link(name).await?;
         if !link.standby {
             return Err(Failure::new(format!(
-                "link {name} is no standby; send this command to the cluster that should take the writes"
+                "link {name} is not a standby; send this command to the cluster that should take the writes"
             )));
         }
         if link.state != LinkState::Following {
@@ -171,6 +188,14 @@ impl Switch {
             )));
         }
         let source = self.source_client(&link)?;
+        if let Some(why) = source_lacks(&source, Needs::AllNodes)
+            .await
+            .map_err(|failure| failure.and("nothing was changed"))?
+        {
+            return Err(Failure::new(format!(
+                "{why}, so a switch could miss writes; nothing was changed; start it or remove it from the ring, or use `annulus link promote`"
+            )));
+        }
         let back = self.make_standby(&client, &source, &link).await?;
         let meanwhile = format!(
             "both sides refuse writes now; switch again, or undo this at the source with `annulus link promote {back}`"
@@ -178,9 +203,11 @@ impl Switch {
         self.say(format!(
             "the source refuses writes, and follows this cluster by its link {back}"
         ))?;
-        wait_until_drained(&client, name, end)
-            .await
-            .map_err(|failure| failure.and(&meanwhile))?;
+        let drained = async {
+            wait_until_settled(&source, end).await?;
+            wait_until_drained(&client, name, end).await
+        };
+        drained.await.map_err(|failure| failure.and(&meanwhile))?;
         self.say("this cluster has all writes of the source")?;
         let link = client
             .promote_link(name)
@@ -197,6 +224,11 @@ impl Switch {
         let builder = Client::builder().only_credentials(None, None);
         let builder = match &self.source_certificate {
             Some(path) => builder.certificate(path),
+            None if link.from.iter().any(|url| url.starts_with("https:")) => {
+                return Err(Failure::new(
+                    "the source has certificates; give the file of its administrator with --source-certificate",
+                ));
+            }
             None => builder,
         };
         Ok(builder.build(&link.from)?)
@@ -211,34 +243,102 @@ impl Switch {
             (&back.bucket, &back.source_bucket) == (&link.source_bucket, &link.bucket)
                 && back.source_cluster.as_ref() == Some(&own.cluster)
         };
-        let (name, from) = match links.iter().find(leads_here) {
-            Some(back) => (back.name.clone(), back.from.clone()),
-            None if client.security().await.is_ok_and(|security| security.tls)
-                || links.iter().any(|other| other.name == link.name) =>
-            {
-                return Err(Failure::new(format!(
-                    "the source has no working link to this cluster, and this command cannot add it, because it needs a token or another name; \
-                     nothing was changed; run `annulus link add NAME --bucket {} --source-bucket {} --from URL` there first, without --standby",
-                    link.source_bucket, link.bucket
-                )));
-            }
-            None => (
-                link.name.clone(),
-                own.nodes.iter().map(|node| node.http.clone()).take(16).collect(),
-            ),
+        let add_it_first = |why: &str| {
+            Failure::new(format!(
+                "the source must be able to follow this cluster, but {why}; nothing was changed; run \
+                 `annulus link add NAME --bucket {} --source-bucket {} --from URL` there first, without --standby",
+                link.source_bucket, link.bucket
+            ))
         };
-        let settings = LinkSettings {
-            from,
+        let mut settings = LinkSettings {
+            from: own
+                .nodes
+                .iter()
+                .map(|node| node.http.clone())
+                .take(MAX_ADDRESSES)
+                .collect(),
             bucket: link.source_bucket.clone(),
             source_bucket: Some(link.bucket.clone()),
-            standby: Some(true),
             ..LinkSettings::default()
         };
-        Ok(source.put_link(&name, &settings).await?.name)
+        let (back, is_new) = match links.iter().find(leads_here) {
+            Some(back) => (back.clone(), false),
+            None if links.iter().any(|other| other.name == link.name) => {
+                return Err(add_it_first(&format!(
+                    "it has a link named {} that does not lead here",
+                    link.name
+                )));
+            }
+            None if client.security().await.is_ok_and(|security| security.tls) => {
+                return Err(add_it_first(
+                    "this cluster requires a token (--source-token-file and --source-authority)",
+                ));
+            }
+            None => (source.put_link(&link.name, &settings).await?, true),
+        };
+        // Otherwise the new primary would have no standby. A large bucket need not be copied first.
+        let back = first_answer(source, back, 5 * FIRST_ANSWER).await;
+        if back.error.is_some() || back.source_cluster.is_none() {
+            if is_new {
+                source.remove_link(&back.name).await?;
+            }
+            let why = back.error.as_deref().unwrap_or("it gets no answer");
+            return Err(add_it_first(&format!(
+                "its link {} to this cluster fails: {why}",
+                back.name
+            )));
+        }
+        (settings.from, settings.standby) = (back.from, Some(true));
+        Ok(source.put_link(&back.name, &settings).await?.name)
     }
 
     fn say(&self, text: impl std::fmt::Display) -> Result<(), Failure> {
         if self.target.json { Ok(()) } else { output::line(text) }
+    }
+}
+
+/// Looks at a link until it follows or fails, or the time is over.
+async fn first_answer(client: &Client, mut link: Shown, within: Duration) -> Shown {
+    let end = Instant::now() + within;
+    while link.state == LinkState::Copying && Instant::now() < end {
+        tokio::time::sleep(POLL).await;
+        link = client.link(&link.name).await.unwrap_or(link);
+    }
+    link
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Needs {
+    AllNodes,
+    EqualOwners,
+}
+
+/// Why the source's feed may lack writes. It reads only one owner of each key, and a node that is away would not know that it must refuse writes.
+async fn source_lacks(source: &Client, needs: Needs) -> Result<Option<String>, Failure> {
+    let overview = source.overview().await?;
+    Ok(overview.nodes.iter().find_map(|node| {
+        let name = &node.member.name;
+        match &node.report {
+            None => node
+                .in_ring
+                .then(|| format!("node {name} of the source does not answer")),
+            Some(_) if needs == Needs::AllNodes => None,
+            Some(report) if !report.hints.is_empty() => Some(format!("node {name} of the source has hints to deliver")),
+            Some(report) => {
+                let is_complete = report.partitions_recovering == 0 && report.unreached.is_empty();
+                (!is_complete).then(|| format!("node {name} of the source is recovering, or does not reach all others"))
+            }
+        }
+    }))
+}
+
+async fn wait_until_settled(source: &Client, end: Instant) -> Result<(), Failure> {
+    loop {
+        match source_lacks(source, Needs::EqualOwners).await? {
+            None => return Ok(()),
+            Some(why) if Instant::now() >= end => return Err(Failure::new(why)),
+            Some(_) => tokio::time::sleep(5 * POLL).await,
+        }
     }
 }
 

@@ -209,10 +209,15 @@ impl Driver<'_> {
                 self.requested = batch;
                 self.syncer.request(batch);
             }
-            Effect::Formed { cluster, copies } => {
+            Effect::Formed {
+                cluster,
+                copies,
+                has_had_links,
+            } => {
                 let mut directory = self.directory.borrow_mut();
                 let bound = directory.bind_cluster(&cluster);
                 let noted = bound.and_then(|()| copies.map_or(Ok(()), |copies| directory.note_copies(copies)));
+                let noted = noted.and_then(|()| if has_had_links { directory.note_links() } else { Ok(()) });
                 noted.map_err(|error| match error {
                     DirectoryError::Away { .. } | DirectoryError::Io { .. } => Ended::DiskFailed(error.to_string()),
                     error => Ended::Refused(error.to_string()),

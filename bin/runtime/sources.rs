@@ -110,6 +110,10 @@ fn reason(error: &Error) -> String {
         (_, Some(problem)) => {
             let detail = problem.detail.as_deref().unwrap_or(&problem.title);
             match (problem.kind.rsplit_once(':').filter(|_| problem.kind.contains("annulus")), problem.status) {
+                (None, status @ 300..=399) => format!("it redirects ({status}), which a link does not follow; use the final URL, perhaps with https://"),
+                (None, status @ (401 | 403 | 407 | 413 | 429)) => {
+                    format!("a proxy refuses the request ({status}); it must pass on POST /v1/follow/…, with bodies of up to 1 MiB")
+                }
                 (None, status @ (502..=504)) => format!("a proxy answers {status}; check the nodes behind it"),
                 (None, status) => format!("it answers {status}; {NO_ANNULUS}"),
                 (Some(_), 404) if problem.kind.ends_with("no-such-route") => {
@@ -125,9 +129,7 @@ fn reason(error: &Error) -> String {
                 why.replace(", for example with ANNULUS_AUTHORITY", " as the link's authority")
             )
         }
-        (Cause::Lost(why), _) => format!(
-            "the connection broke ({why}); if that goes on, check that this is the HTTP port of an annulus node"
-        ),
+        (Cause::Lost(why), _) => format!("the connection broke ({why}); if that goes on, {NO_ANNULUS}"),
         (Cause::TimedOut(limit), _) => format!("it has sent nothing for {} seconds", limit.as_secs()),
         (Cause::Unreadable(_), _) => format!("its answer is not what a node sends; {NO_ANNULUS}"),
         (Cause::Invalid(why), _) => why.clone(),

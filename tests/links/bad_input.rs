@@ -5,7 +5,7 @@ use std::net::TcpListener;
 
 use serde_json::json;
 
-use crate::support::{Cluster, eventually};
+use crate::support::{Cluster, eventually, run};
 use crate::yesterday::copy_directory;
 
 #[test]
@@ -79,6 +79,11 @@ fn another_cluster_at_the_same_address_is_not_followed() {
     follower.follow("l", "b", &source, json!({}));
     follower.await_following("l");
     follower.follow("l", "b", &other, json!({}));
+    assert_ne!(
+        follower.link("l")["state"],
+        "following",
+        "that was true of the former address"
+    );
     follower.await_error("l", "but the link has followed cluster");
 }
 
@@ -121,15 +126,103 @@ fn a_source_that_was_restored_from_a_backup_deletes_nothing() {
     copy_directory(&backup, &data);
     source.restart(0);
     source.write("b/k", "after the restore");
-    follower.await_error("l", "restored from an old backup");
-    source.await_error("back", "this one was restored");
+    follower.await_error("l", "source was restored from an old backup");
+    source.await_error("back", "this cluster was restored");
     // Adding the link again is no way around it.
     follower.remove("/v1/links/l");
     follower.follow("again", "b", &source, json!({}));
-    follower.await_error("again", "restored from an old backup");
+    follower.await_error("again", "source was restored from an old backup");
+    // Nor is replacing the restored node.
+    let successor = source.join();
+    source.await_ready(successor);
+    source.command("ring replace n1 n2 --yes --wait");
+    source.kill(0);
+    follower.remove("/v1/links/again");
+    follower.follow("moved", "b", &source, json!({"from": [source.http(successor)]}));
+    follower.await_error("moved", "source was restored from an old backup");
     follower.await_value("b/k", Some("new"));
     follower.follow("beside", "backup", &source, json!({"source_bucket": "b"}));
     follower.await_value("backup/k", Some("after the restore"));
+}
+
+#[test]
+fn siblings_that_are_too_large_together_stop_the_link_until_they_are_replaced() {
+    let [source, follower] = [(); 2].map(|()| Cluster::start_with(1, &["--max-value-bytes", "8MiB"]));
+    for (cluster, bytes) in [(&source, 0..3), (&follower, 3..5)] {
+        let context = cluster.get(0, "/v1/kv/b/large").token();
+        for byte in bytes {
+            let value = vec![byte; 7 << 20];
+            let written = cluster.request(0, "PUT", "/v1/kv/b/large", &[("annulus-context", &context)], &value);
+            assert_eq!(written.status, 204, "{}", written.text());
+        }
+    }
+    follower.follow("l", "b", &source, json!({}));
+    follower.await_error("l", "the siblings of key \"large\" would have 36700160 bytes");
+    source.write("b/large", "small");
+    source.write("b/later", "v");
+    follower.await_value("b/later", Some("v"));
+}
+
+#[test]
+fn a_new_standby_says_that_it_had_keys() {
+    let (source, standby) = (Cluster::start(1), Cluster::start(1));
+    standby.write("used/k", "imported");
+    let add = |bucket| {
+        standby.command(&format!(
+            "link add {bucket} --bucket {bucket} --standby --from {}",
+            source.urls()
+        ))
+    };
+    assert!(add("used").contains("had keys already") && !add("empty").contains("had keys already"));
+}
+
+#[test]
+fn a_followed_bucket_keeps_its_number_of_copies() {
+    let (source, follower) = (Cluster::start(1), Cluster::start(1));
+    follower.follow("l", "b", &source, json!({}));
+    let declare = || source.put(0, "/v1/buckets/b", br#"{"n":2}"#);
+    eventually("the consumer", || {
+        source.get(0, "/v1/consumers").text().contains("link-")
+    });
+    assert!(declare().text().contains("another cluster follows bucket b"));
+    follower.remove("/v1/links/l");
+    eventually("the declaration", || declare().status == 200);
+}
+
+#[test]
+fn a_switch_changes_nothing_while_a_node_of_the_source_is_down_or_it_cannot_follow() {
+    let (mut source, standby, other) = (Cluster::start(3), Cluster::start(1), Cluster::start(1));
+    standby.follow("dr", "b", &source, json!({"standby": true}));
+    let refused = |source: &Cluster, why: &str| {
+        eventually(why, || {
+            let output = run(&["link", "switch", "dr", "--url", &standby.urls()]);
+            assert!(!output.status.success());
+            String::from_utf8_lossy(&output.stderr).contains(why)
+        });
+        source.write("b/k", "still the primary");
+    };
+    source.kill(0);
+    refused(&source, "node n1 of the source does not answer");
+    source.restart(0);
+    source.follow("back", "b", &standby, json!({}));
+    source.await_following("back");
+    source.follow("back", "b", &other, json!({}));
+    refused(&source, "its link back to this cluster fails");
+}
+
+#[test]
+fn a_directory_that_has_had_a_link_is_closed_to_earlier_versions() {
+    let (source, mut follower) = (Cluster::start(1), Cluster::start(1));
+    let format =
+        |cluster: &Cluster| std::fs::read_to_string(cluster.path().join("n1/data/identity")).unwrap()[..8].to_owned();
+    source.write("b/k", "v");
+    follower.follow("l", "b", &source, json!({}));
+    follower.await_value("b/k", Some("v"));
+    follower.remove("/v1/links/l");
+    follower.kill(0);
+    follower.restart(0);
+    follower.await_value("b/k", Some("v"));
+    assert_eq!([format(&source), format(&follower)], ["format 4", "format 5"]);
 }
 
 #[test]
@@ -155,6 +248,13 @@ fn a_link_uses_a_token_and_says_when_it_has_ended() {
     eventually("the consumer", || {
         source.get(0, "/v1/consumers").text().contains("link-")
     });
+    // A further address keeps the credentials.
+    let both = json!([
+        from[0],
+        from[0].as_str().unwrap().replace(':', ":0").replace(":0//", "://")
+    ]);
+    follower.follow("l", "b", &source, json!({ "from": both }));
+    follower.await_following("l");
     source.administer(0, "account remove follower");
     follower.await_error("l", "refuses the link's credentials");
     let shown = follower.get(0, "/v1/links").text() + &follower.log(0) + &follower.get(0, "/v1/recording").text();

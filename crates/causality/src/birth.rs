@@ -94,14 +94,14 @@ pub struct Replaced {
     /// These are dead. Most of the dots belong to other keys, because they come from the clocks of partitions. That does no harm, and makes
     /// the set compact.
     pub(crate) births: Births,
-    /// For each birth that another cluster than its origin has replaced: all dots of its node up to this one.
+    /// Covers the births that were replaced outside their origin. It has whole ranges, to stay small, so intersect it with `births`.
     abroad: Births,
 }
 
 impl Replaced {
-    /// Whether some version was replaced in another cluster than its origin. The origin may still have it.
-    pub fn has_any_abroad(&self) -> bool {
-        !self.abroad.0.is_empty()
+    /// The origins of the versions that were replaced in another cluster. These origins may still have them.
+    pub fn origins_abroad(&self) -> impl Iterator<Item = Origin> {
+        self.abroad.0.keys().copied()
     }
 
     /// The dead births that their origin may not know of. A cluster must pass them on even if it never had the versions. All other deaths

@@ -11,7 +11,7 @@ use annulus_mutants::{Mutant, planted};
 use crate::birth::{Birth, Origin, Replaced};
 use crate::codec::{DecodeError, Reader, put_varint};
 use crate::context::CausalContext;
-use crate::dot::Dot;
+use crate::dot::{Actor, Dot};
 use crate::object::Object;
 use crate::version::Version;
 
@@ -115,6 +115,31 @@ impl Object {
         }
         object.context.union(&dots);
         Merge { object, dots, effect }
+    }
+
+    /// The size of the values after a [merge](Object::merge), if that is above the limit and larger than both sides are now.
+    pub fn size_if_merge_exceeds(&self, own: Origin, export: &Export, limit: usize) -> Option<usize> {
+        fn size<T>(versions: &[(T, Version)]) -> usize {
+            versions.iter().map(|(_, version)| version.value.len()).sum()
+        }
+        let (here, there) = (size(&self.versions), size(&export.versions));
+        let limit = limit.max(here).max(there);
+        if here + there <= limit {
+            return None;
+        }
+        // Real dots that are never written would leave holes in the clock.
+        let mut counter = 0;
+        let any_dot = || {
+            counter += 1;
+            Dot::new(
+                Actor {
+                    node: 0,
+                    incarnation: 1,
+                },
+                counter,
+            )
+        };
+        Some(size(&self.merge(own, export.clone(), any_dot).object.versions)).filter(|merged| *merged > limit)
     }
 
     /// Whether linked clusters that have merged `other` would learn nothing from this object that they need.

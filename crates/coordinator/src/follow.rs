@@ -80,6 +80,8 @@ pub struct FollowRequest {
     pub since: Option<String>,
     /// While the present state is being copied: the receiver's keys from there on.
     pub held: HeldKeys,
+    /// About so many keys at most, from 1 to [`MAX_CHANGES`].
+    pub limit: usize,
     /// If there is no change yet, wait this long for the first one.
     pub wait: Duration,
 }
@@ -89,6 +91,8 @@ pub struct FollowRequest {
 pub struct Followed {
     /// The ID of its cluster.
     pub cluster: String,
+    /// Its time, in milliseconds since the Unix epoch.
+    pub wall_ms: u64,
     /// The `conflicts` of its bucket.
     pub conflicts: ConflictPolicy,
     /// Whether its bucket was a standby, and takes writes now.
@@ -137,6 +141,7 @@ impl FollowRequest {
             .iter()
             .for_each(|key| put_bytes(&mut out, key.as_bytes()));
         put_optional(&mut out, self.held.until.as_ref());
+        put_varint(&mut out, self.limit as u64);
         put_duration(&mut out, self.wait);
         out
     }
@@ -152,6 +157,7 @@ impl FollowRequest {
         }
         let keys = (0..count).map(|_| key(reader)).collect::<Result<_, _>>()?;
         let until = optional(reader, Reader::bytes)?;
+        let limit = reader.varint("limit")?.clamp(1, MAX_CHANGES as u64) as usize;
         let wait = Duration::from_millis(reader.varint("wait")?).min(LONGEST_WAIT);
         reader.finish("request")?;
         Ok(FollowRequest {
@@ -159,6 +165,7 @@ impl FollowRequest {
             receiver,
             since,
             held: HeldKeys { keys, until },
+            limit,
             wait,
         })
     }
@@ -170,6 +177,7 @@ impl Followed {
         let mut body = HEADER.to_vec();
         let out = &mut body;
         put_bytes(out, self.cluster.as_bytes());
+        put_varint(out, self.wall_ms);
         let policy = POLICIES.iter().position(|policy| *policy == self.conflicts);
         put_u8(out, policy.expect("POLICIES has all policies") as u8);
         put_u8(out, u8::from(self.is_promoted));
@@ -193,6 +201,7 @@ impl Followed {
             cluster: Some(reader.string("cluster")?)
                 .filter(|id| id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
                 .ok_or_else(|| reader.malformed("cluster"))?,
+            wall_ms: reader.varint("time")?,
             conflicts: *POLICIES
                 .get(usize::from(reader.u8("conflicts")?))
                 .ok_or_else(|| reader.malformed("conflicts"))?,

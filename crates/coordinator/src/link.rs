@@ -82,7 +82,7 @@ pub struct LinkSpec {
     pub source_bucket: Bucket,
     /// `None` leaves an existing link as it is, so that nobody promotes a standby by changing its addresses.
     pub is_standby: Option<bool>,
-    /// An existing link keeps those that are missing here, if its addresses stay the same.
+    /// An existing link keeps those that are missing here. It keeps its token only if its addresses or its authority stay the same.
     pub credentials: SourceCredentials,
 }
 

@@ -429,6 +429,11 @@ impl Membership {
         self.peers.get(&node)?.advertised
     }
 
+    /// Refuses peers that lack this protocol version from now on.
+    pub fn require_protocol(&mut self, least: u16) {
+        self.protocol.0 = least.clamp(self.protocol.0, self.protocol.1);
+    }
+
     /// The newest protocol version that a peer supports. `None` if it has not connected since this node started.
     pub fn protocol_of(&self, node: NodeId) -> Option<u16> {
         self.peers.get(&node)?.protocol

@@ -250,6 +250,7 @@ impl Core {
         core.open_all_gaps(memory.gap_since_ms);
         core.confirm_epoch();
         core.log_ignored_options();
+        core.refuse_peers_without_links();
         core.note_cluster();
         core.note_ring();
         core.advertise();

@@ -144,6 +144,8 @@ pub enum Effect {
         cluster: String,
         /// The smallest number of copies that the cluster keeps of a key; `None` while the ring is not known.
         copies: Option<u8>,
+        /// Whether the cluster has had a link. Then earlier versions must not open the directory.
+        has_had_links: bool,
     },
     /// Write a line to the log.
     Log {

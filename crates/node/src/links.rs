@@ -4,7 +4,9 @@
 
 pub(crate) mod forgetting;
 pub(crate) mod known;
+mod names;
 mod operator;
+mod restored;
 mod runner;
 mod source;
 mod view;
@@ -70,13 +72,13 @@ impl Links {
 
     /// Follows changed declarations, and passes on the replies to the runners' requests.
     #[inline]
-    pub(crate) fn follow(&mut self, core: &mut Core, requests: &mut Requests) {
+    pub(crate) fn process_pending(&mut self, core: &mut Core, requests: &mut Requests) {
         if core.links.has_changed || !requests.for_links.is_empty() {
-            self.follow_news(core, requests);
+            self.process(core, requests);
         }
     }
 
-    fn follow_news(&mut self, core: &mut Core, requests: &mut Requests) {
+    fn process(&mut self, core: &mut Core, requests: &mut Requests) {
         if std::mem::take(&mut core.links.has_changed) {
             self.assign(core);
         }

@@ -155,7 +155,7 @@ impl Node {
         self.ring_changes.follow(&mut self.core, &mut self.requests);
         self.leftovers.follow(&mut self.core);
         self.feeds.follow(&self.core);
-        self.links.follow(&mut self.core, &mut self.requests);
+        self.links.process_pending(&mut self.core, &mut self.requests);
     }
 
     /// Ends a round of inputs. If the staged writes are due, applies them as one engine batch, and requests a sync unless one

@@ -134,6 +134,7 @@ impl Node {
                 self.core.out.push(Effect::Formed {
                     cluster: cluster.to_string(),
                     copies: None,
+                    has_had_links: false,
                 });
             }
             Action::Outlived { seen } => self.take_incarnation(seen),
@@ -434,6 +435,7 @@ impl Core {
         self.out.push(Effect::Formed {
             cluster: cluster.id.to_string(),
             copies: Some(self.copies_of(self.least_copied()).min(members)),
+            has_had_links: self.links.has_had_any(),
         });
     }
 

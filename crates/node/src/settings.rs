@@ -64,7 +64,7 @@ pub struct Settings {
     /// The log is not kept for a named consumer that has not stored its position for this long.
     pub consumer_lifetime: Duration,
     /// A deleted key that has come from a linked cluster is remembered for this long after all of them have confirmed the delete.
-    pub link_memory: Duration,
+    pub link_delete_lifetime: Duration,
     /// Hints that have waited for their owner for longer than this go to two other owners.
     pub hint_lifetime: Duration,
     /// Expired versions are deleted after this delay, because correct clocks may differ by as much.
@@ -115,7 +115,7 @@ impl Settings {
             history_bytes: DEFAULT_HISTORY_BYTES,
             consumer_history_bytes: 1 << 30,
             consumer_lifetime: Duration::from_secs(7 * 86_400),
-            link_memory: Duration::from_secs(3600),
+            link_delete_lifetime: Duration::from_secs(3600),
             hint_lifetime: Duration::from_secs(3 * 3600),
             expiry_margin: MAX_SKEW,
             scrub_bytes_per_second: 4 << 20,

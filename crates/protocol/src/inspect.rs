@@ -58,6 +58,8 @@ pub struct VersionOutline {
     pub expires: Option<u64>,
     /// The length of its value.
     pub bytes: u64,
+    /// Its dot in the linked cluster where it was written. `None` if it was written in this one.
+    pub born_as: Option<Dot>,
     /// Equal for versions that readers get as one.
     pub content_hash: u128,
 }
@@ -70,6 +72,7 @@ impl Outline {
             modified: version.modified,
             expires: version.expires,
             bytes: version.value.len() as u64,
+            born_as: version.birth().map(|birth| birth.dot),
             content_hash: version.content_hash(),
         });
         Outline {

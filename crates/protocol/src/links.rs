@@ -65,14 +65,18 @@ pub struct LinkProgress {
     pub by: NodeId,
     /// See [`LinkRecord::created`].
     pub created: u64,
+    /// A hash of the addresses and credentials that the report is about.
+    pub access_hash: u64,
     /// The bucket in this cluster.
     pub bucket: Bucket,
     /// The bucket at the source.
     pub source_bucket: Bucket,
     /// The ID of the source's cluster, once it has answered.
     pub source_cluster: Option<String>,
-    /// Everything before it is on the disks of a majority of the owners.
+    /// Everything before it is on the disks of a quorum of the owners.
     pub position: LinkPosition,
+    /// Whether it copies the present state, or the changes that were made meanwhile.
+    pub is_copying: bool,
     /// Why the link gets no further.
     pub error: Option<String>,
     /// Why the source does not know how far the link has come.
@@ -85,6 +89,10 @@ pub struct LinkProgress {
     pub is_source_promoted: bool,
     /// See [`Followed::is_behind`](annulus_coordinator::Followed::is_behind).
     pub is_source_behind: bool,
+    /// Whether the source has said that it was restored from a backup, and has sent no page since. It may forget that, so the link must not.
+    pub is_source_restored: bool,
+    /// The source's time at `current_at_ms`. Zero before that.
+    pub source_wall_ms: u64,
     /// The keys so far.
     pub counts: LinkCounts,
 }

@@ -1,9 +1,9 @@
 //! A data directory is used by one process at a time, and belongs to one node and one cluster forever.
 
 mod error;
+mod identity;
 mod space;
 
-use std::cmp::Ordering;
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata, TryLockError};
 use std::io::{self, Read, Write};
@@ -14,10 +14,15 @@ use std::sync::Arc;
 use crate::engine::{EngineError, Syncer, wait_for_release};
 
 pub use error::DirectoryError;
+pub(crate) use identity::Identity;
 pub(crate) use space::FreeSpace;
 
 /// The format version of the data directory. Directories of other versions are rejected. [`crate::stopped`] can read older ones.
 pub const FORMAT_VERSION: u32 = 4;
+
+/// The format of a directory whose cluster has had a link. Versions that know only format 4 would take keys from other clusters for damaged, and
+/// delete them.
+pub const LINKED_FORMAT: u32 = 5;
 
 const IDENTITY_FILE: &str = "identity";
 const ENGINE_PREFIX: &str = "engine-";
@@ -107,6 +112,7 @@ pub struct DataDirectory {
     node: String,
     cluster: Option<String>,
     copies: Option<u8>,
+    format: u32,
     _lock: File,
 }
 
@@ -128,6 +134,7 @@ impl DataDirectory {
             node: node.to_owned(),
             cluster: None,
             copies: None,
+            format: FORMAT_VERSION,
             _lock: lock,
         };
         match Identity::read(path)? {
@@ -142,6 +149,7 @@ impl DataDirectory {
             Some(identity) => {
                 directory.cluster = identity.cluster;
                 directory.copies = identity.copies;
+                directory.format = identity.format;
             }
         }
         Ok(directory)
@@ -294,6 +302,17 @@ impl DataDirectory {
         self.write_identity().inspect_err(|_| self.copies = before)
     }
 
+    /// Changes the format to [`LINKED_FORMAT`], durably.
+    ///
+    /// # Errors
+    /// If the identity file cannot be written.
+    pub fn note_links(&mut self) -> Result<(), DirectoryError> {
+        match std::mem::replace(&mut self.format, LINKED_FORMAT) {
+            LINKED_FORMAT => Ok(()),
+            before => self.write_identity().inspect_err(|_| self.format = before),
+        }
+    }
+
     /// Renames the directory of a damaged engine, so that the node can start with an empty one. Deletes nothing. Returns the new
     /// path.
     ///
@@ -341,7 +360,7 @@ impl DataDirectory {
 
     fn write_identity(&self) -> Result<(), DirectoryError> {
         self.place.check()?;
-        let mut text = format!("format {FORMAT_VERSION}\nnode {}\n", self.node);
+        let mut text = format!("format {}\nnode {}\n", self.format, self.node);
         if let Some(cluster) = &self.cluster {
             text += &format!("cluster {cluster}\n");
         }
@@ -364,70 +383,6 @@ pub(crate) fn engines_in(path: &Path) -> Result<Vec<String>, DirectoryError> {
     }
     engines.sort_unstable();
     Ok(engines)
-}
-
-/// The identity file: one "name value" per line. Unknown names are ignored, as newer versions may add some.
-#[derive(Debug)]
-pub(crate) struct Identity {
-    pub(crate) format: u32,
-    pub(crate) node: String,
-    pub(crate) cluster: Option<String>,
-    copies: Option<u8>,
-}
-
-impl Identity {
-    /// Reads the identity of a data directory of any format. `None` if it is new.
-    pub(crate) fn read_any(directory: &Path) -> Result<Option<Identity>, DirectoryError> {
-        let path = directory.join(IDENTITY_FILE);
-        let text = match fs::read_to_string(&path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(io_error("reading", &path)(error)),
-        };
-        let identity = Identity::parse(&text).map_err(|detail| DirectoryError::Unreadable { path, detail })?;
-        Ok(Some(identity))
-    }
-
-    /// Reads the identity of a data directory that a node can start with. `None` if it is new.
-    fn read(directory: &Path) -> Result<Option<Identity>, DirectoryError> {
-        let Some(identity) = Identity::read_any(directory)? else {
-            return Ok(None);
-        };
-        let (path, found) = (directory.to_owned(), identity.format);
-        match found.cmp(&FORMAT_VERSION) {
-            Ordering::Greater => Err(DirectoryError::NewerFormat { path, found }),
-            Ordering::Less => Err(DirectoryError::OlderFormat { path, found }),
-            Ordering::Equal => Ok(Some(identity)),
-        }
-    }
-
-    fn parse(text: &str) -> Result<Identity, String> {
-        let field = |name: &str| {
-            let mut lines = text.lines().filter_map(|line| line.split_once(' '));
-            lines
-                .find(|(found, _)| *found == name)
-                .map(|(_, value)| value.to_owned())
-        };
-        let format = field("format").ok_or("the line \"format\" is missing")?;
-        let format = format
-            .parse()
-            .map_err(|_| format!("\"{format}\" is not a format number"))?;
-        if format > FORMAT_VERSION {
-            return Ok(Identity {
-                format,
-                node: String::new(),
-                cluster: None,
-                copies: None,
-            });
-        }
-        let node = field("node").ok_or("the line \"node\" is missing")?;
-        Ok(Identity {
-            format,
-            node,
-            cluster: field("cluster"),
-            copies: field("copies").and_then(|copies| copies.parse().ok()),
-        })
-    }
 }
 
 /// Waits until nobody has the engine in this directory open. Some engines close their files after they were dropped.
@@ -570,9 +525,9 @@ mod tests {
     fn other_formats_and_garbage_are_rejected() {
         let place = tempfile::tempdir().unwrap();
         let identity = place.path().join("identity");
-        fs::write(&identity, "format 5\nsoul n1\n").unwrap();
+        fs::write(&identity, "format 6\nsoul n1\n").unwrap();
         let error = DataDirectory::open(place.path(), "n1").unwrap_err();
-        assert!(matches!(error, DirectoryError::NewerFormat { found: 5, .. }), "{error}");
+        assert!(matches!(error, DirectoryError::NewerFormat { found: 6, .. }), "{error}");
         fs::write(&identity, "format 3\nnode n1\n").unwrap();
         let error = DataDirectory::open(place.path(), "n1").unwrap_err();
         assert!(matches!(error, DirectoryError::OlderFormat { found: 3, .. }), "{error}");

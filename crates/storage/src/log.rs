@@ -34,7 +34,7 @@ pub enum Done {
     /// It removed all versions, and all of them had expired.
     Expired,
     /// It merged the key from a linked cluster, and changed nothing that feeds show.
-    Confirmed,
+    Unchanged,
 }
 
 impl Done {
@@ -43,7 +43,7 @@ impl Done {
             Done::Written => 0,
             Done::Removed => 1,
             Done::Expired => 2,
-            Done::Confirmed => 3,
+            Done::Unchanged => 3,
         }
     }
 }
@@ -260,7 +260,7 @@ fn decode_details(reader: &mut Reader, batch: &mut LogBatch) -> Result<(), Decod
             0 => Done::Written,
             1 => Done::Removed,
             2 => Done::Expired,
-            3 => Done::Confirmed,
+            3 => Done::Unchanged,
             _ => return Err(reader.malformed("log entry")),
         };
     }

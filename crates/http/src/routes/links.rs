@@ -151,13 +151,18 @@ fn parse(name: &LinkName, body: &[u8]) -> Result<LinkSpec, Problem> {
         }
         _ => {}
     }
-    let usual_scheme = if given.authority.is_some() { "https" } else { "http" };
+    let usual_scheme = if given.authority.is_some() || token.is_some() {
+        "https"
+    } else {
+        "http"
+    };
+    let from = given.from.iter().map(|text| url(text, usual_scheme));
+    let from: Vec<String> = from.collect::<Result<_, _>>()?;
+    if token.is_some() && from.iter().any(|url| url.starts_with("http:")) {
+        return Err(invalid("from", "a link sends its token only over TLS; use https://"));
+    }
     Ok(LinkSpec {
-        from: given
-            .from
-            .iter()
-            .map(|text| url(text, usual_scheme))
-            .collect::<Result<_, _>>()?,
+        from,
         source_bucket: bucket(given.source_bucket.as_ref().unwrap_or(&given.bucket))?,
         bucket: bucket(&given.bucket)?,
         is_standby: given.standby,

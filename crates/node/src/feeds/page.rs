@@ -290,7 +290,7 @@ impl Core {
         };
         let invalid = |detail: String| Failure::InvalidFeedToken { detail };
         let position = self.open_feed_token(&request.bucket, token)?;
-        if matches!(request.values, Values::Exported { .. }) && self.has_lost_before(&request.bucket, token) {
+        if matches!(request.values, Values::Exported { .. }) && self.is_token_ahead_of_log(&request.bucket, token) {
             return Err(Failure::FeedRestored);
         }
         if !request.part.is_within(position.part) {

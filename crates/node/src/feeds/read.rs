@@ -47,7 +47,7 @@ impl Core {
         let is_for_link = matches!(pull.values, Values::Exported { .. });
         match &pull.from {
             PullFrom::End => Ok(self.nothing(self.place(self.replica.log_end()))),
-            PullFrom::Log(place) if is_for_link && self.has_lost(*place) => Err(Refusal::Restored),
+            PullFrom::Log(place) if is_for_link && self.is_ahead_of_log(*place) => Err(Refusal::Restored),
             PullFrom::Log(place) if !self.knows_place(*place) => Err(Refusal::TooOld),
             PullFrom::Log(place) => match self.gaps(pull, *place) {
                 Some(gaps) => Ok(Pulled {

@@ -42,7 +42,7 @@ impl<'a> Joined<'a> {
     /// versions of a counter, set or map are returned.
     fn visible(&self, wall_ms: u64, policy: ConflictPolicy) -> Vec<&'a VersionOutline> {
         let mut versions: Vec<_> = self.live.values().copied().collect();
-        versions.sort_by_key(|version| (version.modified, version.dot));
+        versions.sort_by_key(|version| (version.modified, version.born_as.unwrap_or(version.dot)));
         if policy == ConflictPolicy::LastWriteWins {
             versions.drain(..versions.len().saturating_sub(1));
         }
@@ -134,13 +134,13 @@ impl Core {
 
     fn version_view(&self, version: &VersionOutline, joined: &Joined<'_>) -> VersionView {
         let Dot { actor, counter } = version.dot;
-        let written_by = self.name_of(NodeId(actor.node));
+        let node = self.name_of(NodeId(actor.node));
         VersionView {
-            id: format!("{written_by}:{}:{counter}", actor.incarnation),
+            id: format!("{node}:{}:{counter}", actor.incarnation),
             modified_ms: version.modified.millis,
             expires_ms: version.expires.filter(|expires| !is_forever(*expires)),
             bytes: version.bytes,
-            written_by,
+            written_by: version.born_as.map_or(node, |_| "a linked cluster".to_owned()),
             state: if !joined.live.contains_key(&version.dot) {
                 VersionState::Replaced
             } else if is_expired(version, self.now.wall_millis) {

@@ -3,22 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use annulus_causality::{Instant, Origin};
-use annulus_coordinator::{ConsumerName, Failure, Link, LinkName, LinkRole};
-use annulus_membership::ClusterId;
+use annulus_causality::Instant;
+use annulus_coordinator::{Failure, Link, LinkName, LinkRole};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{LINKS_SINCE, LinkProgress, LinkRecord, Message};
-use annulus_ring::{Bucket, MAX_NAME_BYTES, NodeId, Placement};
-use xxhash_rust::xxh3::xxh3_64;
+use annulus_ring::{Bucket, NodeId};
 
 use crate::core::{Core, records};
 use crate::request::registry::{Record, Registry};
 
 /// While no keys arrive, a link's position is stored and confirmed only this often.
 pub(super) const QUIET_CHECKPOINT: Duration = Duration::from_secs(60);
-
-/// How the names of all links begin among the consumers of their source.
-pub(super) const CONSUMER_PREFIX: &str = "link-";
 
 /// Number of removed links whose progress is remembered.
 const MAX_WITNESSES: usize = 64;
@@ -68,6 +63,10 @@ impl KnownLinks {
         known
     }
 
+    pub(crate) fn has_had_any(&self) -> bool {
+        self.records.names() > 0
+    }
+
     pub(super) fn link(&self, name: &LinkName) -> Option<(&LinkRecord, &Link)> {
         let record = self.records.get(name)?;
         Some((record, record.link.as_ref()?))
@@ -88,9 +87,17 @@ impl KnownLinks {
     }
 
     /// The progress of all links that a bucket has had and whose source has answered, the latest link first.
-    pub(super) fn witnesses<'a>(&'a self, bucket: &'a Bucket) -> impl Iterator<Item = &'a LinkProgress> {
+    pub(super) fn positions_so_far<'a>(&'a self, bucket: &'a Bucket) -> impl Iterator<Item = &'a LinkProgress> {
         let all = self.progress.values().rev();
         all.filter(move |progress| progress.bucket == *bucket && progress.position.token().is_some())
+    }
+
+    /// The latest time that a source of the bucket has reported. `None` if it has no links.
+    pub(crate) fn time_of_sources(&self, bucket: &Bucket) -> Option<u64> {
+        let reports = self.of_bucket(bucket).map(|(record, _)| self.progress_of(record));
+        reports
+            .map(|progress| progress.map_or(0, |progress| progress.source_wall_ms))
+            .max()
     }
 
     /// Whether the bucket was a standby, and takes writes now.
@@ -112,7 +119,10 @@ impl KnownLinks {
         if known.is_some_and(|known| (known.version, known.by) >= (progress.version, progress.by)) {
             return false;
         }
-        let stage = |progress: &LinkProgress| (progress.counts, std::mem::discriminant(&progress.position));
+        let stage = |progress: &LinkProgress| {
+            let position = std::mem::discriminant(&progress.position);
+            (progress.counts, position, progress.is_source_restored)
+        };
         let has_moved = known.is_none_or(|known| stage(known) != stage(&progress));
         self.progress.insert(key, progress);
         if self.progress.len() > self.records.live() + MAX_WITNESSES {
@@ -136,7 +146,16 @@ impl Core {
         if is_news {
             records::put_links(&mut self.replica, self.links.records.iter());
             self.links.has_changed = true;
+            self.refuse_peers_without_links();
+            self.note_cluster();
             self.hear_declarations();
+        }
+    }
+
+    /// Nodes of protocol 9 cannot read versions from other clusters, and would let clients write to a standby.
+    pub(crate) fn refuse_peers_without_links(&mut self) {
+        if self.links.has_had_any() {
+            self.membership.require_protocol(LINKS_SINCE);
         }
     }
 
@@ -182,44 +201,5 @@ impl Core {
             }),
             _ => Ok(()),
         }
-    }
-
-    /// This cluster's bucket as the origin of versions.
-    pub(crate) fn origin(&self, bucket: &Bucket, placement: Placement) -> Result<Origin, Failure> {
-        Ok(origin_of(self.cluster()?.id, bucket, placement))
-    }
-}
-
-/// The placement is part of it, because other placements have other partitions, which use the same dots for other writes.
-pub(super) fn origin_of(cluster: ClusterId, bucket: &Bucket, placement: Placement) -> Origin {
-    let parts: [&[u8]; 3] = [&cluster.0, &[placement.number()], bucket.as_str().as_bytes()];
-    Origin(xxh3_64(&parts.concat()))
-}
-
-/// How the names of a cluster's links begin among the consumers of their source.
-pub(super) fn consumer_prefix(cluster: &str) -> String {
-    format!("{CONSUMER_PREFIX}{cluster:.8}-")
-}
-
-/// The name of a cluster's link among the consumers of its source.
-pub(super) fn consumer_name(cluster: &str, link: &LinkName) -> ConsumerName {
-    let mut name = consumer_prefix(cluster) + link.as_str();
-    if name.len() > MAX_NAME_BYTES {
-        let hash = format!("-{:016x}", xxh3_64(link.as_str().as_bytes()));
-        name.replace_range(MAX_NAME_BYTES - hash.len().., &hash);
-    }
-    ConsumerName::parse(&name).expect("the parts are valid names, and it is short enough")
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn long_names_of_links_stay_distinct_at_the_source() {
-        let name = |link: &str| consumer_name("0123456789abcdef", &LinkName::parse(link).unwrap());
-        assert_eq!(name("dr").as_str(), "link-01234567-dr");
-        assert_ne!(name(&"a".repeat(64)), name(&("a".repeat(63) + "b")));
     }
 }

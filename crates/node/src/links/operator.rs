@@ -1,11 +1,11 @@
 //! Operators' requests about links. A change goes to all nodes at once, like a bucket's declaration.
 
 use annulus_coordinator::{Answer, Failure, Link, LinkName, LinkRequest, LinkRole, LinkSpec, Reply, SourceRequest};
-use annulus_protocol::LinkRecord;
+use annulus_protocol::{LINKS_SINCE, LinkRecord};
 
 use crate::core::Core;
 use crate::io::{Call, Effect};
-use crate::links::known::consumer_name;
+use crate::links::names::consumer_name;
 use crate::request::Requests;
 use crate::request::bucket::Declaration;
 use crate::request::task::Requester;
@@ -75,11 +75,14 @@ impl Core {
             }
             Some((_, known)) => {
                 link.role = known.role;
-                // Other addresses must not get the token.
-                if known.from == link.from {
-                    let (new, old) = (&mut link.credentials, known.credentials.clone());
+                let (new, old) = (&mut link.credentials, known.credentials.clone());
+                new.authority = new.authority.take().or(old.authority.clone());
+                // The token must not go to servers of somebody else.
+                let is_same_authority = old.authority.is_some() && new.authority == old.authority;
+                if known.from == link.from
+                    || (is_same_authority && link.from.iter().all(|url| url.starts_with("https:")))
+                {
                     new.token = new.token.take().or(old.token);
-                    new.authority = new.authority.take().or(old.authority);
                 }
             }
             None if self.links.records.live() >= MAX_LINKS => {
@@ -104,7 +107,7 @@ impl Core {
 
     fn remove_link(&mut self, name: LinkName) -> Result<LinkRecord, Failure> {
         let link = self.existing_link(&name)?.1.clone();
-        let consumer = consumer_name(&self.cluster()?.id.to_string(), &name);
+        let consumer = consumer_name(&self.cluster()?.id.to_string(), &link.bucket, &name);
         let record = self.next_link_record(name, None)?;
         // Nobody waits for the answers. If none arrives, an operator removes the consumer at the source.
         for address in link.from {
@@ -133,9 +136,9 @@ impl Core {
         })
     }
 
-    /// Nodes of protocol 9 cannot read versions from other clusters.
     pub(super) fn check_all_know_links(&self) -> Result<(), Failure> {
-        if self.has_older_peers() {
+        // Nodes outside the ring serve clients too.
+        if self.has_older_peers() || self.peers_that_speak(0).len() > self.peers_that_speak(LINKS_SINCE).len() {
             let reason = "links need this version on all nodes of both clusters; upgrade the others first".to_owned();
             return Err(Failure::NotReady { reason });
         }

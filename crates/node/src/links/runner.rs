@@ -1,39 +1,41 @@
 //! Runs one link: asks the source for a page, merges its keys, and only then moves the position.
 
+mod page_size;
+mod report;
+mod verdict;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use annulus_causality::{ConflictPolicy, Export, Instant, MergeEffect};
 use annulus_coordinator::{
-    Answer, Durability, Failure, FollowRequest, Followed, FollowedPage, HeldKeys, KeyRequest, Link, LinkCounts,
+    Answer, Durability, Failure, FollowRequest, Followed, FollowedPage, HeldKeys, KeyRequest, Level, Link, LinkCounts,
     LinkName, ListRequest, Mode, NoPage, Operation, Options, Reply, SourceRequest,
 };
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{LINKS_SINCE, LinkPosition, LinkProgress, Message};
+use annulus_protocol::{LinkPosition, LinkProgress};
 use annulus_ring::Key;
 use bytes::Bytes;
 
+use self::page_size::PageSize;
+use self::verdict::Verdict;
 use crate::core::Core;
 use crate::io::{Call, Effect, Severity};
 use crate::links::HEARTBEAT;
-use crate::links::known::{QUIET_CHECKPOINT, consumer_name};
+use crate::links::view::access_hash;
 use crate::request::Requests;
-use crate::request::bucket::default_config;
+use crate::request::registry::wall_ms_of;
 use crate::request::task::Requester;
 use crate::settings::Now;
 
 /// Keys that are being merged at the same time. They share batches and syncs.
-const MAX_MERGING: usize = 256;
-/// This cluster's keys in one request for the present state. Even if all are as long as they can be, the request stays small.
-const MAX_HELD: usize = 500;
+const MAX_MERGING: usize = 512;
 /// The pause after a failure. It doubles with each further one, up to [`HEARTBEAT`].
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 /// A node that takes over first waits so long for the last report of its predecessor.
 const TAKEOVER: Duration = Duration::from_millis(500);
 /// Failures in this cluster are common while nodes restart. They are reported after so many in a row.
 const TOLERATED: u32 = 4;
-/// While keys arrive, the source learns this often how far the link has come.
-const CONFIRM: Duration = Duration::from_secs(5);
 
 /// What a runner works with.
 pub(super) struct Tools<'a> {
@@ -59,8 +61,11 @@ pub(super) struct Runner {
     step: Step,
     /// The index of the address to call.
     address: usize,
+    page_size: PageSize,
     /// Failures since the last page that was applied.
     failures: u32,
+    /// See [`Runner::options`]. Each failure in this cluster switches to the other way.
+    tries_region: bool,
     /// Whether the source's last answer to this runner was a page.
     is_answering: bool,
     reported_at: Instant,
@@ -104,6 +109,8 @@ struct Applying {
     position: LinkPosition,
     /// When the source read it, if it had nothing more.
     current_at_ms: Option<u64>,
+    /// The source's time when it answered.
+    source_wall_ms: u64,
 }
 
 impl Runner {
@@ -111,24 +118,31 @@ impl Runner {
         let (record, link) = core.links.link(name)?;
         let known = core.links.progress_of(record).cloned();
         let is_taking_over = known.as_ref().is_none_or(|known| known.by != core.me)
-            && record.version >> 16 < core.now.wall_millis.saturating_sub(1000);
-        let progress = known.unwrap_or_else(|| LinkProgress {
+            && wall_ms_of(record.version) < core.now.wall_millis.saturating_sub(1000);
+        let mut progress = known.unwrap_or_else(|| LinkProgress {
             name: name.clone(),
             version: 0,
             by: core.me,
             created: record.created,
+            access_hash: 0,
             bucket: link.bucket.clone(),
             source_bucket: link.source_bucket.clone(),
             source_cluster: None,
             position: LinkPosition::Beginning,
             error: None,
             unconfirmed: None,
+            is_copying: true,
             current_at_ms: None,
             lag_ms: 0,
             is_source_promoted: false,
             is_source_behind: false,
+            is_source_restored: false,
+            source_wall_ms: 0,
             counts: LinkCounts::default(),
         });
+        if progress.access_hash != access_hash(link) {
+            (progress.access_hash, progress.error, progress.is_copying) = (access_hash(link), None, true);
+        }
         let pause = if is_taking_over { TAKEOVER } else { Duration::ZERO };
         Some(Runner {
             declared: record.version,
@@ -139,7 +153,9 @@ impl Runner {
                 page: None,
             },
             address: 0,
+            page_size: PageSize::FULL,
             failures: 0,
+            tries_region: false,
             is_answering: false,
             reported_at: core.now.monotonic,
             confirming: None,
@@ -202,7 +218,10 @@ impl Runner {
         if let Some(later) =
             known.filter(|known| known.created == self.progress.created && known.version > self.progress.version)
         {
-            self.progress = later.clone();
+            self.progress = LinkProgress {
+                access_hash: self.progress.access_hash,
+                ..later.clone()
+            };
         }
     }
 
@@ -219,7 +238,7 @@ impl Runner {
             bucket: self.link.bucket.clone(),
             prefix: Bytes::new(),
             start,
-            limit: MAX_HELD,
+            limit: self.page_size.held_keys(),
             options: self.options(tools.core),
         };
         let number = tools.next_number();
@@ -237,12 +256,13 @@ impl Runner {
             Err(failure) => return self.on_own_failure(tools.core, &failure, None),
         };
         // After a failure or a copy, learn at once that the link has caught up.
-        let is_current = self.is_answering && self.progress.current_at_ms.is_some();
+        let is_current = self.is_answering && !self.progress.is_copying;
         let request = FollowRequest {
             bucket: self.link.source_bucket.clone(),
             receiver,
             since: self.progress.position.token().map(str::to_owned),
             held,
+            limit: self.page_size.keys(),
             wait: if is_current { HEARTBEAT } else { Duration::ZERO },
         };
         self.step = Step::Asking {
@@ -277,110 +297,54 @@ impl Runner {
             return;
         }
         let Step::Asking { sent, .. } = self.step else { return };
-        let followed = result.and_then(|followed| followed.ok_or_else(|| "it has sent no page".to_owned()));
-        match followed.and_then(|followed| self.check(tools.core, *followed)) {
-            Ok(Some((conflicts, page))) => self.on_page(tools, conflicts, page, sent),
-            Ok(None) => {
-                self.progress.current_at_ms = None;
+        let followed = match result {
+            Ok(Some(followed)) => *followed,
+            Ok(None) => return self.on_source_failure(tools.core, "it has sent no page"),
+            Err(reason) => {
+                self.page_size.shrink();
+                return self.on_source_failure(tools.core, &reason);
+            }
+        };
+        let (cluster, conflicts, source_wall_ms) = (followed.cluster.clone(), followed.conflicts, followed.wall_ms);
+        self.progress.is_source_restored |= followed.page == Err(NoPage::Restored);
+        self.progress.is_source_promoted = followed.is_promoted;
+        self.progress.is_source_behind = followed.is_behind;
+        match verdict::of(tools.core, &self.progress, followed) {
+            Verdict::Apply(page) => {
+                self.progress.source_cluster = Some(cluster);
+                self.progress.is_source_restored = false;
+                self.on_page(tools, conflicts, page, sent, source_wall_ms);
+            }
+            Verdict::Move(position) => {
+                self.progress.source_cluster = Some(cluster);
+                (self.progress.position, self.progress.is_copying) = (position, true);
                 // A source that never goes on must not be asked without a pause.
                 self.pause(tools.core, None);
             }
-            Err(reason) => {
-                let error = format!("{}: {reason}", self.url());
-                self.address = (self.address + 1) % self.link.from.len().max(1);
-                self.is_answering = false;
-                // One node of the source may be restarting.
-                if self.failures as usize + 1 >= self.link.from.len() {
-                    self.set_error(tools.core, Some(error));
-                }
-                self.pause(tools.core, None);
-            }
+            Verdict::Refuse(reason) => self.on_source_failure(tools.core, &reason),
         }
-    }
-
-    /// The page to apply. `None` if the link must ask again, at another position.
-    ///
-    /// # Errors
-    /// Why nothing of this source may be applied, and what to do.
-    fn check(&mut self, core: &mut Core, followed: Followed) -> Result<Option<(ConflictPolicy, FollowedPage)>, String> {
-        let Link {
-            bucket, source_bucket, ..
-        } = &self.link;
-        let (theirs, ours) = (followed.conflicts, core.bucket_config(bucket).conflicts);
-        if core.cluster().is_ok_and(|own| own.id.to_string() == followed.cluster) {
-            return Err(
-                "it belongs to this cluster, or to a copy of its data directories; a link follows another cluster"
-                    .into(),
-            );
-        }
-        if let Some(known) = self
-            .progress
-            .source_cluster
-            .as_ref()
-            .filter(|known| **known != followed.cluster)
-        {
-            return Err(format!(
-                "it belongs to cluster {}, but the link has followed cluster {known}; correct the address, or remove the link and add it again",
-                followed.cluster
-            ));
-        }
-        if theirs != ours {
-            let (theirs, ours) = (theirs.as_str(), ours.as_str());
-            return Err(format!(
-                "bucket {source_bucket} has `conflicts` {theirs} there, but bucket {bucket} has {ours} here; declare the same `conflicts` for both"
-            ));
-        }
-        if followed
-            .witnessed
-            .is_some_and(|token| core.has_lost_before(bucket, &token))
-        {
-            return Err("it has writes of this cluster that this cluster has lost, so this one was restored from an old backup; nothing is \
-                        merged, because that would delete keys; replace this cluster by a new one that follows the source"
-                .into());
-        }
-        let has_read_before = |earlier: &&LinkProgress| {
-            earlier.source_bucket == *source_bucket && earlier.source_cluster.as_ref() == Some(&followed.cluster)
-        };
-        let earlier = core
-            .links
-            .witnesses(bucket)
-            .find(has_read_before)
-            .filter(|_| self.progress.source_cluster.is_none());
-        let page = match (followed.page, earlier.and_then(|earlier| earlier.position.token())) {
-            (Err(NoPage::Restored), _) => {
-                return Err("the source has lost writes that this cluster has, so it was restored from an old backup; nothing is merged, because \
-                            that would delete keys here; promote this cluster and let a new one follow it, or follow the backup with another bucket"
-                    .into());
-            }
-            (_, Some(token)) => Err(LinkPosition::Checking(token.to_owned())),
-            _ if matches!(self.progress.position, LinkPosition::Checking(_)) => Err(LinkPosition::Beginning),
-            (Err(NoPage::CopyAgain), _) => {
-                let name = &self.progress.name;
-                let text = format!(
-                    "The source of link {name} no longer knows all changes that the link has missed. It compares all keys again."
-                );
-                core.warn_once("link copies", text);
-                Err(LinkPosition::Beginning)
-            }
-            (Ok(page), _) => Ok((ours, page)),
-        };
-        self.progress.source_cluster = Some(followed.cluster);
-        self.progress.is_source_promoted = followed.is_promoted;
-        self.progress.is_source_behind = followed.is_behind;
-        Ok(page.map_err(|position| self.progress.position = position).ok())
     }
 
     // Applying.
 
-    fn on_page(&mut self, tools: &mut Tools<'_>, conflicts: ConflictPolicy, page: FollowedPage, sent: Now) {
+    fn on_page(
+        &mut self,
+        tools: &mut Tools<'_>,
+        conflicts: ConflictPolicy,
+        page: FollowedPage,
+        sent: Now,
+        source_wall_ms: u64,
+    ) {
         let FollowedPage { token, .. } = page;
         let read_at_ms = sent
             .wall_millis
             .saturating_add(u64::try_from(page.waited.as_millis()).unwrap_or(u64::MAX));
         self.is_answering = true;
+        let round_trip = tools.core.now.monotonic.saturating_duration_since(sent.monotonic);
+        self.page_size.on_page(round_trip.saturating_sub(page.waited));
         let page = Applying {
             conflicts,
-            expires: sent.monotonic + HEARTBEAT + tools.core.settings.link_memory / 2,
+            expires: sent.monotonic + HEARTBEAT + tools.core.settings.link_delete_lifetime / 2,
             waiting: page.keys.into_iter().rev().collect(),
             merging: BTreeMap::new(),
             failure: None,
@@ -389,6 +353,7 @@ impl Runner {
                 None => LinkPosition::Following(token),
             },
             current_at_ms: (!page.has_more).then_some(read_at_ms.min(tools.core.now.wall_millis)),
+            source_wall_ms,
         };
         self.apply(tools, Box::new(page));
     }
@@ -426,12 +391,16 @@ impl Runner {
         }
     }
 
-    /// The source forgets what the link has confirmed. So a majority of the owners must have each key on disk, whatever the bucket's defaults are.
+    /// The link never asks for a key again. So a majority of the owners must have it on disk, whatever the bucket's defaults are.
+    ///
+    /// While a region is dark, that may be impossible. Then a majority in this region is enough, as it is for clients.
     fn options(&self, core: &Core) -> Options {
-        let majority = default_config(core.bucket_config(&self.link.bucket).placement);
+        let is_regional = core.bucket_config(&self.link.bucket).placement.is_regional();
+        let stays_local = is_regional && self.tries_region && core.members_if_all_reachable().is_none();
+        let level = Some(if stays_local { Level::LocalQuorum } else { Level::Quorum });
         Options {
-            r: Some(majority.r),
-            w: Some(majority.w),
+            r: level,
+            w: level,
             mode: Some(Mode::Strict),
             durability: Some(Durability::Disk),
             ..Options::default()
@@ -473,17 +442,19 @@ impl Runner {
     }
 
     fn finish(&mut self, tools: &mut Tools<'_>, page: Applying) {
-        let has_caught_up = self.progress.current_at_ms.is_none() && page.current_at_ms.is_some();
+        let has_caught_up = self.progress.is_copying && page.current_at_ms.is_some();
         self.progress.position = page.position;
         if let Some(at) = page.current_at_ms {
+            self.progress.is_copying = false;
             self.progress.current_at_ms = Some(at);
+            self.progress.source_wall_ms = page.source_wall_ms;
             self.progress.lag_ms = tools.core.now.wall_millis.saturating_sub(at);
         }
         self.failures = 0;
         self.set_error(tools.core, None);
         if has_caught_up {
             let text = format!(
-                "Link {} has copied bucket {}, and follows its changes.",
+                "Link {} has caught up with bucket {} of its source, and follows its changes.",
                 self.progress.name, self.link.source_bucket
             );
             tools.core.log(Severity::Info, text);
@@ -495,7 +466,25 @@ impl Runner {
 
     // Failing.
 
+    fn on_source_failure(&mut self, core: &mut Core, reason: &str) {
+        let error = format!("{}: {reason}", self.url());
+        self.address = (self.address + 1) % self.link.from.len().max(1);
+        self.is_answering = false;
+        self.progress.is_source_promoted = false;
+        // One node of the source may be restarting.
+        if self.failures as usize + 1 >= self.link.from.len() {
+            self.set_error(core, Some(error));
+        }
+        self.pause(core, None);
+    }
+
     fn on_own_failure(&mut self, core: &mut Core, failure: &Failure, page: Option<Box<Applying>>) {
+        if let Failure::LimitReached { detail } = failure {
+            // Only a later state of the key can fit, so the page is dropped.
+            self.set_error(core, Some(detail.clone()));
+            return self.pause(core, None);
+        }
+        self.tries_region = !self.tries_region;
         if self.failures + 1 >= TOLERATED {
             self.set_error(core, Some(format!("this cluster cannot store the keys: {failure}")));
         }
@@ -525,58 +514,6 @@ impl Runner {
         }
         self.progress.error = error;
         self.publish(core);
-    }
-
-    // Reporting.
-
-    /// Tells the other nodes how far the link is, if there is news or they have not heard for a while.
-    pub(super) fn report(&mut self, tools: &mut Tools<'_>) {
-        let core = &mut *tools.core;
-        let known = core
-            .links
-            .link(&self.progress.name)
-            .and_then(|(record, _)| core.links.progress_of(record));
-        let has_news = self.is_answering && known != Some(&self.progress);
-        if has_news || self.reported_at + 2 * HEARTBEAT <= core.now.monotonic {
-            self.publish(core);
-        }
-        if self.progress.is_source_promoted
-            && let Some(warning) = core.link_warning(&self.progress)
-        {
-            core.warn_once("link promoted", format!("Link {}: {warning}.", self.progress.name));
-        }
-    }
-
-    fn publish(&mut self, core: &mut Core) {
-        self.progress.version = core.version_after(self.progress.version);
-        self.progress.by = core.me;
-        self.reported_at = core.now.monotonic;
-        for peer in core.peers_that_speak(LINKS_SINCE) {
-            core.send(peer, Message::LinkProgress(vec![self.progress.clone()]));
-        }
-        core.merge_link_progress([self.progress.clone()]);
-    }
-
-    fn confirm_if_due(&mut self, tools: &mut Tools<'_>) {
-        let (now, received) = (tools.core.now.monotonic, self.progress.counts.received);
-        let is_due = self.confirmed.is_none_or(|(at, received_then)| {
-            let is_quiet = received == received_then && self.progress.unconfirmed.is_none();
-            at + if is_quiet { QUIET_CHECKPOINT } else { CONFIRM } <= now
-        });
-        if let (true, None, Some(token), Ok(cluster)) = (
-            is_due,
-            self.confirming,
-            self.progress.position.token(),
-            tools.core.cluster(),
-        ) {
-            let request = SourceRequest::Confirm {
-                consumer: consumer_name(&cluster.id.to_string(), &self.progress.name),
-                bucket: self.link.source_bucket.clone(),
-                token: token.to_owned(),
-            };
-            self.confirming = Some(self.call(tools, request));
-            self.confirmed = Some((now, received));
-        }
     }
 }
 

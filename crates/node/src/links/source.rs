@@ -5,15 +5,11 @@ use std::time::Duration;
 
 use annulus_coordinator::{
     Answer, ChangesPage, ChangesRequest, Event, Failure, FollowRequest, Followed, FollowedPage, KeyEvent, KeyState,
-    LinkState, MAX_CHANGES, NoPage, Part, Place, Reply, Since, Values,
+    LinkState, NoPage, Part, Reply, Since, Values,
 };
-use annulus_membership::{ClusterId, Witnessed};
-use annulus_protocol::LinkProgress;
-use annulus_ring::{Bucket, Placement};
 use bytes::Bytes;
 
 use crate::core::Core;
-use crate::links::known::origin_of;
 use crate::node::Node;
 use crate::request::task::Requester;
 
@@ -31,7 +27,7 @@ impl Node {
                 receiver: request.receiver,
                 held: request.held,
             },
-            limit: MAX_CHANGES,
+            limit: request.limit,
             wait: request.wait,
         };
         self.start_changes(requester, request);
@@ -59,52 +55,18 @@ impl Core {
             Err(failure) => return Err(failure),
         };
         let bucket = &request.bucket;
-        let is_of_receiver = |progress: &&LinkProgress| {
-            let cluster = progress
-                .source_cluster
-                .as_deref()
-                .and_then(|id| ClusterId::parse(id).ok());
-            let mut placements = (0..=u8::MAX).filter_map(Placement::numbered);
-            cluster.is_some_and(|cluster| {
-                placements.any(|placement| origin_of(cluster, &progress.source_bucket, placement) == receiver)
-            })
-        };
-        let witness = self.links.witnesses(bucket).find(is_of_receiver);
         Ok(Answer::Followed(Box::new(Followed {
             cluster: self.cluster()?.id.to_string(),
+            wall_ms: self.now.wall_millis,
             conflicts: self.bucket_config(bucket).conflicts,
             is_promoted: self.links.is_promoted(bucket),
             is_behind: self
                 .links
                 .of_bucket(bucket)
                 .any(|(record, _)| self.link_state(record) != LinkState::Following),
-            witnessed: witness
-                .and_then(|progress| progress.position.token())
-                .map(str::to_owned),
+            witnessed: self.token_read_of(bucket, receiver).map(str::to_owned),
             page,
         })))
-    }
-
-    /// Whether a reader with this token has seen more of this node's log than its disk has, and no peer has noticed that.
-    ///
-    /// Then the whole cluster was restored from a backup. Its clocks will soon claim the lost writes, which would delete them wherever they are.
-    pub(crate) fn has_lost_before(&self, bucket: &Bucket, token: &str) -> bool {
-        self.open_feed_token(bucket, token).is_ok_and(|position| {
-            let places = [position.sources.get(&self.me), position.covered.get(&self.me)];
-            places.into_iter().flatten().any(|place| self.has_lost(*place))
-        })
-    }
-
-    /// See [`Core::has_lost_before`].
-    pub(crate) fn has_lost(&self, place: Place) -> bool {
-        let seen = Witnessed {
-            incarnation: place.incarnation,
-            batch: place.batch.saturating_sub(1),
-        };
-        // A place from before that belongs to another directory, or peers have told this one that it is outdated.
-        let first = self.witness.last_batches().keys().next();
-        first.is_some_and(|first| place.incarnation >= self.history_from.max(*first))
-            && self.witness.contradicts(self.incarnation, seen)
     }
 }
 

@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use annulus_causality::MAX_SKEW;
 use annulus_coordinator::{Link, LinkRole, LinkState, LinkView};
-use annulus_protocol::{LinkPosition, LinkProgress, LinkRecord};
+use annulus_protocol::{LinkProgress, LinkRecord};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::core::Core;
 use crate::links::HEARTBEAT;
+use crate::request::registry::wall_ms_of;
 
 /// A heartbeat may take so much longer than usual before the link counts as behind. Reports alone are up to a second old.
 const GRACE: Duration = Duration::from_secs(2);
@@ -25,7 +28,7 @@ impl Core {
     pub(super) fn link_view(&self, record: &LinkRecord, link: &Link) -> LinkView {
         let progress = self.links.progress_of(record);
         let current_at_ms = progress.and_then(|progress| progress.current_at_ms);
-        let unheard = self.age_of(current_at_ms.unwrap_or(record.created >> 16));
+        let unheard = self.age_of(current_at_ms.unwrap_or(wall_ms_of(record.created)));
         let state = self.link_state(record);
         let behind = match progress {
             // The source holds the next request until something changes.
@@ -53,19 +56,16 @@ impl Core {
     pub(super) fn link_state(&self, record: &LinkRecord) -> LinkState {
         let progress = self.links.progress_of(record);
         let reported = progress.map_or(0, |progress| progress.version).max(record.version);
-        let silence = self.age_of(reported >> 16);
-        match progress {
+        let silence = self.age_of(wall_ms_of(reported));
+        // A report about other addresses says nothing about these.
+        let access = record.link.as_ref().map(access_hash);
+        match progress.filter(|progress| Some(progress.access_hash) == access) {
             _ if silence >= ABANDONED => LinkState::Failing(format!(
                 "no node has reported on the link for {} seconds; check that a majority of this cluster's nodes is running",
                 silence.as_secs()
             )),
             Some(LinkProgress { error: Some(error), .. }) => LinkState::Failing(error.clone()),
-            // The changes during the copy are part of it.
-            Some(LinkProgress {
-                position: LinkPosition::Following(_),
-                current_at_ms: Some(_),
-                ..
-            }) => LinkState::Following,
+            Some(LinkProgress { is_copying: false, .. }) => LinkState::Following,
             _ => LinkState::Copying,
         }
     }
@@ -78,6 +78,15 @@ impl Core {
                 progress.counts.concurrent
             ));
         }
+        if let Some(at) = progress.current_at_ms
+            && let skew = Duration::from_millis(at.abs_diff(progress.source_wall_ms))
+            && skew > MAX_SKEW
+        {
+            return Some(format!(
+                "the clocks of this cluster and its source differ by {} seconds, so values expire too early or too late on one side; set both clocks",
+                skew.as_secs()
+            ));
+        }
         let reason = progress.unconfirmed.as_ref()?;
         Some(format!(
             "the source does not keep its log and its deleted keys for this link: {reason}"
@@ -87,4 +96,14 @@ impl Core {
     fn age_of(&self, wall_ms: u64) -> Duration {
         Duration::from_millis(self.now.wall_millis.saturating_sub(wall_ms))
     }
+}
+
+/// See [`LinkProgress::access_hash`].
+pub(super) fn access_hash(link: &Link) -> u64 {
+    let parts = link
+        .from
+        .iter()
+        .chain(&link.credentials.token)
+        .chain(&link.credentials.authority);
+    xxh3_64(parts.map(String::as_str).collect::<Vec<_>>().join("\n").as_bytes())
 }

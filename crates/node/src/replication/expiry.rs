@@ -5,7 +5,7 @@
 //! **No node deletes by its own clock alone.** An expired version is hidden everywhere at the same instant. If a clock is set
 //! ahead by mistake, the hidden values reappear when it is corrected. Deleted ones would not. So a version is deleted only once
 //! it has expired by the clocks of all live owners, longer ago than correct clocks can differ. If the key has several owners, at
-//! least two must be alive.
+//! least two must be alive. A version from a linked cluster must also have expired by the clock of a source, because its delete travels back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -136,6 +136,11 @@ impl Core {
         };
         let bytes = known.versions().iter().map(|(_, version)| version.value.len()).sum();
         let policy = self.bucket_config(&address.bucket).conflicts;
+        let is_foreign = known.versions().iter().any(|(_, version)| version.birth().is_some());
+        let at = match self.links.time_of_sources(&address.bucket) {
+            Some(theirs) if is_foreign => at.min(theirs.saturating_sub(self.margin())),
+            _ => at,
+        };
         let expired = if planted(Mutant::WholeKeyExpires) {
             known.dots().collect()
         } else {

@@ -228,6 +228,14 @@ impl Requests {
         {
             return self.reply(core, requester, Err(Failure::LimitReached { detail }));
         }
+        let next = config
+            .as_ref()
+            .map_or(core.usual_placement(), |config| config.placement);
+        if next != core.bucket_config(&bucket).placement
+            && let Err(failure) = core.check_origin_may_change(&bucket)
+        {
+            return self.reply(core, requester, Err(failure));
+        }
         let known = core.buckets.get(&bucket).cloned();
         let declaration = Declaration::Bucket(BucketRecord {
             bucket,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use annulus_causality::{Export, Merge, MergeEffect, Object};
+use annulus_causality::{Export, Merge, MergeEffect, Object, Origin};
 use annulus_coordinator::Failure;
 use annulus_protocol::Delta;
 use annulus_ring::Address;
@@ -13,7 +13,7 @@ use crate::request::Requests;
 use crate::request::read::{NewRead, Then};
 use crate::request::task::Requester;
 use crate::request::terms::Terms;
-use crate::request::write::PreparedWrite;
+use crate::request::write::{MAX_SIBLINGS_BYTES, PreparedWrite};
 
 /// A merge that this node coordinates.
 #[derive(Debug)]
@@ -52,6 +52,7 @@ impl Requests {
             return Ok(());
         }
         let known = known.join(merge.found.unwrap_or_default());
+        check_size(&address, &known, own, &merge.export)?;
         let actor = core.actor();
         let Merge { object, dots, effect } =
             known.merge(own, merge.export, || core.replica.next_dot(address.partition, actor));
@@ -77,5 +78,19 @@ impl Requests {
             merged: Some(effect),
         };
         self.start_write_round(core, requester, plan, write, &terms)
+    }
+}
+
+/// Each cluster keeps a key within the limit, but the siblings of several clusters may not fit into a message any more.
+fn check_size(address: &Address, known: &Object, own: Origin, export: &Export) -> Result<(), Failure> {
+    match known.size_if_merge_exceeds(own, export, MAX_SIBLINGS_BYTES) {
+        None => Ok(()),
+        Some(bytes) => Err(Failure::LimitReached {
+            detail: format!(
+                "the siblings of key \"{:.100}\" would have {bytes} bytes together, and the limit is {MAX_SIBLINGS_BYTES}; replace them by a \
+                 smaller value, or delete the key, in a cluster that takes writes",
+                address.key.as_bytes().escape_ascii().to_string()
+            ),
+        }),
     }
 }

@@ -113,6 +113,11 @@ fn fingerprint(record: &impl Record) -> u64 {
     xxh3_64(&bytes)
 }
 
+/// When a record of this version was made, in milliseconds since the Unix epoch.
+pub(crate) fn wall_ms_of(version: u64) -> u64 {
+    version >> 16
+}
+
 impl Core {
     /// A version for a new record of a name whose present record is `known`.
     pub(crate) fn next_version<R: Record>(&mut self, known: Option<&R>) -> u64 {

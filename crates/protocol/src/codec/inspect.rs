@@ -21,6 +21,7 @@ wire_struct!(VersionOutline {
     modified,
     expires,
     bytes,
+    born_as,
     content_hash
 });
 

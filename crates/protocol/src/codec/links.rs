@@ -73,16 +73,20 @@ wire_struct!(LinkProgress {
     version,
     by,
     created,
+    access_hash,
     bucket,
     source_bucket,
     source_cluster,
     position,
+    is_copying,
     error,
     unconfirmed,
     current_at_ms,
     lag_ms,
     is_source_promoted,
     is_source_behind,
+    is_source_restored,
+    source_wall_ms,
     counts
 });
 

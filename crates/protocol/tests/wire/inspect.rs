@@ -42,6 +42,7 @@ fn about_key(number: u64) -> Finding {
         3,
     );
     let version = VersionOutline {
+        born_as: None,
         dot,
         modified: Timestamp::default(),
         expires: Some(number),

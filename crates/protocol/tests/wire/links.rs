@@ -46,16 +46,20 @@ fn progress() -> LinkProgress {
         version: 10,
         by: NodeId(7),
         created: 8,
+        access_hash: 99,
         bucket: carts(),
         source_bucket: carts(),
         source_cluster: Some("ab".repeat(16)),
         position: LinkPosition::Following("token".to_owned()),
+        is_copying: false,
         error: Some("why".to_owned()),
         unconfirmed: None,
         current_at_ms: Some(1_800_000_000_000),
         lag_ms: 3,
         is_source_promoted: true,
         is_source_behind: false,
+        is_source_restored: true,
+        source_wall_ms: 1_700_000_000_000,
         counts: LinkCounts {
             received: 3,
             applied: 2,
@@ -154,6 +158,7 @@ fn the_bodies_between_clusters_match_their_golden_files() {
             keys: vec![key.clone()],
             until: Some("fay".into()),
         },
+        limit: 300,
         wait: Duration::from_secs(2),
     };
     let page = FollowedPage {
@@ -172,6 +177,7 @@ fn the_bodies_between_clusters_match_their_golden_files() {
     ] {
         let followed = Followed {
             cluster: "ab".repeat(16),
+            wall_ms: 1_700_000_000_000,
             conflicts: ConflictPolicy::Set,
             is_promoted: true,
             is_behind: false,

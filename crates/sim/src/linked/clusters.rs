@@ -18,7 +18,7 @@ use crate::world::World;
 /// A call fails if no answer has come after this time, as in the real program.
 const SILENCE: Nanos = 8 * SECOND;
 /// Short enough that deletes are forgotten during a run. Longer than a request to the cluster may take.
-pub(super) const LINK_MEMORY: Duration = Duration::from_secs(12);
+pub(super) const DELETE_LIFETIME: Duration = Duration::from_secs(12);
 /// Calls between clusters have numbers from here on.
 const CALL_NUMBERS: u64 = 1 << 42;
 
@@ -81,7 +81,7 @@ impl Clusters {
                 ..plan.clone()
             };
             World::new(&own, Trace::of(readable), |settings| {
-                settings.link_memory = LINK_MEMORY;
+                settings.link_delete_lifetime = DELETE_LIFETIME;
                 settings.consumer_history_bytes = plan.history_bytes;
             })
         };

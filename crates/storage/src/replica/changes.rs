@@ -163,7 +163,7 @@ impl<E: Engine> Replica<E> {
                     return ControlFlow::Break(());
                 }
                 looks += 1;
-                if entry.done == Done::Confirmed
+                if entry.done == Done::Unchanged
                     || entry.partition.placement != placement
                     || !entry.scope.starts_with(&scope)
                 {
@@ -193,7 +193,7 @@ impl<E: Engine> Replica<E> {
         log::read_since(&self.engine, from.batch.saturating_sub(1), &mut |batch| {
             is_named &= batch.number == next && batch.unnamed.is_empty();
             next = batch.number + 1;
-            let changes = batch.entries.into_iter().filter(|entry| entry.done != Done::Confirmed);
+            let changes = batch.entries.into_iter().filter(|entry| entry.done != Done::Unchanged);
             scopes.extend(changes.map(|entry| entry.scope));
             ControlFlow::Continue(())
         })?;
@@ -241,7 +241,7 @@ impl<E: Engine> Replica<E> {
         let done = if brought.after.dots().any(is_written) {
             Done::Written
         } else if brought.is_quiet {
-            Done::Confirmed
+            Done::Unchanged
         } else {
             brought.removal(self.wall_ms)
         };
