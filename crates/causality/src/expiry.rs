@@ -29,10 +29,16 @@ impl Object {
         expired.map(|(dot, _)| *dot).collect()
     }
 
-    /// The delta that deletes these expired versions. Linked clusters delete their copies by themselves, so the delete need not be passed on.
-    pub fn expire(mut self, dot: Dot, expired: &CausalContext) -> Self {
-        let expired_here = self.versions.iter().filter(|(dot, _)| expired.contains(*dot));
-        for birth in expired_here.filter_map(|(_, version)| version.birth()) {
+    /// The delta that deletes the versions that are [`expired`](Object::expired) at this time.
+    ///
+    /// Linked clusters delete a version by themselves only when its own time is over. If it goes because an expired one has won against it, that
+    /// is a delete like any other, and is passed on: they may never see the winner.
+    pub fn expire(mut self, dot: Dot, expired: &CausalContext, wall_ms: u64) -> Self {
+        let expired_everywhere = self
+            .versions
+            .iter()
+            .filter(|(dot, version)| expired.contains(*dot) && version.is_expired(wall_ms));
+        for birth in expired_everywhere.filter_map(|(_, version)| version.birth()) {
             let replaced = self.replaced.get_or_insert_default();
             replaced
                 .births

@@ -157,7 +157,7 @@ impl Core {
         let delta = Arc::new(Delta {
             at: self.wire(address),
             dots: [dot].into_iter().collect(),
-            object: known.expire(dot, &expired),
+            object: known.expire(dot, &expired, at),
             is_merge: false,
         });
         // If a record is damaged, `apply` has begun to recover the partition.
