@@ -1,8 +1,10 @@
-"""Tells schemathesis how batches and change feeds look: one JSON document per line."""
+"""Tells schemathesis how bodies look. Batches and change feeds have one JSON document per line, and links send bytes."""
 
 import json
 
 import schemathesis
+
+schemathesis.serializer.alias("application/vnd.annulus.follow", "application/octet-stream")
 
 
 @schemathesis.serializer("application/x-ndjson")
