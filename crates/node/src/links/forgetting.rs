@@ -60,11 +60,7 @@ enum Informed {
 
 impl Cutoffs {
     fn of(&self, bucket: &Bucket) -> &Cutoff {
-        let cutoff = self
-            .buckets
-            .get(bucket)
-            .filter(|_| !planted(Mutant::DeleteForgottenEarly));
-        cutoff.unwrap_or(&self.unlinked)
+        self.buckets.get(bucket).unwrap_or(&self.unlinked)
     }
 }
 
@@ -131,9 +127,10 @@ impl Core {
         let is_needed = |bucket: &Bucket, deletion: Deletion, replaced: &Replaced| {
             // Links and followers may have been added meanwhile.
             let (then, now) = (earlier.of(bucket), present.of(bucket));
-            !(then.covers(deletion, replaced)
+            let is_confirmed = then.covers(deletion, replaced)
                 && now.covers(deletion, replaced)
-                && now.wall_ms > earlier.unlinked.wall_ms)
+                && now.wall_ms > earlier.unlinked.wall_ms;
+            !is_confirmed && !planted(Mutant::DeleteForgottenEarly)
         };
         match self.replica.forget_deleted(from, MAX_LOOKS, is_needed) {
             Ok(forgotten) => {
