@@ -143,7 +143,7 @@ impl Add {
         let client = self.target.client()?;
         let has_other_keys = self.standby && has_unlinked_keys(&client, &settings.bucket).await.unwrap_or(false);
         let link = client.put_link(&self.name, &settings).await?;
-        let link = first_answer(&client, link, FIRST_ANSWER).await;
+        let link = watch(&client, link, FIRST_ANSWER, |_| false).await;
         if self.target.json {
             return output::json(&link);
         }
@@ -277,7 +277,10 @@ impl Switch {
             None => (source.put_link(&link.name, &settings).await?, true),
         };
         // Otherwise the new primary would have no standby. A large bucket need not be copied first.
-        let back = first_answer(source, back, 5 * FIRST_ANSWER).await;
+        let back = watch(source, back, 5 * FIRST_ANSWER, |back| {
+            is_new && back.source_cluster.is_some()
+        })
+        .await;
         if back.error.is_some() || back.source_cluster.is_none() {
             if is_new {
                 source.remove_link(&back.name).await?;
@@ -297,10 +300,10 @@ impl Switch {
     }
 }
 
-/// Looks at a link until it follows or fails, or the time is over.
-async fn first_answer(client: &Client, mut link: Shown, within: Duration) -> Shown {
+/// Looks at a link until it follows or fails, or has come far enough, or the time is over.
+async fn watch(client: &Client, mut link: Shown, within: Duration, is_enough: impl Fn(&Shown) -> bool) -> Shown {
     let end = Instant::now() + within;
-    while link.state == LinkState::Copying && Instant::now() < end {
+    while link.state == LinkState::Copying && !is_enough(&link) && Instant::now() < end {
         tokio::time::sleep(POLL).await;
         link = client.link(&link.name).await.unwrap_or(link);
     }
