@@ -6,6 +6,7 @@ use std::{
 };
 
 use annulus_client::{Client, Link as Shown, LinkSettings, LinkState, Page};
+use annulus_coordinator::{LINK_CONSUMER_PREFIX, MAX_SOURCE_ADDRESSES};
 
 use super::{failure::Failure, output, table::Table, target::Target};
 
@@ -13,9 +14,6 @@ use super::{failure::Failure, output, table::Table, target::Target};
 const POLL: Duration = Duration::from_millis(100);
 /// `link add` waits so long for the source's first answer, to show at once what is wrong.
 const FIRST_ANSWER: Duration = Duration::from_secs(2);
-
-/// A link takes no more.
-const MAX_ADDRESSES: usize = 16;
 
 const SOURCE: &str = "Credentials for the source";
 
@@ -165,7 +163,7 @@ async fn has_unlinked_keys(client: &Client, bucket: &str) -> Result<bool, Failur
     let consumers = client.consumers().await?;
     let is_followed = consumers
         .iter()
-        .any(|consumer| consumer.bucket == bucket && consumer.name.starts_with("link-"));
+        .any(|consumer| consumer.bucket == bucket && consumer.name.starts_with(LINK_CONSUMER_PREFIX));
     Ok(!follows && !is_followed && !client.list(bucket, &Page::default()).await?.keys.is_empty())
 }
 
@@ -255,7 +253,7 @@ impl Switch {
                 .nodes
                 .iter()
                 .map(|node| node.http.clone())
-                .take(MAX_ADDRESSES)
+                .take(MAX_SOURCE_ADDRESSES)
                 .collect(),
             bucket: link.source_bucket.clone(),
             source_bucket: Some(link.bucket.clone()),

@@ -31,8 +31,8 @@ impl Object {
 
     /// The delta that deletes the versions that are [`expired`](Object::expired) at this time.
     ///
-    /// Linked clusters delete a version by themselves only when its own time is over. If it goes because an expired one has won against it, that
-    /// is a delete like any other, and is passed on: they may never see the winner.
+    /// Each linked cluster deletes its own copy of an expired version, so that delete is not passed on. The losers of an expired `lww` winner are
+    /// different: other clusters may never see the winner. So their delete is passed on.
     pub fn expire(mut self, dot: Dot, expired: &CausalContext, wall_ms: u64) -> Self {
         let expired_everywhere = self
             .versions

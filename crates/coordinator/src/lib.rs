@@ -39,7 +39,10 @@ pub use explanation::{CopyState, Explanation, HintView, OwnerCopy, VersionState,
 pub use failure::{Failure, Outcome};
 pub use feed_position::{FeedPosition, Place};
 pub use follow::{FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, NoPage, SourceRequest};
-pub use link::{Link, LinkCounts, LinkName, LinkRequest, LinkRole, LinkSpec, LinkState, LinkView, SourceCredentials};
+pub use link::{
+    LINK_CONSUMER_PREFIX, Link, LinkCounts, LinkName, LinkRequest, LinkRole, LinkSpec, LinkState, LinkView,
+    MAX_SOURCE_ADDRESSES, SourceCredentials,
+};
 pub use overview::{Attention, HintsFor, Load, LoadView, NodeOverview, NodeReport, Overview, Urgency};
 pub use quorum::{Quorum, Verdict};
 pub use read::{ReadRound, ReadStep, ReadVerdict};

@@ -6,6 +6,12 @@ use std::time::Duration;
 
 use annulus_ring::{Bucket, BucketError, NameFlaw};
 
+/// A link has at most this many addresses of its source. It needs only one that answers.
+pub const MAX_SOURCE_ADDRESSES: usize = 16;
+
+/// At its source, a link is a consumer whose name begins like this.
+pub const LINK_CONSUMER_PREFIX: &str = "link-";
+
 /// The name of a link. The rules are those for names of buckets. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LinkName(Arc<str>);

@@ -8,6 +8,7 @@ use crate::{
     expiry::Expiry,
     percent::{BadEscape, decode_query},
     problem::{INVALID_PARAMETER, Problem, UNKNOWN_PARAMETER},
+    target::Verb,
 };
 
 /// The range of `?timeout=`.
@@ -60,6 +61,17 @@ pub(crate) fn parse<'q, const N: usize>(
 /// Refuses every parameter, for routes that have none.
 pub(crate) fn none(query: Option<&str>) -> Result<(), Problem> {
     parse(query, []).map(|[]| ())
+}
+
+/// For routes whose only parameter is the `op` of a POST. `otherwise` explains that parameter.
+pub(crate) fn op_if_post(verb: Verb, query: Option<&str>, op: &str, otherwise: &str) -> Result<(), Problem> {
+    if verb != Verb::Post {
+        return none(query);
+    }
+    match parse(query, ["op"])? {
+        [Some(given)] if *given == *op.as_bytes() => Ok(()),
+        _ => Err(invalid("op", otherwise)),
+    }
 }
 
 /// Parses the parameters of a request about a key.

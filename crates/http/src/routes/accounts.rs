@@ -54,17 +54,8 @@ pub(crate) async fn one<S: Service>(
     head: Parts,
     body: RequestBody,
 ) -> Handled {
-    if verb == Verb::Post {
-        let [op] = parameters::parse(head.uri.query(), ["op"])?;
-        if op.as_deref() != Some(b"token") {
-            return Err(invalid(
-                "op",
-                "POST to an account needs `op=token`, which gives it a new token",
-            ));
-        }
-    } else {
-        parameters::none(head.uri.query())?;
-    }
+    let otherwise = "POST to an account needs `op=token`, which gives it a new token";
+    parameters::op_if_post(verb, head.uri.query(), "token", otherwise)?;
     let token = Token::random();
     let request = match verb {
         Verb::Put => {

@@ -2,7 +2,9 @@
 
 use std::rc::Rc;
 
-use annulus_coordinator::{Answer, LinkName, LinkRequest, LinkSpec, LinkView, Request, SourceCredentials};
+use annulus_coordinator::{
+    Answer, LinkName, LinkRequest, LinkSpec, LinkView, MAX_SOURCE_ADDRESSES, Request, SourceCredentials,
+};
 use annulus_ring::Bucket;
 use http::{StatusCode, Uri, request::Parts};
 use serde::{Deserialize, Serialize};
@@ -17,9 +19,6 @@ use crate::{
     state::{Connection, Service},
     target::{Verb, refuse_dots},
 };
-
-/// Most addresses of a source. A link needs only one that answers.
-const MAX_ADDRESSES: usize = 16;
 
 /// The members of a link that only a GET has. A PUT ignores them.
 const SHOWN_ONLY: [&str; 10] = [
@@ -49,17 +48,8 @@ pub(crate) async fn one<S: Service>(
     head: Parts,
     body: RequestBody,
 ) -> Handled {
-    if verb == Verb::Post {
-        let [op] = parameters::parse(head.uri.query(), ["op"])?;
-        if op.as_deref() != Some(b"promote") {
-            return Err(invalid(
-                "op",
-                "POST to a link needs `op=promote`, which lets clients write to its bucket",
-            ));
-        }
-    } else {
-        parameters::none(head.uri.query())?;
-    }
+    let otherwise = "POST to a link needs `op=promote`, which lets clients write to its bucket";
+    parameters::op_if_post(verb, head.uri.query(), "promote", otherwise)?;
     let request = match verb {
         Verb::Put => {
             accept_json(&head.headers)?;
@@ -120,10 +110,10 @@ fn parse(name: &LinkName, body: &[u8]) -> Result<LinkSpec, Problem> {
             "HTTP clients resolve this name as a part of the path; choose another one",
         ));
     }
-    if !(1..=MAX_ADDRESSES).contains(&given.from.len()) {
+    if !(1..=MAX_SOURCE_ADDRESSES).contains(&given.from.len()) {
         return Err(invalid(
             "from",
-            &format!("it must have 1 to {MAX_ADDRESSES} addresses of nodes of the other cluster"),
+            &format!("it must have 1 to {MAX_SOURCE_ADDRESSES} addresses of nodes of the other cluster"),
         ));
     }
     let token = given.token.map(|token| token.trim().to_owned());

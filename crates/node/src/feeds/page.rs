@@ -59,14 +59,9 @@ impl ChangesWork {
 
 impl Node {
     pub(crate) fn start_changes(&mut self, requester: Requester, mut request: ChangesRequest) {
-        let checked = self.requests.check_admission(&self.core);
-        let position = match checked.and_then(|()| self.core.open_position(&request)) {
-            Ok(position) => position,
-            Err(failure) => {
-                let reply = self.core.changes_reply(requester, &request, Err(failure));
-                return self.requests.reply(&mut self.core, requester, reply);
-            }
-        };
+        if let Err(failure) = self.requests.check_admission(&self.core) {
+            return self.requests.reply(&mut self.core, requester, Err(failure));
+        }
         let now = self.core.now.monotonic;
         let wait_until = now + std::mem::take(&mut request.wait);
         // Many readers follow the same bucket, and are at the same position most of the time. None of them may wait for longer than it wants.
@@ -77,6 +72,13 @@ impl Node {
             return work.also.push((requester, wait_until));
         }
         let begins_at = self.feeds.delayed.remove(&request);
+        let position = match self.core.open_position(&request) {
+            Ok(position) => position,
+            Err(failure) => {
+                let reply = self.core.changes_reply(requester, &request, Err(failure));
+                return self.requests.reply(&mut self.core, requester, reply);
+            }
+        };
         let work = ChangesWork {
             placement: self.core.bucket_config(&request.bucket).placement,
             request,
@@ -290,7 +292,7 @@ impl Core {
         };
         let invalid = |detail: String| Failure::InvalidFeedToken { detail };
         let position = self.open_feed_token(&request.bucket, token)?;
-        if matches!(request.values, Values::Exported { .. }) && self.is_token_ahead_of_log(&request.bucket, token) {
+        if matches!(request.values, Values::Exported { .. }) && self.is_position_ahead_of_log(&position) {
             return Err(Failure::FeedRestored);
         }
         if !request.part.is_within(position.part) {

@@ -50,7 +50,7 @@ struct Cutoff {
     informed: Informed,
 }
 
-/// The origins that know it if one of their versions was deleted in another cluster. All others keep that version, and may send it again at any time.
+/// The origins that are told when another cluster deletes their versions. Any other origin keeps such a version, and may send it again.
 #[derive(Debug)]
 enum Informed {
     /// The bucket is a standby with a single source, which has told it of all its deletes. So that source remembers them if it must.
@@ -181,7 +181,7 @@ impl Core {
         cutoff
     }
 
-    /// A source learns of deletes if it follows the bucket in turn. One that does not may pass on the versions of all others.
+    /// A source learns of deletes only if it follows this bucket too. If one source does not, it may still send deleted versions of any origin.
     fn informed(&self, bucket: &Bucket) -> Informed {
         let links: Vec<_> = self.links.of_bucket(bucket).collect();
         if matches!(links[..], [(_, link)] if link.role == LinkRole::Standby) {

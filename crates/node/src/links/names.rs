@@ -1,16 +1,13 @@
 //! The names by which linked clusters know each other: origins, and the consumers that stand for links.
 
 use annulus_causality::Origin;
-use annulus_coordinator::{Consumer, ConsumerName, Failure, LinkName};
+use annulus_coordinator::{Consumer, ConsumerName, Failure, LINK_CONSUMER_PREFIX, LinkName};
 use annulus_membership::ClusterId;
 use annulus_protocol::LinkProgress;
 use annulus_ring::{Bucket, MAX_NAME_BYTES, Placement};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::core::Core;
-
-/// How the names of all links begin among the consumers of their source.
-const CONSUMER_PREFIX: &str = "link-";
 
 impl Core {
     /// This cluster's bucket as the origin of versions.
@@ -24,7 +21,7 @@ impl Core {
             .consumers
             .iter()
             .filter_map(|record| Some((record.name.as_str(), record.consumer.as_ref()?)));
-        all.filter(move |(name, consumer)| name.starts_with(CONSUMER_PREFIX) && consumer.bucket == *bucket)
+        all.filter(move |(name, consumer)| name.starts_with(LINK_CONSUMER_PREFIX) && consumer.bucket == *bucket)
     }
 
     /// With another placement, the bucket is another origin. It could not tell a follower any more that the keys of the former one were deleted.
@@ -59,7 +56,7 @@ pub(super) fn source_origins(progress: &LinkProgress) -> impl Iterator<Item = Or
 /// How the names of a bucket's links begin among the consumers of their sources.
 pub(super) fn consumer_prefix(cluster: &str, bucket: &Bucket) -> String {
     let bucket = xxh3_64(bucket.as_str().as_bytes()) as u32;
-    format!("{CONSUMER_PREFIX}{cluster:.8}-{bucket:08x}-")
+    format!("{LINK_CONSUMER_PREFIX}{cluster:.8}-{bucket:08x}-")
 }
 
 /// The name of a cluster's link among the consumers of its source.

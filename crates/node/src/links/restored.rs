@@ -1,7 +1,7 @@
 //! Finds out that a whole cluster was restored from a backup, from the tokens that links have of its feeds.
 
 use annulus_causality::Origin;
-use annulus_coordinator::Place;
+use annulus_coordinator::{FeedPosition, Place};
 use annulus_membership::Witnessed;
 use annulus_protocol::LinkProgress;
 use annulus_ring::Bucket;
@@ -10,17 +10,15 @@ use crate::core::Core;
 use crate::links::names::source_origins;
 
 impl Core {
-    /// Whether a reader with this token has seen more of this node's log than its disk has, and no peer has noticed that.
+    /// Whether a reader at this position has seen more of this node's log than its disk has, and no peer has noticed that.
     ///
     /// Then the whole cluster was restored from a backup. Its clocks will soon claim the lost writes, which would delete them wherever they are.
-    pub(crate) fn is_token_ahead_of_log(&self, bucket: &Bucket, token: &str) -> bool {
-        self.open_feed_token(bucket, token).is_ok_and(|position| {
-            let places = [position.sources.get(&self.me), position.covered.get(&self.me)];
-            places.into_iter().flatten().any(|place| self.is_ahead_of_log(*place))
-        })
+    pub(crate) fn is_position_ahead_of_log(&self, position: &FeedPosition) -> bool {
+        let places = [position.sources.get(&self.me), position.covered.get(&self.me)];
+        places.into_iter().flatten().any(|place| self.is_ahead_of_log(*place))
     }
 
-    /// See [`Core::is_token_ahead_of_log`].
+    /// See [`Core::is_position_ahead_of_log`].
     pub(crate) fn is_ahead_of_log(&self, place: Place) -> bool {
         let seen = Witnessed {
             incarnation: place.incarnation,

@@ -41,8 +41,8 @@ pub enum DirectoryError {
     },
     /// It was written by a newer version.
     #[error(
-        "the data directory {path} has format {found}, but this version of annulus reads only format \
-         {LINKED_FORMAT}; use a newer version"
+        "the data directory {path} has format {found}, but this version of annulus reads only formats \
+         {FORMAT_VERSION} and {LINKED_FORMAT}; use a newer version"
     )]
     NewerFormat {
         /// The directory.

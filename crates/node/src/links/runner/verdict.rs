@@ -77,7 +77,8 @@ fn misfit(core: &Core, progress: &LinkProgress, followed: &Followed) -> Option<S
     } else if followed
         .witnessed
         .as_ref()
-        .is_some_and(|token| core.is_token_ahead_of_log(bucket, token))
+        .and_then(|token| core.open_feed_token(bucket, token).ok())
+        .is_some_and(|position| core.is_position_ahead_of_log(&position))
     {
         "this cluster was restored from an old backup: the source has writes that it has lost; nothing is merged, because that would delete \
          keys; replace this cluster by a new one that follows the source"
