@@ -48,6 +48,7 @@ from ._inspect import (
 from ._links import Link
 from ._tracing import Step, Timing, explaining
 from ._values import Entry, Version
+from ._warnings import UsageWarning
 
 __version__ = "0.1.0"
 
@@ -93,6 +94,7 @@ __all__ = [
     "Timing",
     "TokenTooOldError",
     "UnauthenticatedError",
+    "UsageWarning",
     "Version",
     "explaining",
 ]

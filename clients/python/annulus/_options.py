@@ -9,6 +9,8 @@ from datetime import timedelta
 from difflib import get_close_matches
 from typing import Any, Literal, TypedDict
 
+from ._warnings import warn
+
 Quorum = int | Literal["one", "quorum", "all", "local_quorum", "each_quorum"]
 """How many replicas must answer. The last two are only for buckets with `regions`."""
 
@@ -106,10 +108,33 @@ def json_members(options: Mapping[str, Any]) -> dict[str, Any]:
     return members
 
 
-def check_names(operation: str, names: Collection[str], known: Collection[str]) -> None:
-    """Refuses unknown options, so that a typing mistake does not change what a call does."""
-    for name in names:
-        if name not in known:
-            nearest = get_close_matches(name, known, 1)
-            hint = f"Did you mean {nearest[0]!r}?" if nearest else f"It has {', '.join(sorted(known))}."
-            raise TypeError(f"{operation}() has no option {name!r}. {hint}")
+ABOUT_KEYS = ("r", "w", "sloppy", "durability")
+CONDITIONS = ("context", "if_match", "if_none_match")
+
+TOLERATED = {
+    **dict.fromkeys(["get", "read", "put", "delete", "increment", "add", "remove", "set", "unset"], ABOUT_KEYS),
+    **dict.fromkeys(["get_many", "delete_many"], (*ABOUT_KEYS, *CONDITIONS)),
+    "put_many": (*ABOUT_KEYS, *CONDITIONS, "meta", "content_type"),
+    "keys": ("limit", "start"),
+    "declare": ("timeout", "bucket", "declared"),
+}
+"""By method: the options that nodes accept besides those of the method. Released programs may pass them."""
+
+
+def check_names(operation: str, options: Mapping[str, Any], known: Collection[str]) -> None:
+    """Refuses unknown options, so that a typing mistake does not change what a call does.
+
+    Those that the nodes accept only cause a warning. So do those that are `None`, because they are not sent.
+    """
+    for name, value in options.items():
+        if name in known:
+            continue
+        if value is None or name in TOLERATED.get(operation, ()):
+            warn(
+                f"{operation}() has no option {name!r}. The call goes on, but the option may have no effect. "
+                f"The options are {', '.join(sorted(known))}"
+            )
+            continue
+        nearest = get_close_matches(name, known, 1)
+        hint = f"Did you mean {nearest[0]!r}?" if nearest else f"It has {', '.join(sorted(known))}."
+        raise TypeError(f"{operation}() has no option {name!r}. {hint}")

@@ -13,6 +13,7 @@ from typing import Any
 
 from ._errors import SiblingsError
 from ._http import Response
+from ._warnings import warn
 
 Key = str | bytes
 """A key: text, which is stored as UTF-8, or any bytes."""
@@ -36,17 +37,19 @@ def encode(value: Any) -> tuple[bytes, str]:
 
 
 def check_names(value: Any) -> None:
-    """Refuses dictionaries whose keys JSON would change into text, so that `get` returns what `put` has stored."""
+    """Warns if JSON turns the keys of a dictionary into text. Then `get` does not return what `put` was given."""
     inner = [value]
     while inner:
         value = inner.pop()
         if isinstance(value, dict):
             for key in value:
                 if not isinstance(key, str):
-                    raise TypeError(
-                        f"the keys of a dictionary must be str, but {key!r} is {type(key).__name__}. JSON would turn "
-                        "it into text, so nothing was written"
+                    # Without the key itself, so that Python does not repeat the warning for each value.
+                    warn(
+                        f"a dictionary has a key of the type {type(key).__name__}. JSON stores it as text, so get() "
+                        "returns it as str. Convert the keys to str first"
                     )
+                    return
             inner.extend(value.values())
         elif isinstance(value, (list, tuple)):
             inner.extend(value)

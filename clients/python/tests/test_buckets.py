@@ -230,12 +230,6 @@ def test_failed_operations_of_a_batch_are_sent_again() -> None:
     assert [len(lines) for lines in sent] == [2, 1]
 
 
-def test_keys_of_dictionaries_that_json_would_change_are_refused() -> None:
-    for value in ({7: "seven"}, {"a": [{None: 1}]}, [({True: 1},)]):
-        with pytest.raises(TypeError, match="keys of a dictionary must be str"):
-            bucket_of().put("k", value)
-
-
 def test_unknown_options_are_refused_with_the_nearest_name() -> None:
     with pytest.raises(TypeError, match=r"put\(\) has no option 'tll'. Did you mean 'ttl'"):
         bucket_of().put("k", 1, tll=5)  # type: ignore[call-arg]

@@ -15,13 +15,14 @@ import {
   StandbyError,
 } from "./errors.js";
 import { type Explanation, explanationOf } from "./inspect.js";
-import { type Duration, durationText } from "./options.js";
+import { checkNames, type Duration, durationText, refuseConditions } from "./options.js";
 import { type Call, now, wait } from "./queue.js";
 import { compute } from "./updates.js";
 import {
   decodeVersion,
   decodeVersions,
   type Entry,
+  elementBytes,
   encode,
   entryOf,
   type Key,
@@ -35,6 +36,7 @@ import {
   toBytes,
   toText,
 } from "./values.js";
+import { warn } from "./warnings.js";
 
 /** How many replicas must answer. The last two are only for buckets with `regions`. */
 export type Quorum = number | "one" | "quorum" | "all" | "local_quorum" | "each_quorum";
@@ -80,7 +82,8 @@ export interface PutOptions extends DeleteOptions, TtlOptions {
   idempotent?: boolean;
 }
 
-const PUT_OPTIONS = ["context", "ifMatch", "ifAbsent", "contentType", "meta", "idempotent"];
+const GUARDS = ["context", "ifMatch", "ifAbsent"];
+const PUT_OPTIONS = [...GUARDS, "contentType", "meta", "idempotent"];
 
 export interface TouchOptions extends WriteOptions {
   /** The value expires after this time from now, or never with `"never"`. */
@@ -153,7 +156,9 @@ abstract class Keys {
   /** Deletes a key, whether it has a value or not. Returns the context for the next write. */
   async delete(key: Key, options: DeleteOptions = {}): Promise<string> {
     const request = { params: parameters(options), headers: guards(options) };
-    return contextOf(await this.send("DELETE", key, this.cluster.begin(options, "context", "ifMatch"), request));
+    return contextOf(await this.send("DELETE", key, this.cluster.beginTolerant(options, ...GUARDS), request), {
+      isWrite: true,
+    });
   }
 
   /** Compares all copies of a key, whether it has a value or not. Unlike a read, this repairs nothing. */
@@ -177,7 +182,7 @@ abstract class Keys {
     do {
       const params = { ...parameters(options), prefix, start: next };
       const request = { operation: `list ${this.name}`, method: "GET", path: `/v1/kv/${this.name}`, params };
-      const page = JSON.parse(toText((await this.cluster.send(request, this.cluster.begin(options))).body));
+      const page = JSON.parse(toText((await this.cluster.send(request, this.cluster.beginTolerant(options))).body));
       yield page.keys.map(textOrBytes);
       next = page.next;
     } while (next);
@@ -188,6 +193,7 @@ abstract class Keys {
    * each page of 1000 keys.
    */
   async clear(options: WriteOptions = {}): Promise<number> {
+    checkNames(options, []);
     const { w, durability, ...reading } = options;
     let count = 0;
     let deletions: Promise<unknown>[] = [];
@@ -223,7 +229,7 @@ abstract class Keys {
   async #configure(operation: string, method: string, options: CallOptions, body?: Uint8Array): Promise<void> {
     const path = `/v1/buckets/${this.name}`;
     const request: Request = { operation: `${operation} ${this.name}`, method, path, isWrite: true, body };
-    await this.cluster.send(request, this.cluster.begin(options));
+    await this.cluster.send(request, this.cluster.beginTolerant(options));
   }
 
   /** Sends a request about a key. The requests of a session wait for each other: each needs the latest token. */
@@ -257,7 +263,7 @@ abstract class Keys {
     );
     if (session) {
       session.token = answer.headers.get("annulus-session") ?? session.token;
-      session.contexts.set(path, contextOf(answer));
+      session.contexts.set(path, contextOf(answer, { isWrite }));
     }
     return answer;
   }
@@ -269,7 +275,8 @@ abstract class Keys {
     options: ReadOptions & TtlOptions,
     merge: Merge<T> | undefined,
   ): Promise<Map<K, Entry<T>>> {
-    const call = this.cluster.begin(options);
+    if (operation !== "get") refuseConditions(options);
+    const call = this.cluster.beginTolerant(options);
     const common = { op: operation, bucket: this.name, ...parameters(options) };
     const entries = new Map<K, Entry<T>>();
     const errors = new Map<K, AnnulusError>();
@@ -355,7 +362,7 @@ export class Bucket<T> extends Keys {
 
   /** Returns everything about a key: its versions with their metadata, its context and its ETag. */
   read(key: Key, options: ReadOptions = {}): Promise<Entry<T>> {
-    return this.#read(key, options, this.cluster.begin(options));
+    return this.#read(key, options, this.cluster.beginTolerant(options));
   }
 
   async #read(key: Key, { r, sloppy }: ReadOptions, call: Call): Promise<Entry<T>> {
@@ -377,7 +384,9 @@ export class Bucket<T> extends Keys {
     const headers: TextHeaders = { "content-type": options.contentType ?? contentType, ...guards(options) };
     for (const [name, text] of Object.entries(options.meta ?? {})) headers[META + name] = text;
     const request = { params: parameters(options), headers, body, isIdempotent: options.idempotent };
-    return contextOf(await this.send("PUT", key, this.cluster.begin(options, ...PUT_OPTIONS), request));
+    return contextOf(await this.send("PUT", key, this.cluster.beginTolerant(options, ...PUT_OPTIONS), request), {
+      isWrite: true,
+    });
   }
 
   /**
@@ -392,8 +401,9 @@ export class Bucket<T> extends Keys {
    * for example to add an item to a list that has each item once.
    */
   async update(key: Key, change: (value: T | undefined) => T | Promise<T>, options: UpdateOptions = {}): Promise<T> {
+    refuseConditions(options);
     const { idempotent, ...others } = options;
-    const call = this.cluster.begin(others);
+    const call = this.cluster.beginTolerant(others);
     const path = `${this.name}/${pathOf(key)}`;
     return this.cluster.updates.run(this.full(key), path, call, () => this.#replace(key, change, options, call));
   }
@@ -547,19 +557,21 @@ function chunks<K>(lines: Line<K>[]): Line<K>[][] {
 abstract class Mergeable extends Keys {
   /** The JSON document of a key, or `undefined` if the key is unused. */
   protected async document(key: Key, options: ReadOptions): Promise<string | undefined> {
-    const answer = await this.send("GET", key, this.cluster.begin(options), { params: parameters(options) });
+    const answer = await this.send("GET", key, this.cluster.beginTolerant(options), { params: parameters(options) });
     return answer.status === 404 ? undefined : toText(answer.body);
   }
 
   protected async operate(op: string, key: Key, options: WriteOptions, params: object = {}, element: Key = "") {
-    const call = this.cluster.begin(options);
+    refuseConditions(options);
+    const body = elementBytes(element);
+    const call = this.cluster.beginTolerant(options);
     let context: string | undefined;
     if (op === "remove" || op === "unset") {
       // A removal affects only what was seen. The coordinator may be behind, so a quorum is asked first.
       context = contextOf(await this.send("GET", key, call, {}));
     }
     const all = { op, ...params, ...parameters(options) };
-    return this.send("POST", key, call, { params: all, headers: guards({ context }), body: toBytes(element) });
+    return this.send("POST", key, call, { params: all, headers: guards({ context }), body });
   }
 }
 
@@ -673,10 +685,18 @@ function guards({ context, ifMatch, ifAbsent }: PutOptions): TextHeaders {
   return { "annulus-context": context, "if-match": ifMatch, "if-none-match": ifAbsent ? "*" : undefined };
 }
 
-function contextOf(answer: Answer): string {
+function contextOf(answer: Answer, { isWrite = false } = {}): string {
   const context = answer.headers.get("annulus-context");
   if (context) return context;
-  throw new AnnulusError("the answer has no Annulus-Context, so it is not from a node, or a proxy has removed headers");
+  // A web server may answer any request with a page. That must not count as a value, or as a confirmed write.
+  const isPage = answer.headers.get("content-type")?.startsWith("text/html");
+  if (isPage || (isWrite && answer.status !== 204)) {
+    throw new AnnulusError(
+      "the answer has no Annulus-Context, so it is not from a node, or a proxy has removed headers",
+    );
+  }
+  warn("an answer has no Annulus-Context, so its context is empty. Does a proxy remove headers?");
+  return "";
 }
 
 /** `fetch` takes headers as binary strings, and nodes expect UTF-8. */

@@ -9,7 +9,7 @@ import { AnnulusError } from "./errors.js";
 import { type Overview, overviewOf } from "./inspect.js";
 import { Links } from "./links.js";
 import type { Node, Region } from "./nodes.js";
-import { checkNames, type Duration } from "./options.js";
+import { type Duration, warnOfNames } from "./options.js";
 import type { Trace } from "./tracing.js";
 import { type Key, type Merge, textOrBytes, toText } from "./values.js";
 
@@ -84,7 +84,7 @@ abstract class Buckets {
 
   /** A bucket of values of type `T`. `merge(a, b)` makes one value of two that were written concurrently. */
   bucket<T = unknown>(name: string, options: { merge?: Merge<T> } = {}): Bucket<T> {
-    checkNames(options, ["merge"], []);
+    warnOfNames(options, ["merge"], []);
     const { merge } = options;
     return new Bucket<T>(name, this.cluster, this.state, merge);
   }
@@ -113,7 +113,7 @@ export class Client extends Buckets {
   readonly links: Links;
 
   constructor(urls: string | readonly string[], options: ClientOptions = {}) {
-    checkNames(
+    warnOfNames(
       options,
       ["timeout", "discover", "connections", "fetch", "log", "trace"],
       ["token", "tokenFile", "ca", "cert", "key"],
@@ -193,7 +193,7 @@ export class Client extends Buckets {
 
   async #read(what: string, path: string, options: CallOptions) {
     const request = { operation: `list ${what}`, method: "GET", path };
-    return JSON.parse(toText((await this.cluster.send(request, this.cluster.begin(options))).body));
+    return JSON.parse(toText((await this.cluster.send(request, this.cluster.beginTolerant(options))).body));
   }
 }
 

@@ -4,7 +4,7 @@ import { responds } from "./connect.js";
 import { type Credentials, isPrivate } from "./credentials.js";
 import { type Failure, failed, type Outcome, outcomeOf, type Problem } from "./errors.js";
 import { Nodes, type Target } from "./nodes.js";
-import { checkNames, type Duration, milliseconds } from "./options.js";
+import { checkNames, type Duration, milliseconds, warnOfNames } from "./options.js";
 import { type Call, LONGEST_TIMER, now, Queue, wait } from "./queue.js";
 import { failedHandshake } from "./tls.js";
 import { requestIdOf, stepsOf, type Timing, type Trace, traceHeaders } from "./tracing.js";
@@ -142,6 +142,16 @@ export class Cluster {
   /** `names` are the options of this call besides the common ones. */
   begin(options: CallOptions, ...names: string[]): Call {
     checkNames(options, names);
+    return this.#begin(options);
+  }
+
+  /** As `begin`, for the calls that a released version accepted with any options. Unknown ones cause a warning. */
+  beginTolerant(options: CallOptions, ...names: string[]): Call {
+    warnOfNames(options, names);
+    return this.#begin(options);
+  }
+
+  #begin(options: CallOptions): Call {
     const { timeout, signal, explain } = options;
     if (explain !== undefined && typeof explain !== "function") {
       throw new TypeError('the option "explain" must be a function, such as console.log. It gets the steps');

@@ -1,5 +1,7 @@
 /** Durations, and the names of options. */
 
+import { warn } from "./warnings.js";
+
 /** Milliseconds, or text such as `"90s"`, `"1h"` or `"1h 30m"`. */
 export type Duration = number | string;
 
@@ -30,13 +32,33 @@ const OTHER_NAMES_OF_CA = ["verify", "authority"];
 
 /** Refuses options that do not exist, so that a typing mistake does not change what a call does. */
 export function checkNames(options: object, own: readonly string[], common: readonly string[] = COMMON): void {
-  const known = [...own, ...common];
-  for (const name of Object.keys(options)) {
-    if (known.includes(name)) continue;
-    const meant = known.includes("ca") && OTHER_NAMES_OF_CA.includes(name) ? "ca" : name;
-    const [nearest] = known.sort((a, b) => distance(meant, a) - distance(meant, b));
-    throw new TypeError(`there is no option "${name}" here. Did you mean "${nearest}"?`);
-  }
+  const [complaint] = complaints(options, [...own, ...common]);
+  if (complaint) throw new TypeError(complaint);
+}
+
+/** As `checkNames`, for calls that released programs make with any options. */
+export function warnOfNames(options: object, own: readonly string[], common: readonly string[] = COMMON): void {
+  // A client that ignored these would trust other authorities than the given one.
+  if (common.includes("ca") && OTHER_NAMES_OF_CA.some((name) => name in options)) checkNames(options, own, common);
+  for (const complaint of complaints(options, [...own, ...common])) warn(`${complaint} The option is ignored`);
+}
+
+function complaints(options: object, known: string[]): string[] {
+  return Object.keys(options)
+    .filter((name) => !known.includes(name))
+    .map((name) => {
+      const meant = known.includes("ca") && OTHER_NAMES_OF_CA.includes(name) ? "ca" : name;
+      const [nearest] = known.sort((a, b) => distance(meant, a) - distance(meant, b));
+      return `there is no option "${name}" here. Did you mean "${nearest}"?`;
+    });
+}
+
+/** For writes that cannot have a condition. If they ignored it, they would replace what it should protect. */
+export function refuseConditions(options: object): void {
+  const { ifMatch, ifAbsent } = options as { ifMatch?: string; ifAbsent?: boolean };
+  if (ifMatch === undefined && !ifAbsent) return;
+  const name = ifAbsent ? "ifAbsent" : "ifMatch";
+  throw new TypeError(`there is no option "${name}" here, so nothing was written. For a condition, use put or delete`);
 }
 
 /** How many letters must be added, removed or replaced to make one word of the other. */

@@ -2,7 +2,8 @@
 
 import type { Answer } from "./cluster.js";
 import { SiblingsError } from "./errors.js";
-import { fromJson, isUnicode, shorten, toJson } from "./json.js";
+import { fromJson, isUnicode, toJson } from "./json.js";
+import { warn } from "./warnings.js";
 
 /** A key: text, which is stored as UTF-8, or any bytes. */
 export type Key = string | Uint8Array;
@@ -121,8 +122,16 @@ export function toBytes(text: Key): Uint8Array {
     if (ArrayBuffer.isView(text)) return text;
     throw new TypeError(`${text} is neither a string nor a Uint8Array. Nothing was written`);
   }
-  if (isUnicode(text)) return new TextEncoder().encode(text);
-  throw new TypeError(`${shorten(text)} is not valid Unicode: it has half of a character. Nothing was written`);
+  if (!isUnicode(text)) warn("a key or a text is not valid Unicode: it has half of a character, which becomes U+FFFD");
+  return new TextEncoder().encode(text);
+}
+
+/** An element of a set, or the value of a field. Programs without type checks may pass more than a `Key`. */
+export function elementBytes(element: unknown): Uint8Array {
+  const isBuffer = element instanceof ArrayBuffer;
+  if (!isBuffer && !["number", "bigint", "boolean"].includes(typeof element)) return toBytes(element as Key);
+  warn("sets and maps store text, so get() returns an element as a string. Pass a string or a Uint8Array");
+  return isBuffer ? new Uint8Array(element) : toBytes(String(element));
 }
 
 /** Throws a `TypeError` if the bytes are not UTF-8. */

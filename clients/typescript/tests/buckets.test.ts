@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { BatchError, Client, ConditionFailedError, type Merge, OutcomeUnknownError, SiblingsError } from "annulus";
-import { broken, clientOf, failure, type Handler } from "./fake.js";
+import { broken, Clock, clientOf, failure, type Handler, warningsOf } from "./fake.js";
 
 const bucketOf = (...handlers: Handler[]) => clientOf(...handlers).bucket<unknown>("b");
 const numbersOf = (...handlers: Handler[]) => clientOf(...handlers).bucket<number>("b");
@@ -128,7 +128,8 @@ test("a failed request does not stop its session", async () => {
   assert.deepEqual([first.status, second.status], ["rejected", "fulfilled"]);
 });
 
-test("options are sent as parameters", async () => {
+test("options are sent as parameters", async (t) => {
+  new Clock(t);
   const seen: Request[] = [];
   await bucketOf(accepting(seen)).put("k", 1, { w: "all", sloppy: false, ttl: "90s", timeout: 4000 });
   const params = new URL(seen[0]?.url ?? "").searchParams;
@@ -213,17 +214,69 @@ test("update sends the time when the value expires", async () => {
   assert.deepEqual(lifetimes, ["never", null], "nodes of version 0.1.0 do not know `never`");
 });
 
-test("unknown options are refused with the nearest name", async () => {
-  const typo = <T>(options: T) => options as object;
-  await assert.rejects(bucketOf().put("k", 1, typo({ tll: "1h" })), /no option "tll" here\. Did you mean "ttl"\?/);
-  await assert.rejects(bucketOf().get("k", typo({ time_out: 1 })), /"timeout"/);
-  await assert.rejects(bucketOf().putMany([["k", 1]], typo({ ifAbsent: true })), /no option "ifAbsent"/);
-  assert.throws(() => clientOf().bucket("b", typo({ mrege: 1 })), /"merge"/);
-  assert.throws(() => new Client("a", typo({ timout: 1 })), /"timeout"/);
-  assert.throws(() => bucketOf().changes(typo({ snice: "now" })), /"since"/);
+const typo = <T>(options: T) => options as object;
+
+test("unknown options cause a warning with the nearest name", async (t) => {
+  const warnings = warningsOf(t);
+  await bucketOf(accepting()).put("k", 1, typo({ tll: "1h" }));
+  assert.equal(await bucketOf(stored(1)).get("k", typo({ time_out: 1 })), 1);
+  clientOf().bucket("b", typo({ mrege: 1 }));
+  new Client("a", typo({ timout: 1 }));
+  const names = warnings.map((warning) => warning.match(/no option "(\w+)" here\. Did you mean "(\w+)"\?/)?.slice(1));
+  assert.deepEqual(names.flat(), ["tll", "ttl", "time_out", "timeout", "mrege", "merge", "timout", "timeout"]);
 });
 
-test("durations are milliseconds or text", async () => {
+test("calls that never ignored unknown options refuse them", async () => {
+  assert.throws(() => bucketOf().changes(typo({ snice: "now" })), /"since"/);
+  await assert.rejects(bucketOf().touch("k", { ttl: "1h", ...typo({ ifmatch: "e" }) }), /"ifMatch"/);
+  await assert.rejects(bucketOf().clear(typo({ prefix: "a" })), /no option "prefix"/);
+  await assert.rejects(clientOf().accounts.put("shop", {}, typo({ ifabsent: true })), /"ifAbsent"/);
+});
+
+test("a write never ignores a condition", async () => {
+  await assert.rejects(bucketOf().putMany([["k", 1]], typo({ ifAbsent: true })), /no option "ifAbsent"/);
+  await assert.rejects(bucketOf().deleteMany(["k"], typo({ ifMatch: "e" })), /no option "ifMatch"/);
+  await assert.rejects(
+    bucketOf().update("k", () => 1, typo({ ifMatch: "e" })),
+    /no option "ifMatch"/,
+  );
+  await assert.rejects(
+    clientOf()
+      .counters("b")
+      .increment("k", 1, typo({ ifAbsent: true })),
+    /no option "ifAbsent"/,
+  );
+});
+
+test("a number in a map becomes text, with a warning", async (t) => {
+  const warnings = warningsOf(t);
+  const seen: Request[] = [];
+  await clientOf(accepting(seen))
+    .maps("b")
+    .set("k", "age", 7 as never);
+  assert.equal(await seen[0]?.text(), "7");
+  assert.match(String(warnings), /sets and maps store text/);
+  await assert.rejects(
+    clientOf()
+      .maps("b")
+      .set("k", "age", {} as never),
+    /neither a string/,
+  );
+});
+
+test("an answer without a context causes a warning, unless it is not from a node", async (t) => {
+  const warnings = warningsOf(t);
+  assert.equal(await bucketOf(() => new Response(null, { status: 204 })).put("k", 1), "");
+  assert.equal(await bucketOf(() => Response.json(1)).get("k"), 1);
+  assert.match(String(warnings), /no Annulus-Context/);
+  const page = () => new Response("<h1>Welcome</h1>", { headers: { "content-type": "text/html" } });
+  await assert.rejects(bucketOf(page).get("k"), /not from a node/);
+  await assert.rejects(bucketOf(() => Response.json({})).put("k", 1), /not from a node/);
+  await assert.rejects(bucketOf(() => Response.json({})).delete("k"), /not from a node/);
+});
+
+test("durations are milliseconds or text", async (t) => {
+  new Clock(t);
   const seen: Request[] = [];
   await bucketOf(accepting(seen)).put("k", 1, { timeout: "1m 20s" });
   assert.equal(new URL(seen[0]?.url ?? "").searchParams.get("timeout"), "18000ms");

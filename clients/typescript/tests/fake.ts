@@ -31,6 +31,13 @@ export function failure(status: number, members: object = {}, headers: Record<st
   return () => Response.json({ title: "a title", ...members }, { status, headers });
 }
 
+/** Collects what the library warns of, until the end of the test. */
+export function warningsOf({ mock }: TestContext): string[] {
+  const warnings: string[] = [];
+  mock.method(console, "warn", (message: string) => warnings.push(message));
+  return warnings;
+}
+
 /** A clock for one test. Time passes only in pauses, and while a node hangs. */
 export class Clock {
   time = 0;

@@ -1,9 +1,9 @@
-/** What becomes of values: they return as they were stored, or are refused. */
+/** What becomes of values: they return as they were stored, cause a warning, or are refused. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { runInNewContext } from "node:vm";
-import { clientOf, type Handler } from "./fake.js";
+import { clientOf, type Handler, warningsOf } from "./fake.js";
 
 /** A bucket on a node that keeps one value, and the bytes that it got. */
 function storage(content = "") {
@@ -48,7 +48,7 @@ test("bytes are stored as a Uint8Array, which is what get returns", async () => 
     await bucket.put("k", value);
     assert.deepEqual(await bucket.get("k"), bytes);
   }
-  for (const value of [bytes.buffer, new DataView(bytes.buffer), new Uint16Array(bytes.buffer)]) {
+  for (const value of [bytes.buffer, new DataView(bytes.buffer)]) {
     const { bucket, stored } = storage();
     await assert.rejects(bucket.put("k", value), /Store a Uint8Array/);
     assert.equal(stored.writes, 0);
@@ -60,21 +60,14 @@ circular.self = circular;
 const refused: [value: unknown, message: RegExp][] = [
   [undefined, /undefined.*use delete\(\)/],
   [Promise.resolve({ milk: 1 }), /a promise, so nothing was written\. Is an "await" missing/],
-  [{ items: [1, { photo: Uint8Array.of(1) }] }, /bytes \(Uint8Array\) \(at items\[1\]\.photo\)/],
-  [{ "a b": new ArrayBuffer(1) }, /at \["a b"\]/],
-  [{ error: new TypeError("x") }, /a TypeError \(at error\)/],
   [new Map([[1, 2]]), /a Map/],
   [{ tags: new Set(["a"]) }, /a Set \(at tags\)/],
   [[Number.NaN], /NaN \(at \[0\]\)/],
-  [[1, undefined], /undefined \(at \[1\]\)/],
-  [{ f: () => 1 }, /a function \(at f\)/],
-  [{ pattern: /x/ }, /a RegExp \(at pattern\)/],
-  [{ form: new URLSearchParams("a=1") }, /a URLSearchParams/],
-  [{ at: new Date(Number.NaN) }, /an invalid date \(at at\)/],
+  [() => 1, /a function/],
+  [new TypeError("x"), /a TypeError/],
+  [/x/, /a RegExp/],
+  [new Date(Number.NaN), /an invalid date/],
   [circular, /contains itself \(at self\)/],
-  ["👍"[0], /not valid Unicode/],
-  [{ text: "👍"[0] }, /not valid Unicode \(at text\)/],
-  [{ ["👍"[1] as string]: 1 }, /not valid Unicode/],
 ];
 for (const [value, message] of refused) {
   test(`a value is refused with the reason: ${message.source}`, async () => {
@@ -82,6 +75,32 @@ for (const [value, message] of refused) {
     await assert.rejects(bucket.put("k", value), (error) => error instanceof TypeError && message.test(error.message));
     await assert.rejects(bucket.putMany([["k", value]]), message);
     assert.equal(stored.writes, 0);
+  });
+}
+
+const changed: [value: unknown, message: RegExp][] = [
+  [{ items: [1, { photo: Uint8Array.of(1) }] }, /bytes \(Uint8Array\) \(at items\[…\]\.photo\)/],
+  [{ "a b": new ArrayBuffer(1) }, /at \["a b"\]/],
+  [Uint16Array.of(1, 2), /Store a Uint8Array/],
+  [{ cart: Promise.resolve(1) }, /a promise \(at cart\).*Is an "await" missing/],
+  [{ error: new TypeError("x") }, /a TypeError \(at error\)/],
+  [Object.assign(new RangeError("x"), { code: 5 }), /a RangeError/],
+  [[1, undefined, undefined], /undefined \(at \[…\]\)/],
+  [{ f: () => 1, a: 1 }, /a function \(at f\)/],
+  [[Symbol.iterator], /a symbol/],
+  [{ pattern: /x/ }, /a RegExp \(at pattern\)/],
+  [{ form: new URLSearchParams("a=1") }, /a URLSearchParams/],
+  [{ at: new Date(Number.NaN) }, /an invalid date \(at at\)/],
+];
+for (const [value, message] of changed) {
+  test(`a value is stored as by JSON.stringify, with one warning: ${message.source}`, async (t) => {
+    const { bucket, stored } = storage();
+    const warnings = warningsOf(t);
+    await bucket.put("k", value);
+    await bucket.put("k", value);
+    assert.equal(String(stored.body), JSON.stringify(value));
+    assert.equal(warnings.length, 1);
+    assert.match(String(warnings), message);
   });
 }
 
@@ -123,11 +142,19 @@ test("large integers of others stay exact, also in what update writes", async ()
   assert.equal(String(stored.body), json);
 });
 
-test("keys that are not valid Unicode are refused", async () => {
-  const { bucket, stored } = storage();
+test("half of a character stays in JSON, and is replaced elsewhere", async (t) => {
+  const { bucket } = storage();
+  const warnings = warningsOf(t);
   const half = "👍"[0] as string;
-  await assert.rejects(bucket.put(half, 1), /"\\ud83d" is not valid Unicode/);
-  await assert.rejects(bucket.putMany([[half, 1]]), /not valid Unicode/);
+  await bucket.put("k", { [half]: half });
+  assert.deepEqual([await bucket.get("k"), warnings.length], [{ [half]: half }, 0]);
+  await bucket.put(half, half);
+  assert.equal(await bucket.get(half), "\ufffd");
+  assert.match(String(warnings), /not valid Unicode/);
+});
+
+test("keys that are neither text nor bytes are refused", async () => {
+  const { bucket, stored } = storage();
   await assert.rejects(bucket.put(5 as never, 1), /5 is neither a string/);
   assert.equal(stored.writes, 0);
 });
