@@ -39,6 +39,7 @@ from ._http import Response
 from ._inspect import Explanation, Overview, explanation_of, overview_of
 from ._methods import method
 from ._options import Duration, PutOptions, ReadOptions, Settings, UpdateOptions, WriteOptions, json_members
+from ._progress import Progress
 from ._tracing import Trace
 from ._values import META, Entry, Key, Merge, Version, encode, time_text
 
@@ -55,6 +56,15 @@ class Session:
     token: str = field(repr=False)
     contexts: dict[str, str] = field(default_factory=dict, repr=False)
     """The latest context of each key, by path."""
+
+
+@dataclass(frozen=True)
+class BatchReply:
+    """The answer to one request of a batch."""
+
+    results: list[dict[str, Any]]
+    """One for each line of the request."""
+    request_id: str | None
 
 
 class BaseClient:
@@ -274,7 +284,7 @@ class BaseBucket:
         self, operation: str, members: Mapping[K, Mapping[str, str]], options: Mapping[str, Any]
     ) -> Plan[dict[K, Entry]]:
         """Performs an operation on each key. Returns what a `get` has found."""
-        end = self._cluster.end(options.get("timeout"))
+        timeout = self._cluster.timeout(options.get("timeout"))
         common = {"op": operation, "bucket": self.name, **json_members(options)}
         lines = {
             key: json.dumps({**common, "key_base64": base64(as_bytes(key)), **its}).encode() + b"\n"
@@ -282,22 +292,30 @@ class BaseBucket:
         }
         entries: dict[K, Entry] = {}
         errors: dict[K, AnnulusError] = {}
+        progress = Progress(timeout, self._cluster.now)
         while lines:
             again = {}
             groups = list(chunks(lines))
-            plans = [self._send_batch(operation, [lines[key] for key in keys], end) for keys in groups]
+            plans = [self._send_batch(operation, [lines[key] for key in keys], timeout, progress) for keys in groups]
             replies = (yield Together(plans)) if len(plans) > 1 else [(yield from plans[0])]
             for keys, reply in zip(groups, replies, strict=True):
+                if reply is None:
+                    problem = {"title": "it was not sent, because the requests before it have failed"}
+                    outcome: Outcome | None = None if operation == "get" else "none"
+                    unsent = error_for(f"{operation} {len(keys)} keys of {self.name}", problem, None, outcome)
+                    errors |= {key: unsent for key in keys if key not in errors}
+                    continue
                 if isinstance(reply, AnnulusError):
                     errors |= dict.fromkeys(keys, reply)
                     continue
-                for key, result in zip(keys, map(json.loads, reply.content.splitlines()), strict=True):
+                for key, result in zip(keys, reply.results, strict=True):
                     status = result["status"]
                     if "context" in result:
                         found = [result] if status == 200 else result.get("siblings", [])
                         versions = [Version.from_json(version) for version in found]
                         entries[key] = Entry(self._full(key), versions, result["context"], None, self._merge)
                         errors.pop(key, None)
+                        progress.advance()  # It takes long to go through millions of results.
                         continue
                     outcome = None if operation == "get" else outcome_of(result["problem"], status)
                     name = f"{operation} {self._full(key)}"
@@ -305,7 +323,7 @@ class BaseBucket:
                     if status in TRANSIENT and outcome != "unknown":
                         again[key] = lines[key]
             lines = again
-            if lines and self._cluster.now() + BATCH_PAUSE < end:
+            if lines and progress.may_repeat(BATCH_PAUSE):
                 yield Pause(BATCH_PAUSE)
             else:
                 break
@@ -313,13 +331,29 @@ class BaseBucket:
             raise BatchError(operation, self.name, len(members), errors)
         return entries
 
-    def _send_batch(self, operation: str, lines: list[bytes], end: float) -> Plan[Response | AnnulusError]:
+    def _send_batch(
+        self, operation: str, lines: list[bytes], timeout: float, progress: Progress
+    ) -> Plan[BatchReply | AnnulusError | None]:
+        """Sends one request of a batch. Its time begins now. Returns `None` if the call has given up before."""
+        if not progress.may_send():
+            return None
         name = f"{operation} {len(lines)} keys of {self.name}"
-        request = Request(name, "POST", "/v1/batch", operation != "get", content=b"".join(lines))
+        is_write = operation != "get"
+        # A write without an answer is not sent again, so it needs to leave no time for other nodes.
+        share = 1.0 if is_write else ATTEMPT_SHARE
+        request = Request(name, "POST", "/v1/batch", is_write, content=b"".join(lines), attempt_share=share)
         try:
-            return (yield from self._cluster.send(request, end))
+            response = yield from self._cluster.send(request, self._cluster.end(timeout))
         except AnnulusError as error:
+            if error.status and error.status not in TRANSIENT:
+                progress.advance()
+            elif error.outcome != "unknown":
+                progress.end()
             return error
+        results = [json.loads(line) for line in response.content.splitlines()]
+        if any(result["status"] not in TRANSIENT for result in results):
+            progress.advance()
+        return BatchReply(results, response.request_id)
 
     def _convert(self, value: Any) -> Any:
         """Makes what `get` returns out of the JSON value of a key."""
@@ -496,7 +530,7 @@ class Values(BaseBucket):
 
     @method
     def get_many(self, keys: Iterable[K], **options: Unpack[ReadOptions]) -> Plan[dict[K, Any]]:
-        """Returns the values of those keys that have one. Not part of a session."""
+        """Returns the values of those keys that have one. Not part of a session. `timeout` limits each request."""
         entries = yield from self._batch("get", {key: {} for key in keys}, options)
         values: dict[K, Any] = {}
         errors: dict[K, AnnulusError] = {}
@@ -515,6 +549,8 @@ class Values(BaseBucket):
         """Stores many values in few requests, and replaces what is there. Not part of a session.
 
         This is not a transaction. If some keys fail, `BatchError` says which ones, and the others are stored.
+
+        `timeout` limits each request, not the whole call. If the cluster stops answering, the rest is not sent.
         """
         encoded = {key: encode(value) for key, value in values.items()}
         members = {key: {"value": base64(content), "content_type": kind} for key, (content, kind) in encoded.items()}

@@ -88,6 +88,9 @@ class Together:
 MAX_TOGETHER = 8
 """Plans that are carried out at the same time. More would keep other calls from their turn."""
 
+ATTEMPT_SHARE = 0.25
+"""An attempt may take this part of a call's time. So a node that hangs leaves time for the others."""
+
 Reply = Response | TransportError
 Plan = Generator[Turn | UpdateTurn | Attempt | Pause | Together, Any, T]
 
@@ -108,13 +111,12 @@ class Request:
     """Whether a write may be sent again although it may have taken effect."""
     wait: float | None = None
     """How many seconds the node may wait for something to happen."""
+    attempt_share: float = ATTEMPT_SHARE
+    """The part of the request's time that one attempt may take."""
 
 
 TRANSIENT = {429, 502, 503, 504}
 """After these, another node may answer otherwise, or the same one a little later."""
-
-ATTEMPT_SHARE = 0.25
-"""An attempt may take this part of a call's time. So a node that hangs leaves time for the others."""
 
 FIRST_CONNECT = 0.3
 """Seconds to connect to a node. After all nodes have failed, four times as many, for those that are far away."""
@@ -222,9 +224,13 @@ class Cluster:
         self.lacks_expires_until = 0.0
         """Until when not to send the parameter `expires`, because a node of the first version has refused it."""
 
+    def timeout(self, given: Duration | None = None) -> float:
+        """The timeout of a call, in seconds."""
+        return self._timeout if given is None else seconds(given)
+
     def end(self, timeout: Duration | None = None) -> float:
         """When a call that begins now must have ended."""
-        return self.now() + (self._timeout if timeout is None else seconds(timeout))
+        return self.now() + self.timeout(timeout)
 
     def send(self, request: Request, end: float) -> Plan[Response]:
         """Sends a request until it succeeds. That a key has no value is a success, too."""
@@ -232,7 +238,7 @@ class Cluster:
             request = replace(request, headers={**request.headers, **trace_headers(self._trace)})
         if is_explained := is_explaining():
             request = replace(request, params={**request.params, "explain": "true"})
-        attempt_limit = request.wait + WAIT_MARGIN if request.wait else (end - self.now()) * ATTEMPT_SHARE
+        attempt_limit = request.wait + WAIT_MARGIN if request.wait else (end - self.now()) * request.attempt_share
         outcome: Outcome | None = "none" if request.is_write else None
         problem: Mapping[str, Any] = {"title": "no time was left to send the request"}
         status: int | None = None

@@ -19,9 +19,9 @@ Duration = float | str | timedelta
 
 
 class ReadOptions(TypedDict, total=False):
-    """`timeout` is for the whole call. `siblings="latest"` returns only the newest value of a key.
+    """`timeout` is for the whole call, or for each request of a call about many keys.
 
-    The others are explained in `docs/http-api.md`.
+    `siblings="latest"` returns only the newest value of a key. The others are explained in `docs/http-api.md`.
     """
 
     timeout: Duration

@@ -16,6 +16,7 @@ import {
 } from "./errors.js";
 import { type Explanation, explanationOf } from "./inspect.js";
 import { checkNames, type Duration, durationText, refuseConditions } from "./options.js";
+import { Progress } from "./progress.js";
 import { type Call, now, wait } from "./queue.js";
 import { compute } from "./updates.js";
 import {
@@ -283,10 +284,18 @@ abstract class Keys {
     let lines = Array.from(members, ([key, its]): Line<K> => {
       return [key, `${JSON.stringify({ ...common, key_base64: btoa(toBinary(key)), ...its })}\n`];
     });
+    const progress = new Progress(call);
     for (;;) {
       const again: Line<K>[] = [];
       for (const chunk of chunks(lines)) {
-        const results = await this.#exchange(operation, chunk, call);
+        const results = await this.#exchange(operation, chunk, progress);
+        if (!results) {
+          const problem = { title: "it was not sent, because the requests before it have failed" };
+          const name = `${operation} ${chunk.length} keys of ${this.name}`;
+          const unsent = failed(name, { problem }, operation === "get" ? undefined : "none");
+          for (const [key] of chunk) if (!errors.has(key)) errors.set(key, unsent);
+          continue;
+        }
         for (const [index, line] of chunk.entries()) {
           const [key] = line;
           const result = results[index] as BatchResult | AnnulusError;
@@ -304,7 +313,7 @@ abstract class Keys {
           if (TRANSIENT.includes(error.status ?? 0) && error.outcome !== "unknown") again.push(line);
         }
       }
-      if (again.length === 0 || now() + BATCH_PAUSE >= call.end) break;
+      if (again.length === 0 || !progress.mayRepeat(BATCH_PAUSE)) break;
       lines = again;
       await wait(BATCH_PAUSE, call.signal);
     }
@@ -312,22 +321,37 @@ abstract class Keys {
     return entries;
   }
 
-  /** Sends one batch, and returns the result of each line. If the whole batch failed, each result is that error. */
-  async #exchange(operation: string, chunk: Line<Key>[], call: Call): Promise<(BatchResult | AnnulusError)[]> {
+  /**
+   * Sends one batch, and returns the result of each line. If the whole batch failed, each result is that error. Returns
+   * `undefined` if the call has given up before.
+   */
+  async #exchange(
+    operation: string,
+    chunk: Line<Key>[],
+    progress: Progress,
+  ): Promise<(BatchResult | AnnulusError)[] | undefined> {
+    const call = progress.next();
+    if (!call) return undefined;
     const request: Request = {
       operation: `${operation} ${chunk.length} keys of ${this.name}`,
       method: "POST",
       path: "/v1/batch",
       isWrite: operation !== "get",
+      // A write without an answer is not sent again, so it needs to leave no time for other nodes.
+      attemptShare: operation === "get" ? ATTEMPT_SHARE : 1,
       body: toBytes(chunk.map(([, line]) => line).join("")),
     };
     try {
       const { body, requestId } = await this.cluster.send(request, call);
       const lines = toText(body).trim().split("\n");
-      return lines.map((line) => ({ ...JSON.parse(line), requestId }));
+      const results: BatchResult[] = lines.map((line) => ({ ...JSON.parse(line), requestId }));
+      if (results.some(({ status }) => !TRANSIENT.includes(status))) progress.advance();
+      return results;
     } catch (error) {
-      if (error instanceof AnnulusError) return chunk.map(() => error);
-      throw error;
+      if (!(error instanceof AnnulusError)) throw error;
+      if (error.status && !TRANSIENT.includes(error.status)) progress.advance();
+      else if (error.outcome !== "unknown") progress.end();
+      return chunk.map(() => error);
     }
   }
 
@@ -483,7 +507,7 @@ export class Bucket<T> extends Keys {
     return this.follow(options, (value) => value as T, this.#merge);
   }
 
-  /** Returns the values of those keys that have one. Not part of a session. */
+  /** Returns the values of those keys that have one. Not part of a session. `timeout` limits each request. */
   async getMany<K extends Key>(keys: Iterable<K>, options: ReadOptions = {}): Promise<Map<K, T>> {
     const entries = await this.batch("get", new Map(Array.from(keys, (key) => [key, {}])), options, this.#merge);
     const values = new Map<K, T>();
@@ -505,6 +529,8 @@ export class Bucket<T> extends Keys {
    * `Object.entries(…)`. Not part of a session.
    *
    * This is not a transaction. If some keys fail, `BatchError` says which ones, and the others are stored.
+   *
+   * `timeout` limits each request, not the whole call. If the cluster stops answering, the rest is not sent.
    */
   async putMany(values: Iterable<readonly [Key, T]>, options: TtlOptions = {}): Promise<void> {
     const members = new Map<Key, object>();

@@ -23,6 +23,8 @@ export interface Request {
   target?: Target;
   /** For a request that waits for changes: how many milliseconds the node may wait. It does not take the place of others. */
   patience?: number;
+  /** The part of the request's time that one attempt may take. The default is `ATTEMPT_SHARE`. */
+  attemptShare?: number;
   /** Those that are `undefined` are left out. */
   params?: Record<string, Key | number | bigint | boolean | undefined>;
   headers?: Headers;
@@ -38,7 +40,10 @@ export interface Answer {
 
 /** How long a call may take, and who follows it. */
 export interface CallOptions {
-  /** The time for the whole call, including retries: milliseconds, or text such as `"5s"`. */
+  /**
+   * The time for the whole call, including retries: milliseconds, or text such as `"5s"`. In a call about many keys, it is
+   * the time for each request.
+   */
   timeout?: Duration;
   /** Aborts the call, which then throws the signal's reason. An aborted write may still take effect. */
   signal?: AbortSignal;
@@ -152,14 +157,15 @@ export class Cluster {
   }
 
   #begin(options: CallOptions): Call {
-    const { timeout, signal, explain } = options;
+    const { signal, explain } = options;
     if (explain !== undefined && typeof explain !== "function") {
       throw new TypeError('the option "explain" must be a function, such as console.log. It gets the steps');
     }
-    const end = now() + (timeout === undefined ? this.#timeout : milliseconds(timeout));
+    const timeout = options.timeout === undefined ? this.#timeout : milliseconds(options.timeout);
+    const end = now() + timeout;
     // In browsers, the caller's trace is only known until the first `await`.
     const { trace } = this.settings;
-    return { end, signal, explain, trace: trace && this.#guard("trace", () => traceHeaders(trace)) };
+    return { end, timeout, signal, explain, trace: trace && this.#guard("trace", () => traceHeaders(trace)) };
   }
 
   /** Calls the function in an option. A mistake there must not fail a request, or hide that a write has succeeded. */
@@ -174,7 +180,7 @@ export class Cluster {
 
   /** Sends a request until it succeeds. That a key has no value is a success, too. */
   async send(request: Request, call: Call): Promise<Answer> {
-    const attemptLimit = (call.end - now()) * ATTEMPT_SHARE;
+    const attemptLimit = (call.end - now()) * (request.attemptShare ?? ATTEMPT_SHARE);
     const progress: Progress = {
       outcome: request.isWrite ? "none" : undefined,
       failure: { problem: { title: "no time was left to send the request" } },

@@ -9,6 +9,8 @@ export const now = () => performance.now();
 export interface Call {
   /** When the call must have ended. */
   end: number;
+  /** Milliseconds from its start to its end. */
+  timeout: number;
   signal: AbortSignal | undefined;
   /** Gets the steps of each request. */
   explain?: (timing: Timing) => void;

@@ -56,6 +56,11 @@ export class Clock {
     });
   }
 
+  /** How many milliseconds the latest request may take. */
+  get limit(): number {
+    return this.#limit.milliseconds;
+  }
+
   /** A node that does not answer. */
   readonly hang: Handler = () => {
     this.time += this.#limit.milliseconds;
