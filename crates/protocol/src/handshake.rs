@@ -19,7 +19,7 @@ pub const MAGIC: [u8; 8] = *b"ANNULUS\0";
 pub const PROTOCOL_MIN: u16 = 9;
 
 /// The newest protocol version that this build supports.
-pub const PROTOCOL_MAX: u16 = 10;
+pub const PROTOCOL_MAX: u16 = 11;
 
 /// Longer reasons in [`Refused`] are truncated.
 pub const MAX_REASON_BYTES: usize = 512;

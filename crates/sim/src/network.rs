@@ -174,8 +174,8 @@ impl World {
         let process = &self.processes[from];
         let call = process.node.as_ref()?.call(process.now(self.now), contact)?;
         Some(match process.settings.newest_protocol {
-            PROTOCOL_MAX => call,
-            _ => link::call_of_previous_version(call),
+            9 => link::call_of_previous_version(call),
+            _ => call,
         })
     }
 

@@ -94,10 +94,17 @@ wire_struct!(LinkProgress {
 macro_rules! stored {
     ($($name:ty),+) => { $(
         impl $name {
-            /// Appends the encoding for the disk.
+            /// Appends the encoding for the disk, in the oldest version that loses nothing. So earlier versions can read the record if it
+            /// uses no later field, and compute the same fingerprint of it.
             pub fn encode(&self, out: &mut Vec<u8>) {
-                (PROTOCOL_MAX).put(out, PROTOCOL_MAX);
-                self.put(out, PROTOCOL_MAX);
+                let loses_nothing = |protocol: &u16| {
+                    let mut bytes = Vec::new();
+                    self.put(&mut bytes, *protocol);
+                    Self::read(&mut Reader::new(bytes.into()), "link", *protocol).is_ok_and(|read| read == *self)
+                };
+                let protocol = (LINKS_SINCE..PROTOCOL_MAX).find(loses_nothing).unwrap_or(PROTOCOL_MAX);
+                protocol.put(out, PROTOCOL_MAX);
+                self.put(out, protocol);
             }
 
             /// Decodes a record from the disk.

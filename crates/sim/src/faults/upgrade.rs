@@ -1,4 +1,4 @@
-//! Nodes of different versions work together: one of them runs the previous version for a while.
+//! Nodes of different versions work together: one of them runs an earlier version for a while.
 
 use annulus_protocol::{PROTOCOL_MAX, PROTOCOL_MIN};
 
@@ -14,7 +14,7 @@ impl Fault for Upgrade {
     }
 
     fn about(&self) -> &'static str {
-        "one node restarts with the previous version, and later with the present one"
+        "one node restarts with an earlier version, and later with the present one"
     }
 
     fn least(&self) -> Nanos {
@@ -22,7 +22,9 @@ impl Fault for Upgrade {
     }
 
     fn begin(&self, world: &mut World, dice: Dice) {
-        restart(world, dice, PROTOCOL_MIN);
+        // Two thirds of the runs mix with the oldest version, and the others with the last one.
+        let is_last = world.seed % 3 == 1;
+        restart(world, dice, if is_last { PROTOCOL_MAX - 1 } else { PROTOCOL_MIN });
     }
 
     fn end(&self, world: &mut World, dice: Dice) {
