@@ -59,6 +59,15 @@ impl Cluster {
         Cluster::found(directory, None, (count, count), flags).await_all()
     }
 
+    /// Like [`Cluster::start_in`], with one node in each of these regions.
+    pub(crate) fn start_in_regions(directory: TempDir, regions: &[&str]) -> Cluster {
+        let mut cluster = Cluster::prepare(directory, None, (regions.len(), regions.len()), &[]);
+        for (index, region) in regions.iter().enumerate() {
+            cluster.add_flag(index, "--region", region);
+        }
+        cluster.launch_all().await_all()
+    }
+
     /// Like [`Cluster::start_with`], with certificates. Requests to it come from its administrator.
     pub(crate) fn start_secure(count: usize, flags: &[&str]) -> Cluster {
         let mut cluster = Cluster::prepare(tempfile::tempdir().unwrap(), None, (count, count), flags);
