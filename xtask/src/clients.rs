@@ -24,8 +24,8 @@ pub(crate) fn check(root: &Path) -> Result<(), String> {
 fn check_python(root: &Path, annulus: &Path) -> Result<(), String> {
     let tools = install(root, &["--editable", "clients/python[dev]"])?;
     for arguments in [
-        &["ruff", "check"][..],
-        &["ruff", "format", "--check"],
+        &["ruff", "check", ".", "../../tests/released"][..],
+        &["ruff", "format", "--check", ".", "../../tests/released"],
         &["mypy"],
         &["pytest", "--quiet"],
     ] {
@@ -82,7 +82,7 @@ pub(crate) fn check_kafka(root: &Path, writes: u32) -> Result<(), String> {
 }
 
 /// Installs Python packages into `target/python`, and returns the folder of their programs.
-fn install(root: &Path, packages: &[&str]) -> Result<PathBuf, String> {
+pub(crate) fn install(root: &Path, packages: &[&str]) -> Result<PathBuf, String> {
     let environment = root.join("target/python");
     if !environment.exists() {
         crate::run(Command::new("python3").args(["-m", "venv"]).arg(&environment))?;

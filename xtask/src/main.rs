@@ -8,6 +8,7 @@ mod fuzz;
 mod instructions;
 mod licences;
 mod programs;
+mod released;
 mod sim;
 mod tidy;
 mod upgrade;
@@ -55,6 +56,12 @@ enum Task {
     },
     /// Check and test the client libraries for Python and TypeScript.
     Clients,
+    /// Run the tests and examples of the released versions with today's client libraries and today's node.
+    Released {
+        /// Words that select suites, such as `5e99e38` or `python`. `--changed` skips files that today's own tests have unchanged.
+        #[arg(allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Check the console's source, and click through it in Chromium.
     Console,
     /// Check the alert rules and the dashboard against the metrics of real nodes. Needs promtool.
@@ -83,7 +90,7 @@ enum Task {
     FaultsSmoke,
     /// Take a region of a real cluster away for a few seconds. The other one must serve all requests.
     DrillSmoke,
-    /// Upgrade a real cluster from an earlier program, and restart its nodes, behind a load balancer. No request may fail.
+    /// Upgrade a real cluster from each released program, and restart its nodes, behind a load balancer. No request may fail.
     UpgradeSmoke,
     /// Run the simulator with the seeds for CI, and check that it finds all planted bugs.
     SimSmoke,
@@ -114,6 +121,7 @@ fn main() -> ExitCode {
         Task::Advisories => advisories::check(&root()),
         Task::FuzzSmoke { seconds } => fuzz::smoke(&root(), seconds),
         Task::Clients => clients::check(&root()),
+        Task::Released { arguments } => released::check(&root(), &arguments),
         Task::Console => console::check(&root()),
         Task::Monitoring => console::check_monitoring(&root()),
         Task::Api => clients::check_description(&root()),
@@ -135,7 +143,7 @@ fn main() -> ExitCode {
 /// Runs all checks, and prints how long each has taken.
 fn ci() -> Result<(), String> {
     type Check = fn() -> Result<(), String>;
-    let checks: [(&str, Check); 22] = [
+    let checks: [(&str, Check); 23] = [
         ("fmt", fmt),
         ("tidy", || tidy::check(&root())),
         ("clippy", clippy),
@@ -144,6 +152,8 @@ fn ci() -> Result<(), String> {
         ("advisories", || advisories::check(&root())),
         ("api", || clients::check_description(&root())),
         ("clients", || clients::check(&root())),
+        // The other files have just run.
+        ("released", || released::check(&root(), &["--changed".to_owned()])),
         ("console", || console::check(&root())),
         ("monitoring", || console::check_monitoring(&root())),
         ("kafka-smoke", || clients::check_kafka(&root(), KAFKA_WRITES)),

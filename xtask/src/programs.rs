@@ -11,20 +11,22 @@ const VARIABLES: [(&str, &str); 4] = [
     ("ANNULUS_REPLICATION_BIN", "examples/replication"),
 ];
 
+/// Cargo chooses the features of dependencies for all selected packages together. With the whole workspace and an example, they are
+/// those of `cargo test --workspace`. With a single package, cargo would build many crates again.
+pub(crate) const BUILD: [&str; 8] = [
+    "build",
+    "--quiet",
+    "--workspace",
+    "--bin=annulus",
+    "--bin=annulus-faults",
+    "--bin=annulus-compare",
+    "--bin=annulus-lower-bound",
+    "--example=replication",
+];
+
 /// Builds the programs, unless the tests have done that, and returns their folder.
 pub(crate) fn build(root: &Path) -> Result<PathBuf, String> {
-    // Cargo chooses the features of dependencies for all selected packages together. With the whole workspace and an example, they are
-    // those of `cargo test --workspace`. With a single package, cargo would build many crates again.
-    crate::cargo(&[
-        "build",
-        "--quiet",
-        "--workspace",
-        "--bin=annulus",
-        "--bin=annulus-faults",
-        "--bin=annulus-compare",
-        "--bin=annulus-lower-bound",
-        "--example=replication",
-    ])?;
+    crate::cargo(&BUILD)?;
     let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
     Ok(root.join(target).join("debug"))
 }
