@@ -105,6 +105,8 @@ pub enum Mutant {
     TrimmedLogRead,
     /// A change feed continues at a node from a place that it has not reached there.
     CoverAssumed,
+    /// A change feed leaves a key out because of a later write that is not in the log yet.
+    BusyKeySkipped,
     /// A node takes whoever answers at an address for the node that it looks for.
     AddressTrusted,
     /// A change feed does not notice that a partition was streamed, which brings no names of deleted keys.
@@ -143,7 +145,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Mutant; 66] = [
+    pub const ALL: [Mutant; 67] = [
         Mutant::AcknowledgeBeforeSync,
         Mutant::FailedSyncIgnored,
         Mutant::HintCountsForRead,
@@ -193,6 +195,7 @@ impl Mutant {
         Mutant::OldEpochAccepted,
         Mutant::TrimmedLogRead,
         Mutant::CoverAssumed,
+        Mutant::BusyKeySkipped,
         Mutant::AddressTrusted,
         Mutant::StreamedKeysForgotten,
         Mutant::ClosedWithoutRegion,

@@ -1,6 +1,10 @@
 //! Answers requests for changes ([`Pull`]) from other nodes and from this node. If there is no change yet, the request waits for one.
 //!
 //! An answer is given only once everything that it shows is on disk. Otherwise a client could see a change that a power loss undoes.
+//!
+//! **A page that has reached the present has every write that its sources had on disk when it was asked for**, or a later state of that key.
+//! A page has reached the present unless it says `has_more`. So the last log entry of a key always gets an event (`read.rs`), and a request
+//! does not share a page that was read before it arrived, unless it only waits for the next change (`page.rs`).
 
 mod combine;
 pub(crate) mod page;

@@ -375,6 +375,11 @@ impl Node {
         self.core.topology()
     }
 
+    /// The node's data, for checks that look at its log.
+    pub fn replica(&self) -> &crate::Replica {
+        &self.core.replica
+    }
+
     /// Who may use this node, as of the last [`Node::finish`]. The `Arc` is a new one only after a change.
     pub fn access(&self) -> &Arc<Access> {
         self.core.access.shown()

@@ -126,6 +126,7 @@ fn scope(mutant: Mutant) -> Scope {
             &["own-keys", "registers"],
             Some(5),
         ),
+        Mutant::BusyKeySkipped => (&["slow-disk"], &["hot", "registers"], Some(3)),
         Mutant::AddressTrusted => (&["astray"], &["registers"], None),
         Mutant::StreamedKeysForgotten => (&["ring-change"], &["own-keys"], Some(5)),
         Mutant::ClosedWithoutRegion => (&["region-away"], &["registers", "own-keys"], Some(6)),
@@ -147,7 +148,7 @@ fn scope(mutant: Mutant) -> Scope {
     };
     let is_about_feeds = matches!(
         mutant,
-        Mutant::TrimmedLogRead | Mutant::CoverAssumed | Mutant::StreamedKeysForgotten
+        Mutant::TrimmedLogRead | Mutant::CoverAssumed | Mutant::StreamedKeysForgotten | Mutant::BusyKeySkipped
     );
     let is_about_regions = matches!(
         mutant,

@@ -27,6 +27,8 @@ pub(crate) struct Process {
     pub(crate) starts: u32,
     /// When it was last started. Its monotonic clock begins at zero then.
     pub(crate) started: Nanos,
+    /// The last batch that it has synced since then.
+    pub(crate) synced: u64,
     /// Number of active faults that freeze the process. Its inputs are held meanwhile.
     pub(crate) paused: u32,
     pub(crate) held: Vec<Input>,

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use annulus_causality::TokenKey;
 use annulus_checker::Final;
 use annulus_coordinator::{
     Answer, ChangesPage, ChangesRequest, Event, Failure, KeyState, MAX_CHANGES, Part, Reply, Request, Since, Values,
@@ -14,6 +15,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use crate::clients::read_value;
+use crate::oracles::present::{self, Asked};
 use crate::queue::{MILLISECOND, Nanos, SECOND};
 use crate::world::World;
 
@@ -44,6 +46,8 @@ struct Reader {
     saved: Memory,
     last_request: u64,
     waits: bool,
+    /// What the answer to that request must have.
+    asked: Option<Asked>,
     next_at: Nanos,
     /// Whether the last page was empty and complete.
     is_at_end: bool,
@@ -54,7 +58,11 @@ struct Reader {
 
 /// All readers of a run.
 #[derive(Default)]
-pub(crate) struct Readers(Vec<Reader>);
+pub(crate) struct Readers {
+    readers: Vec<Reader>,
+    /// The key of the cluster's tokens, once it was needed.
+    key: Option<TokenKey>,
+}
 
 impl Readers {
     pub(crate) fn new(seed: u64, count: usize, buckets: &[&'static str]) -> Readers {
@@ -67,18 +75,22 @@ impl Readers {
                 saved: Memory::default(),
                 last_request: NUMBERS * (index as u64 + 1),
                 waits: false,
+                asked: None,
                 next_at: 0,
                 is_at_end: false,
                 begun_again: 0,
                 is_hurrying: false,
             })
         };
-        Readers((0..count).filter_map(reader).collect())
+        Readers {
+            readers: (0..count).filter_map(reader).collect(),
+            key: None,
+        }
     }
 
     /// Sends the requests that are due.
     pub(crate) fn act(&mut self, world: &mut World) {
-        for reader in &mut self.0 {
+        for reader in &mut self.readers {
             if !reader.waits && reader.next_at <= world.now {
                 reader.ask(world);
             }
@@ -89,28 +101,45 @@ impl Readers {
     ///
     /// # Errors
     /// If the reply must not happen.
-    pub(crate) fn on_reply(&mut self, number: u64, now: Nanos, reply: Option<Reply>) -> Result<(), String> {
+    pub(crate) fn on_reply(
+        &mut self,
+        world: &mut World,
+        number: u64,
+        now: Nanos,
+        reply: Option<Reply>,
+    ) -> Result<(), String> {
         let index = (number / NUMBERS) as usize - 1;
-        match self.0.get_mut(index) {
-            Some(reader) if reader.last_request == number => reader.on_reply(now, reply),
+        if self.key.is_none() {
+            self.key = world.token_key();
+        }
+        match self.readers.get_mut(index) {
+            Some(reader) if reader.last_request == number => {
+                if let (Some(asked), Some(Ok(Answer::Changes(page)))) = (reader.asked.take(), &reply)
+                    && let Some(key) = &self.key
+                    && let Some(detail) = asked.missing_from(page, key, world)
+                {
+                    world.violated(present::PROMISE, detail);
+                }
+                reader.on_reply(now, reply)
+            }
             _ => Ok(()),
         }
     }
 
     /// Lets all readers read to the end as fast as they can.
     pub(crate) fn hurry(&mut self) {
-        for reader in &mut self.0 {
+        for reader in &mut self.readers {
             (reader.is_at_end, reader.is_hurrying) = (false, true);
         }
     }
 
     /// How often they had to begin with the present state again.
     pub(crate) fn begun_again(&self) -> u64 {
-        self.0.iter().map(|reader| reader.begun_again).sum()
+        self.readers.iter().map(|reader| reader.begun_again).sum()
     }
 
     pub(crate) fn are_at_end(&self) -> bool {
-        self.0.iter().all(|reader| reader.is_at_end)
+        self.readers.iter().all(|reader| reader.is_at_end)
     }
 
     /// Compares what the readers know with what the owners have at the end.
@@ -123,7 +152,7 @@ impl Readers {
             }
         }
         let nothing = Contents::new();
-        for (number, reader) in self.0.iter().enumerate() {
+        for (number, reader) in self.readers.iter().enumerate() {
             let stored = stored.get(reader.bucket).unwrap_or(&nothing);
             let known = &reader.memory.contents;
             let mut keys = known.keys().chain(stored.keys());
@@ -170,6 +199,7 @@ impl Reader {
         };
         let node = self.rng.random_range(0..world.count());
         self.last_request += 1;
+        self.asked = Asked::now(&request, world);
         self.waits = world.ask(self.last_request, node, Request::Changes(request));
         if !self.waits {
             self.next_at = world.now + 100 * MILLISECOND;

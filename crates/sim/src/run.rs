@@ -501,7 +501,9 @@ impl Run<'_> {
         self.clients.fewest_copies = (self.world.fewest_copies, self.world.fewest_in_region);
         for answered in std::mem::take(&mut self.world.answers) {
             if answered.client >= readers::NUMBERS {
-                let taken = self.readers.on_reply(answered.client, answered.at, answered.reply);
+                let taken = self
+                    .readers
+                    .on_reply(&mut self.world, answered.client, answered.at, answered.reply);
                 if let Err(detail) = taken {
                     self.world.violated(readers::PROMISE, detail);
                 }

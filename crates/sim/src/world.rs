@@ -242,6 +242,7 @@ impl World {
                 backup: None,
                 starts: 0,
                 started: 0,
+                synced: 0,
                 paused: 0,
                 held: Vec::new(),
                 kept_down: 0,
@@ -383,6 +384,7 @@ impl World {
         }
         process.started = now;
         process.starts += 1;
+        process.synced = 0;
         process.held.clear();
         process.timer_at = None;
         process.looked_at_disk = None;
@@ -556,7 +558,10 @@ impl World {
         }
         self.counts.syncs += 1;
         let input = match self.processes[node].disk.sync_to(mark) {
-            Ok(()) => Input::Synced { batch },
+            Ok(()) => {
+                self.processes[node].synced = batch;
+                Input::Synced { batch }
+            }
             Err(reason) => Input::StorageFailed { reason },
         };
         self.input(node, input);

@@ -163,7 +163,12 @@ async fn first_change<S: Service>(
     while page.events.is_empty() && !is_over {
         request.since = Since::Token(page.token.clone());
         let left = deadline.saturating_duration_since(Instant::now());
-        request.wait = left.min(LONGEST_WAIT);
+        // A request that waits may share an earlier page. So it first reads up to the present.
+        request.wait = if page.has_more {
+            Duration::ZERO
+        } else {
+            left.min(LONGEST_WAIT)
+        };
         let reply = connection.ask(Request::Changes(request.clone()));
         let Some(reply) = connection.wait_for(reply).await else {
             break;

@@ -65,9 +65,12 @@ impl Node {
         let now = self.core.now.monotonic;
         let wait_until = now + std::mem::take(&mut request.wait);
         // Many readers follow the same bucket, and are at the same position most of the time. None of them may wait for longer than it wants.
+        // Sources that were asked earlier may have answered before a write that this request must see. A link dates its copy by each page.
+        let needs_present = wait_until == now || matches!(request.values, Values::Exported { .. });
         if let Some(task) = self.feeds.pages.get(&request)
             && let Some(Work::Changes(work)) = self.requests.tasks.kind_mut(*task)
             && work.wait_until <= wait_until
+            && (work.sources.asked.is_empty() || !needs_present)
         {
             return work.also.push((requester, wait_until));
         }

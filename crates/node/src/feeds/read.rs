@@ -1,9 +1,10 @@
 //! Reads the changes of a bucket from this node's log, and the present state of its keys.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_causality::{Object, Origin, etag};
 use annulus_coordinator::{HeldKeys, KeyEvent, KeyState, Place, Removal, Values};
+use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Pull, PullFrom, Pulled, Refusal};
 use annulus_ring::{Address, Key, PartitionId};
 use annulus_storage::{Done, LogPosition, LoggedChange, Page};
@@ -122,16 +123,24 @@ impl Core {
         pulled.is_complete = logged.is_complete;
         let positions = pull.part.positions();
         let (mut sent, mut bytes) = (BTreeSet::new(), 0);
-        for change in logged.changes {
+        let ends = logged.changes.iter().map(|change| (&change.address.key, change.until));
+        let last: BTreeMap<&Key, LogPosition> = ends.filter(|_| logged.is_complete).collect();
+        for change in &logged.changes {
             if !positions.contains(&change.address.position) || sent.contains(&change.address.key) {
                 continue;
             }
-            // Many entries have no event of their own, because later ones have replaced their values.
-            let Some(event) = self.event_of(pull, &change)? else {
+            let object = self.read_for_feed(&change.address)?;
+            let is_replaced = change.done == Done::Written && object.dots().all(|dot| !change.contains(dot));
+            // A replaced write leaves its event to a later entry. But objects also show staged writes, whose entries are not in the log yet.
+            let is_last = last.get(&change.address.key) == Some(&change.until) && !planted(Mutant::BusyKeySkipped);
+            if is_replaced && !is_last {
                 continue;
-            };
+            }
+            // The event comes again with the staged entry, and must have the same ID then.
+            let staged = is_replaced.then(|| self.replica.staged_change(&change.address));
+            let event = self.event_of(pull, staged.flatten().as_ref().unwrap_or(change), object)?;
             bytes += size(&event);
-            sent.insert(change.address.key);
+            sent.insert(&change.address.key);
             pulled.events.push(event);
             if bytes >= MAX_BYTES || pulled.events.len() >= pull.limit as usize {
                 (pulled.until, pulled.is_complete) = (self.place(change.until), false);
@@ -141,23 +150,18 @@ impl Core {
         Ok(pulled)
     }
 
-    /// The event of a log entry: the key's present state. `None` if a later entry has it.
+    /// The event of a log entry: the key's present state.
     ///
     /// A version that has expired is still stored for about a minute. A reader that did not learn of it in time may have an older value,
     /// which this version has replaced. So it learns now that the key has no value any more.
-    fn event_of(&mut self, pull: &Pull, change: &LoggedChange) -> Result<Option<KeyEvent>, Refusal> {
-        let object = self.read_for_feed(&change.address)?;
-        let is_replaced = change.done == Done::Written && object.dots().all(|dot| !change.contains(dot));
-        if is_replaced {
-            return Ok(None);
-        }
+    fn event_of(&self, pull: &Pull, change: &LoggedChange, object: Object) -> Result<KeyEvent, Refusal> {
         if let Values::Exported { receiver, .. } = pull.values {
-            return self.export_event(&change.address, object, receiver).map(Some);
+            return self.export_event(&change.address, object, receiver);
         }
         let event = self.state_event(pull, &change.address, &object);
-        Ok(Some(event.unwrap_or_else(|| {
+        Ok(event.unwrap_or_else(|| {
             let reason = match change.done {
-                Done::Removed if object.versions().is_empty() => Removal::Deleted,
+                Done::Removed | Done::Written if object.versions().is_empty() => Removal::Deleted,
                 _ => Removal::Expired,
             };
             let mut identity = change.address.scope();
@@ -172,7 +176,7 @@ impl Core {
                 token: self.seal(&change.address, object.context(), object.dots()),
                 state: KeyState::Absent { reason },
             }
-        })))
+        }))
     }
 
     /// The event with a key's present value. `None` if it has none.

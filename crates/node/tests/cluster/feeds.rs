@@ -11,7 +11,7 @@ use annulus_coordinator::{
 use annulus_ring::NodeId;
 
 use crate::ring_changes::{KEYS, add, begin, change, join, latest, remove};
-use crate::testbed::{MINUTE, SECOND, World, bucket, id, within};
+use crate::testbed::{self, MINUTE, SECOND, World, bucket, id, within};
 
 /// What a client knows from the feed.
 #[derive(Default)]
@@ -417,4 +417,60 @@ fn a_forged_or_foreign_token_is_refused() {
         let failure = ask(&mut world, id("n1"), request).unwrap_err();
         assert!(matches!(failure, Failure::InvalidFeedToken { .. }), "{failure:?}");
     }
+}
+
+#[test]
+fn a_page_has_a_key_whose_next_write_is_not_in_the_log_yet() {
+    for (next, event) in [(Some("2"), "hot=2"), (None, "hot=deleted")] {
+        let (mut world, node) = (World::formed(1), id("n1"));
+        let mut reader = Reader::starting(&mut world, node, Since::Now);
+        let acknowledged = world.put(node, "hot", "1", None, Options::default()).unwrap();
+        // While the first of these writes is synced, the second one waits for its batch.
+        world.sync_time = SECOND / 10;
+        world.send(node, testbed::put("other", "k", "v", None, Options::default()));
+        world.advance(SECOND / 100);
+        let write = testbed::write(next, Some(&acknowledged.token), None);
+        world.send(
+            node,
+            testbed::on_key(bucket().as_str(), "hot", write, Options::default()),
+        );
+        let mut pages = Vec::new();
+        for _ in 0..2 {
+            let page = ask(&mut world, node, request(Since::Token(reader.token.clone().unwrap()))).unwrap();
+            reader.take(&page);
+            pages.push(page.events);
+        }
+        assert_eq!(reader.events, [event, event]);
+        assert_eq!(pages[0], pages[1], "a repeated event has the same ID");
+    }
+}
+
+#[test]
+fn a_request_for_the_present_shares_no_page_that_was_read_before_it() {
+    let mut world = World::formed(3);
+    world.advance(3 * SECOND);
+    let (source, asked) = (id("n1"), id("n2"));
+    let mut keys = (0..).map(|number| format!("k{number}"));
+    let key = keys.find(|key| world.preference(key).0[0] == source).unwrap();
+    let mut reader = Reader::starting(&mut world, source, Since::Now);
+    let page = Request::Changes(request(Since::Token(reader.token.clone().unwrap())));
+    // The source's answer to the first request stays on its way.
+    world.is_stepwise = true;
+    world.send(asked, page.clone());
+    while world.deliver(Some((asked, source))) || world.end_sync(source) {}
+    let one = Options {
+        w: Some(Level::One),
+        ..Options::default()
+    };
+    let writer = world.send(source, testbed::put(bucket().as_str(), &key, "v", None, one));
+    while world.end_sync(source) {}
+    world.reply(writer).unwrap().unwrap();
+    let second = world.send(asked, page);
+    world.is_stepwise = false;
+    world.advance(SECOND);
+    let Some(Ok(Answer::Changes(page))) = world.reply(second) else {
+        panic!("a page was expected")
+    };
+    reader.take(&page);
+    assert_eq!(reader.events, [format!("{key}=v")]);
 }

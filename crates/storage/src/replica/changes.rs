@@ -186,6 +186,23 @@ impl<E: Engine> Replica<E> {
         Ok((has_all && reaches_end || planted(Mutant::TrimmedLogRead)).then_some(found))
     }
 
+    /// The last change of a key that is not committed yet. Reads show it already, and the log will name it with the next batch.
+    pub fn staged_change(&self, address: &Address) -> Option<LoggedChange> {
+        let scope = [address.bucket.as_str().as_bytes(), &[0], address.key.as_bytes()].concat();
+        let mut entries = self.log.entries().iter().enumerate();
+        let (index, entry) = entries.rfind(|(_, entry)| entry.done != Done::Unchanged && entry.scope == scope)?;
+        Some(LoggedChange {
+            address: address.clone(),
+            actor: entry.actor,
+            counters: entry.counters.clone(),
+            done: entry.done,
+            until: LogPosition {
+                batch: self.next_batch,
+                entry: u32::try_from(index + 1).unwrap_or(u32::MAX),
+            },
+        })
+    }
+
     /// The keys that the log names from a position on, each as `bucket ‖ 0 ‖ key`. `None` if others may have changed, too.
     pub fn changed_scopes(&self, from: LogPosition) -> Result<Option<BTreeSet<Bytes>>, EngineError> {
         self.check()?;
