@@ -12,6 +12,9 @@
 //!
 //! **A counter can have a window.** The first increment with a `ttl` begins it, and all totals in it expire at its end ([`Lifetime`]).
 //!
+//! **A reset counts once, however often it is made.** It writes the difference to the other totals as a total of its own, to which nobody adds. Of
+//! such totals with the same end, only the latest one counts.
+//!
 //! The types follow Shapiro et al., "A comprehensive study of Convergent and Commutative Replicated Data Types" (2011). The use
 //! of dots follows Almeida et al., "Delta State Replicated Data Types" (2018).
 
@@ -83,6 +86,9 @@ impl Field {
 pub enum Change {
     /// Adds to a counter. The amount may be negative.
     Increment(NonZeroI64),
+    /// Gives this value to the part of a counter that ends with the operation's [`Lifetime`]. Increments that the coordinator does not know yet
+    /// still count.
+    Reset(i128),
     /// Adds an element to a set.
     Add(Element),
     /// Removes an element from a set.
@@ -104,7 +110,7 @@ impl Change {
     /// The type of keys that this operation applies to.
     pub fn policy(&self) -> ConflictPolicy {
         match self {
-            Change::Increment(_) => ConflictPolicy::Counter,
+            Change::Increment(_) | Change::Reset(_) => ConflictPolicy::Counter,
             Change::Add(_) | Change::Remove(_) => ConflictPolicy::Set,
             Change::Set { .. } | Change::Unset(_) => ConflictPolicy::Map,
         }
@@ -231,6 +237,13 @@ impl Total {
     }
 }
 
+/// The only metadata name of a total that a reset has written.
+const RESET: &str = "reset";
+
+fn is_reset(version: &Version) -> bool {
+    matches!(&version.meta[..], [(name, _)] if name == RESET)
+}
+
 /// The only metadata name of a map's versions.
 const FIELD: &str = "field";
 
@@ -248,7 +261,7 @@ impl Object {
     /// Removing an element and changing a field replace the known versions of that element or field. If the client sent a
     /// context, `seen`, they replace only the versions that it covers. Adding an element replaces all of its known versions.
     ///
-    /// Only increments have a `lifetime`. `modified` must be later than the timestamps of all known versions.
+    /// Only increments and resets have a `lifetime`. `modified` must be later than the timestamps of all known versions.
     ///
     /// # Errors
     /// [`ChangeError`] if the key would exceed a limit. An operation that does not make the key larger is never refused.
@@ -262,6 +275,7 @@ impl Object {
         let is_seen = |dot: Dot| seen.is_none_or(|seen| seen.contains(dot));
         let (replaced, version): (Vec<&(Dot, Version)>, Option<Version>) = match change {
             Change::Increment(by) => return self.increment(*by, coordinator, modified, lifetime),
+            Change::Reset(to) => return self.reset(*to, modified, lifetime),
             Change::Add(element) => {
                 let version = Version::new(element.as_bytes().clone(), None, Vec::new(), modified, None);
                 (self.of_element(element, |_| true), Some(version))
@@ -315,6 +329,37 @@ impl Object {
         })
     }
 
+    /// Leaves the totals of actors as they are. If it replaced one while its actor adds to it, all of that total would come back.
+    fn reset(&self, to: i128, modified: Timestamp, lifetime: Lifetime) -> Result<Contribution, ChangeError> {
+        let expires = match lifetime {
+            Lifetime::Window(end) => Some(end),
+            Lifetime::OfTheCounter | Lifetime::Endless => None,
+        };
+        let added = self
+            .totals()
+            .filter(|version| version.expires == expires && !is_reset(version));
+        let added: i128 = added.filter_map(Total::of).map(|total| total.amount).sum();
+        let amount = to
+            .checked_sub(added)
+            .filter(|amount| (-MAX_TOTAL..=MAX_TOTAL).contains(amount));
+        let total = Total {
+            as_owner: false,
+            amount: amount.ok_or(ChangeError::Overflow)?,
+        };
+        let (replaced, others): (Vec<_>, Vec<_>) = self
+            .versions()
+            .iter()
+            .partition(|(_, version)| version.expires == expires && is_reset(version));
+        if replaced.is_empty() && others.len() >= MAX_ENTRIES {
+            return Err(ChangeError::TooMany);
+        }
+        let meta = vec![(RESET.to_owned(), String::new())];
+        Ok(Contribution {
+            version: Some(Version::new(total.to_bytes(), None, meta, modified, expires)),
+            context: replaced.iter().map(|(dot, _)| *dot).collect(),
+        })
+    }
+
     /// When an increment expires that is made at this time. `None` if it never does.
     fn end_of_increment(&self, lifetime: Lifetime, now: u64) -> Option<u64> {
         let counted = self.totals().filter(|version| !version.is_expired(now));
@@ -341,7 +386,15 @@ impl Object {
     fn totals(&self) -> impl Iterator<Item = &Version> {
         let mut seen = BTreeSet::new();
         let mut is_first = move |birth| seen.insert(birth) || planted(Mutant::TotalCountsTwice);
-        let versions = self.versions().iter().map(|(_, version)| version);
+        let mut latest_resets = BTreeMap::new();
+        for (dot, version) in self.versions().iter().filter(|(_, version)| is_reset(version)) {
+            let latest = latest_resets.entry(version.expires).or_insert(version.rank(*dot));
+            *latest = version.rank(*dot).max(*latest);
+        }
+        let is_current = move |(dot, version): &&(Dot, Version)| {
+            !is_reset(version) || latest_resets.get(&version.expires) == Some(&version.rank(*dot))
+        };
+        let versions = self.versions().iter().filter(is_current).map(|(_, version)| version);
         versions.filter(move |version| Total::of(version).is_some() && version.birth().is_none_or(&mut is_first))
     }
 
@@ -386,6 +439,7 @@ impl Object {
             .iter()
             // A total from another cluster has a dot of the node that stored it. But only its origin adds to it.
             .filter(|(_, version)| version.birth().is_none() || planted(Mutant::ForeignTotalAddedTo))
+            .filter(|(_, version)| !is_reset(version))
             .filter_map(|version| Some((version, Total::of(&version.1)?)));
         totals.filter(|((known, _), total)| is_own(*known, *total)).collect()
     }
@@ -443,6 +497,40 @@ impl Object {
             modified,
             expires,
         )]
+    }
+
+    /// What a copy needs beyond [`Object::shown`] to expire like this key.
+    ///
+    /// For a counter, that is the sum of its totals for each end, as JSON. Siblings with equal content are shown as the oldest of them. For these,
+    /// it is the one that expires last, if that is another one.
+    pub fn parts(&self, wall_ms: u64, policy: ConflictPolicy) -> Vec<Version> {
+        match policy {
+            ConflictPolicy::Counter => {
+                let mut by_end: BTreeMap<Option<u64>, Vec<&Version>> = BTreeMap::new();
+                for total in self.contributions(wall_ms, policy) {
+                    by_end.entry(total.expires).or_default().push(total);
+                }
+                let part = |(end, totals): (Option<u64>, Vec<&Version>)| {
+                    let modified = totals.iter().map(|total| total.modified).max().unwrap_or_default();
+                    let sum = Count::of(&totals).value.to_string();
+                    Version::new(sum.into(), None, Vec::new(), modified, end)
+                };
+                by_end.into_iter().map(part).collect()
+            }
+            ConflictPolicy::Siblings if self.versions().len() > 1 => {
+                let end = |version: &Version| version.expires.unwrap_or(u64::MAX);
+                let outliving = |shown: &Version| {
+                    let all = self.versions().iter().map(|(_, version)| version);
+                    let later = all.filter(|version| end(version) > end(shown) && version.same_content(shown));
+                    later.max_by_key(|version| end(version)).cloned()
+                };
+                self.visible(wall_ms, policy)
+                    .into_iter()
+                    .filter_map(outliving)
+                    .collect()
+            }
+            _ => Vec::new(),
+        }
     }
 
     /// The value of a counter at this wall-clock time (milliseconds since the Unix epoch).

@@ -447,6 +447,8 @@ pub enum Request {
 pub struct Found {
     /// The live versions, without duplicate content. A counter, a set or a map is a single JSON document.
     pub versions: Vec<Version>,
+    /// What a copy needs beyond them; see [`annulus_causality::Object::parts`]. Coordinators of protocol 10 leave it empty.
+    pub parts: Vec<Version>,
     /// The entity tag. Two tags are equal exactly if the sets of values are equal.
     pub etag: u128,
     /// The `Annulus-Context` header to return.

@@ -88,6 +88,8 @@ pub(crate) enum Wanted {
     All,
     /// Only the one that was written last, for clients that cannot merge values.
     Latest,
+    /// All of them as JSON, with everything that a copy of the key needs.
+    Exact,
 }
 
 /// The parameters of a GET.
@@ -116,10 +118,11 @@ pub(crate) fn of_read(query: Option<&str>) -> Result<ReadParameters, Problem> {
     let wanted = match siblings {
         None => Wanted::All,
         Some(value) if &*value == b"latest" => Wanted::Latest,
+        Some(value) if &*value == b"exact" => Wanted::Exact,
         Some(_) => {
             return Err(invalid(
                 "siblings",
-                "it must be `latest`, or left out to get all values",
+                "it must be `latest` or `exact`, or left out to get all values",
             ));
         }
     };
@@ -163,12 +166,14 @@ pub(crate) fn touch_options(query: Option<&str>) -> Result<(Options, Expiry), Pr
 /// The value of a parameter, if the client gave one.
 type Given<'q> = Option<Cow<'q, [u8]>>;
 
-/// Parses the parameters of an operation on a counter, set or map: its options, its expiry, and the values of `op`, `by` and `field`.
-pub(crate) fn change_options(query: Option<&str>) -> Result<(Options, Option<Expiry>, [Given<'_>; 3]), Problem> {
+/// Parses the parameters of an operation on a counter, set or map: its options, its expiry, and the values of `op`, `by`, `to` and `field`.
+pub(crate) fn change_options(query: Option<&str>) -> Result<(Options, Option<Expiry>, [Given<'_>; 4]), Problem> {
     let [r, w, sloppy, durability, timeout] = OPTIONS;
-    let known = ["op", "by", "field", "ttl", "expires", r, w, sloppy, durability, timeout];
-    let [op, by, field, ttl, expires, options @ ..] = parse(query, known)?;
-    Ok((to_options(options)?, expiry(ttl, expires)?, [op, by, field]))
+    let known = [
+        "op", "by", "to", "field", "ttl", "expires", r, w, sloppy, durability, timeout,
+    ];
+    let [op, by, to, field, ttl, expires, options @ ..] = parse(query, known)?;
+    Ok((to_options(options)?, expiry(ttl, expires)?, [op, by, to, field]))
 }
 
 /// The parameters that every request about a key has.

@@ -12,7 +12,7 @@ use crate::response::{self, Body, Response};
 /// One value as JSON.
 #[derive(Serialize)]
 pub(crate) struct Sibling<'v> {
-    content_type: &'v str,
+    content_type: Option<&'v str>,
     #[serde(serialize_with = "base64")]
     value: &'v [u8],
     meta: BTreeMap<&'v str, &'v str>,
@@ -24,7 +24,7 @@ pub(crate) struct Sibling<'v> {
 impl<'v> From<&'v Version> for Sibling<'v> {
     fn from(version: &'v Version) -> Self {
         Self {
-            content_type: response::content_type(version),
+            content_type: Some(response::content_type(version)),
             value: &version.value,
             meta: version
                 .meta
@@ -43,6 +43,24 @@ fn base64<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error>
 
 pub(crate) fn list(versions: &[Version]) -> Vec<Sibling<'_>> {
     versions.iter().map(Sibling::from).collect()
+}
+
+/// The response to `?siblings=exact`. A value that was stored without a content type gets none.
+pub(crate) fn exact<'v>(versions: &'v [Version], parts: &'v [Version]) -> Response {
+    #[derive(Serialize)]
+    struct Exact<'v> {
+        siblings: Vec<Sibling<'v>>,
+        parts: Vec<Sibling<'v>>,
+    }
+    let as_stored = |version: &'v Version| Sibling {
+        content_type: version.content_type.as_deref(),
+        ..Sibling::from(version)
+    };
+    let exact = Exact {
+        siblings: versions.iter().map(as_stored).collect(),
+        parts: parts.iter().map(as_stored).collect(),
+    };
+    response::json(StatusCode::OK, &exact)
 }
 
 /// The `300` response with several versions.

@@ -21,4 +21,5 @@ pub use crate::core::records::OpenError;
 pub use io::{Call, ClientId, Effect, Input, Measures, Severity};
 pub use metrics::{Figures, Usage};
 pub use node::Node;
+pub use request::write::MAX_SIBLINGS_BYTES;
 pub use settings::{Now, Settings};

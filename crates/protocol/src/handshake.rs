@@ -21,6 +21,9 @@ pub const PROTOCOL_MIN: u16 = 9;
 /// The newest protocol version that this build supports.
 pub const PROTOCOL_MAX: u16 = 11;
 
+/// The first protocol version that has [`annulus_causality::Change::Reset`].
+pub const RESET_SINCE: u16 = 11;
+
 /// Longer reasons in [`Refused`] are truncated.
 pub const MAX_REASON_BYTES: usize = 512;
 

@@ -107,7 +107,7 @@ fn replayed(log: &BTreeMap<Dot, Logged>, has: &BTreeSet<Dot>) -> BTreeMap<Dot, L
 
 fn thing(change: &Change) -> Vec<u8> {
     match change {
-        Change::Increment(_) => Vec::new(),
+        Change::Increment(_) | Change::Reset(_) => Vec::new(),
         Change::Add(element) | Change::Remove(element) => element.as_bytes().to_vec(),
         Change::Set { field, .. } | Change::Unset(field) => field.as_str().as_bytes().to_vec(),
     }
@@ -511,6 +511,22 @@ fn equal_results_have_equal_etags() {
     let two = changed(&Object::default(), &increment(2), dot(2, 1), None);
     assert_eq!(tag(&three, Counter), tag(&one.clone().join(two), Counter));
     assert_ne!(tag(&three, Counter), tag(&one, Counter));
+}
+
+#[test]
+fn resets_that_do_not_know_each_other_count_once() {
+    let five = changed(&Object::default(), &increment(5), dot(1, 1), None);
+    let [first, second] = [2, 3].map(|node| changed(&five, &Change::Reset(100), dot(node, 1), None));
+    let both = five.clone().join(first).join(second);
+    assert_eq!(both.count(0).value, 100);
+    // An increment that is concurrent with them counts once, and brings no earlier total back.
+    let seven = changed(&five, &increment(2), dot(1, 2), None);
+    let all = both.join(seven);
+    assert_eq!(all.count(0).value, 102);
+    let more = changed(&all, &increment(1), dot(2, 2), None);
+    assert_eq!(all.clone().join(more).count(0).value, 103);
+    let zero = changed(&all, &Change::Reset(0), dot(2, 2), None);
+    assert_eq!(all.join(zero).shown(0, Counter)[0].value, "0");
 }
 
 #[test]

@@ -24,6 +24,7 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Op {
     Increment,
+    Reset,
     Add,
     Remove,
     Set,
@@ -34,6 +35,7 @@ pub(crate) enum Op {
 pub(crate) struct Asked<'a> {
     pub(crate) op: Op,
     pub(crate) by: Option<Cow<'a, str>>,
+    pub(crate) to: Option<String>,
     pub(crate) field: Option<String>,
     /// The element of a set, or the value of a field.
     pub(crate) value: Option<Bytes>,
@@ -44,6 +46,7 @@ impl Op {
     fn parse(text: &str) -> Option<Op> {
         match text {
             "increment" => Some(Op::Increment),
+            "reset" => Some(Op::Reset),
             "add" => Some(Op::Add),
             "remove" => Some(Op::Remove),
             "set" => Some(Op::Set),
@@ -56,6 +59,7 @@ impl Op {
     pub(crate) fn expiring(self, options: Options, expiry: Expiry) -> Result<Options, Problem> {
         match self {
             Op::Increment => expiry.add_to(options, Past::Refused),
+            Op::Reset => expiry.add_to(options, Past::ExpiresAtOnce),
             _ => Err(invalid("ttl", "sets and maps do not expire")),
         }
     }
@@ -71,6 +75,9 @@ impl Asked<'_> {
     pub(crate) fn into_change(self) -> Result<Change, Problem> {
         if self.by.is_some() && self.op != Op::Increment {
             return Err(invalid("by", "only op=increment supports it"));
+        }
+        if self.to.is_some() && self.op != Op::Reset {
+            return Err(invalid("to", "only op=reset supports it"));
         }
         if self.field.is_some() && !matches!(self.op, Op::Set | Op::Unset) {
             return Err(invalid("field", "only op=set and op=unset support it"));
@@ -96,6 +103,10 @@ impl Asked<'_> {
         };
         Ok(match self.op {
             Op::Increment => Change::Increment(amount(self.by.as_deref().unwrap_or("1"))?),
+            Op::Reset => {
+                let to = self.to.and_then(|to| to.parse().ok());
+                Change::Reset(to.ok_or_else(|| invalid("to", "it must be the new value, an integer"))?)
+            }
             Op::Add => Change::Add(element(value)?),
             Op::Remove => Change::Remove(element(value)?),
             Op::Set => Change::Set {
@@ -126,14 +137,14 @@ pub(crate) async fn post<S: Service>(
     if parameters::asks_for(query, "touch") {
         return touch::run(connection, bucket, key, head, body).await;
     }
-    let (options, expiry, [op, by, field]) = parameters::change_options(query)?;
+    let (options, expiry, [op, by, to, field]) = parameters::change_options(query)?;
     let Some(op) = op else {
         // `curl --data` sends a POST.
         let detail = "it is missing; to store a value, use PUT: `curl -X PUT --data VALUE URL`; nothing was written";
         return Err(invalid("op", detail));
     };
     let op = std::str::from_utf8(&op).ok().and_then(Op::parse).ok_or_else(|| {
-        let ops = "it must be `increment` (a counter), `add` or `remove` (a set), `set` or `unset` (a map), or `touch` (the \
+        let ops = "it must be `increment` or `reset` (a counter), `add` or `remove` (a set), `set` or `unset` (a map), or `touch` (the \
                    expiry of a value)";
         invalid("op", ops)
     })?;
@@ -143,6 +154,7 @@ pub(crate) async fn post<S: Service>(
             .transpose()
     };
     let (by, field) = (text("by", by)?.map(Cow::Owned), text("field", field)?);
+    let to = text("to", to)?;
     let options = match expiry {
         Some(expiry) => op.expiring(options, expiry)?,
         None => options,
@@ -164,6 +176,7 @@ pub(crate) async fn post<S: Service>(
     let asked = Asked {
         op,
         by,
+        to,
         field,
         value: (op.takes_value() || !value.is_empty()).then_some(value),
         content_type,

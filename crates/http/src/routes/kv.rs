@@ -71,7 +71,7 @@ impl Read {
         match call(connection, self.session, request, (&bucket, &key)).await? {
             (Answer::Found(found), session) => {
                 let mut response = respond(found, &self.conditions, (self.form, self.wanted), (&bucket, &key));
-                if let Some(range) = self.range {
+                if let Some(range) = self.range.filter(|_| self.wanted != Wanted::Exact) {
                     response = cut(response, &range);
                 }
                 if let Some((name, token)) = session {
@@ -124,7 +124,7 @@ fn respond(
     address: (&Bucket, &Key),
 ) -> Response {
     // A single value has one form only.
-    let has_forms = found.versions.len() > 1 && wanted != Wanted::Latest;
+    let has_forms = found.versions.len() > 1 && wanted == Wanted::All;
     let form = if has_forms { form } else { Form::Json };
     let selected = Selected::new(found.etag, form, &found.versions);
     let mut response = match (&found.versions[..], conditions.judge(selected)) {
@@ -132,6 +132,7 @@ fn respond(
         ([], _) => no_such_key(address.0, address.1).into_response(),
         (_, Verdict::Failed) => conditions.explain(found.etag).into_response(),
         (versions, Verdict::NotModified) => not_modified(versions),
+        (versions, Verdict::Send) if wanted == Wanted::Exact => siblings::exact(versions, &found.parts),
         ([version], Verdict::Send) => one(version),
         (versions, Verdict::Send) if wanted == Wanted::Latest => {
             let latest = versions.iter().max_by_key(|version| version.modified);

@@ -305,6 +305,7 @@ impl Fake {
                 let etag = etag(&versions.iter().collect::<Vec<_>>());
                 Ok(Answer::Found(Found {
                     versions,
+                    parts: Vec::new(),
                     etag,
                     token: self.token(),
                     answered: 2,

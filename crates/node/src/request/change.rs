@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use annulus_causality::{CausalContext, Change, ChangeError, Dot, Lifetime, Object, Standing};
-use annulus_coordinator::{Failure, Mode, ReadRound, is_forever};
-use annulus_protocol::Delta;
-use annulus_ring::Address;
+use annulus_coordinator::{Failure, Mode, Operation, ReadRound, is_forever};
+use annulus_protocol::{Delta, RESET_SINCE};
+use annulus_ring::{Address, Topology};
 
 use crate::core::Core;
 use crate::core::room::Stores;
@@ -80,7 +80,9 @@ impl Requests {
         let client_has_seen = change.context.as_ref().or(change.seen.as_ref());
         let lacks_seen =
             !core.has_what_was_forgotten(address.partition, &terms) || client_has_seen.is_some_and(has_seen_more);
-        if change.found.is_none() && change.change.replaces_seen() && lacks_seen {
+        // A reset must know the totals that it offsets.
+        let must_read = matches!(change.change, Change::Reset(_)) || (change.change.replaces_seen() && lacks_seen);
+        if change.found.is_none() && must_read {
             // Fewer answers might miss what the client has seen. Then the operation would replace nothing.
             let quorum = u8::try_from(plan.who.owners.len() / 2 + 1).unwrap_or(u8::MAX);
             let read = NewRead {
@@ -148,6 +150,29 @@ impl Requests {
             merged: None,
         };
         self.start_write_round(core, requester, plan, write, &terms)
+    }
+}
+
+impl Core {
+    /// Refuses an operation that a member does not know. It would close the link over which the operation is forwarded.
+    pub(crate) fn check_operation_is_known(&self, operation: &Operation) -> Result<(), Failure> {
+        let Operation::Change {
+            change: Change::Reset(_),
+            ..
+        } = operation
+        else {
+            return Ok(());
+        };
+        let members = self.topology().map(Topology::members).unwrap_or_default();
+        let mut protocols = members.into_iter().filter_map(|node| self.membership.protocol_of(node));
+        if protocols.any(|protocol| protocol < RESET_SINCE) {
+            return Err(Failure::Invalid {
+                parameter: "op",
+                detail: "counters can be reset only once all nodes run this version; upgrade the others first"
+                    .to_owned(),
+            });
+        }
+        Ok(())
     }
 }
 

@@ -136,6 +136,7 @@ impl Requests {
         if request.operation.writes() {
             core.check_time()?;
             core.check_may_write(&request)?;
+            core.check_operation_is_known(&request.operation)?;
         }
         let config = core.bucket_config(&request.bucket);
         let address = core.address(&request.bucket, &request.key, config.placement)?;

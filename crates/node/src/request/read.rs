@@ -466,6 +466,7 @@ impl Core {
         Ok(Answer::Found(Found {
             etag: etag(&versions),
             versions,
+            parts: merged.parts(self.now.wall_millis, work.terms.policy),
             token: self.seal(&work.address, merged.context(), merged.dots()),
             answered: answered + work.round.unconfirmed(),
             unconfirmed: work.round.unconfirmed(),

@@ -27,7 +27,7 @@ use crate::request::terms::{Expiry, Terms};
 
 /// Nodes send each other all siblings of a key in one frame of at most 128 MiB. This limit is lower, because several coordinators may
 /// add siblings at the same time.
-pub(super) const MAX_SIBLINGS_BYTES: usize = 32 << 20;
+pub const MAX_SIBLINGS_BYTES: usize = 32 << 20;
 
 /// A write that this node coordinates.
 #[derive(Debug)]

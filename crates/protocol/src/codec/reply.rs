@@ -90,7 +90,8 @@ wire_struct!(Found {
     seen,
     spread since 10,
     region since 10,
-    behind since 10
+    behind since 10,
+    parts since 11
 });
 
 wire_struct!(Written {

@@ -57,6 +57,7 @@ wire_enum!(Change {
     2 => Remove(element),
     3 => Set { field, value, content_type },
     4 => Unset(field),
+    5 => Reset(to),
 });
 
 impl Wire for Element {

@@ -197,6 +197,7 @@ fn forward() -> Message {
 fn forwarded() -> Message {
     let found = Found {
         versions: vec![version()],
+        parts: vec![version()],
         etag: 0x0102_0304,
         token: "a-token".to_owned(),
         answered: 2,

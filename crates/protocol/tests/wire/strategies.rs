@@ -262,6 +262,7 @@ fn change() -> impl Strategy<Value = Change> {
             content_type
         }),
         field().prop_map(Change::Unset),
+        any::<i128>().prop_map(Change::Reset),
     ]
 }
 
@@ -404,6 +405,7 @@ fn reply() -> impl Strategy<Value = Reply> {
     )
         .prop_map(
             |(versions, etag, token, (answered, n, unconfirmed), (seen, spread, region, behind))| Found {
+                parts: versions.iter().skip(1).cloned().collect(),
                 versions,
                 etag,
                 token,

@@ -226,6 +226,7 @@ impl Line<'_> {
         let asked = change::Asked {
             op,
             by: by.map(|by| by.to_string().into()),
+            to: None,
             field,
             value,
             content_type: content_type.flatten(),

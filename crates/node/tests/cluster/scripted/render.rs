@@ -313,6 +313,7 @@ impl Names {
             Operation::Change { change, token } => {
                 let shown = match change {
                     Change::Increment(by) => format!("INCREMENT {at} by {by}"),
+                    Change::Reset(to) => format!("RESET {at} to {to}"),
                     Change::Add(element) => format!("ADD {at} {}", quoted(element.as_bytes())),
                     Change::Remove(element) => format!("REMOVE {at} {}", quoted(element.as_bytes())),
                     Change::Set { field, value, .. } => format!("SET {at} {}={}", field.as_str(), quoted(value)),
