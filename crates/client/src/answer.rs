@@ -196,11 +196,11 @@ impl Reply {
     }
 
     /// Whether a `404` means that the key is missing. A `404` for an unknown path has no context.
-    fn is_about_a_key(&self) -> bool {
+    pub(crate) fn is_about_a_key(&self) -> bool {
         self.headers.contains_key(CONTEXT)
     }
 
-    fn context(&self) -> Result<Context, Error> {
+    pub(crate) fn context(&self) -> Result<Context, Error> {
         text(&self.headers, CONTEXT)
             .map(Context::new)
             .ok_or_else(|| self.unreadable("no Annulus-Context header; is this an annulus node?"))

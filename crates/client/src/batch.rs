@@ -1,18 +1,27 @@
-//! The lines of a batch request and of its answer. Operations are independent of each other.
+//! Batches: many independent operations in few requests. Time limits apply to each request, so a batch may have any size.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::{
     answer::Sibling,
+    client::{Client, call, write_kind},
     encoding,
-    problem::Problem,
+    error::Error,
+    options::{Durability, Options, Quorum},
+    problem::{Outcome, Problem},
     touch::lifetime,
-    value::{Context, Read},
+    transport::{Call, Kind},
+    value::{Condition, Context, Put, Read},
 };
+
+/// A request ends when it has so many operations, or so many bytes. A node works on 16 at a time, so it answers within the default time limit even
+/// if each one crosses to another region.
+const REQUEST_OPERATIONS: usize = 200;
+const REQUEST_BYTES: usize = 1 << 20;
 
 /// One line of a batch.
 #[derive(Clone, Debug, Serialize)]
@@ -69,6 +78,143 @@ fn milliseconds<S: Serializer>(ttl: &Option<Duration>, serializer: S) -> Result<
 impl Operation {
     pub(crate) fn is_write(&self) -> bool {
         !matches!(self, Self::Get { .. })
+    }
+}
+
+/// An operation with the members that [`Operation`] does not have.
+#[derive(Serialize)]
+struct Sent<'s> {
+    #[serde(flatten)]
+    operation: &'s Operation,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires: Option<&'s str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    if_match: Option<&'s str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    if_none_match: Option<&'s str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    r: Option<Quorum>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    w: Option<Quorum>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    durability: Option<Durability>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sloppy: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timeout: Option<String>,
+}
+
+impl<'s> Sent<'s> {
+    fn new(operation: &'s Operation, options: &Options) -> Self {
+        let writes = operation.is_write();
+        Self {
+            operation,
+            expires: None,
+            if_match: None,
+            if_none_match: None,
+            r: options.r.filter(|_| !writes),
+            w: options.w.filter(|_| writes),
+            durability: options.durability.filter(|_| writes),
+            sloppy: options.sloppy,
+            timeout: options
+                .timeout
+                .map(|timeout| format!("{}ms", timeout.as_millis().max(1))),
+        }
+    }
+}
+
+impl Client {
+    /// Sends independent operations in few requests, one after the other. The answers have the same order. Some operations may fail while others
+    /// succeed.
+    ///
+    /// The options apply to each operation. The deadline and the number of attempts limit each request, not the whole call.
+    ///
+    /// # Errors
+    /// If a request got no valid answer. All, some or none of the writes may then have taken effect.
+    pub async fn batch(&self, operations: &[Operation], options: &Options) -> Result<Vec<Answer>, Error> {
+        let lines = operations.iter().map(|operation| Sent::new(operation, options));
+        self.send_lines(lines.collect(), options).await
+    }
+
+    /// Writes keys of one bucket as a [`batch`](Self::batch), with their conditions and times of expiry.
+    ///
+    /// # Errors
+    /// As [`batch`](Self::batch).
+    pub async fn put_many(
+        &self,
+        bucket: &str,
+        puts: &[(impl AsRef<[u8]>, Put)],
+        options: &Options,
+    ) -> Result<Vec<Answer>, Error> {
+        let operations = puts.iter().map(|(key, put)| Operation::Put {
+            bucket: bucket.to_owned(),
+            key: key.as_ref().to_vec(),
+            value: put.bytes.clone(),
+            content_type: put.content_type.clone(),
+            meta: put.meta.clone(),
+            ttl: put.ttl,
+            context: put.context.clone(),
+        });
+        let operations: Vec<Operation> = operations.collect();
+        let lines = operations.iter().zip(puts).map(|(operation, (_, put))| Sent {
+            expires: put.expires.as_deref(),
+            if_match: match &put.condition {
+                Condition::Matches(etag) => Some(etag),
+                Condition::Always | Condition::Absent => None,
+            },
+            if_none_match: (put.condition == Condition::Absent).then_some("*"),
+            ..Sent::new(operation, options)
+        });
+        self.send_lines(lines.collect(), options).await
+    }
+
+    async fn send_lines(&self, lines: Vec<Sent<'_>>, options: &Options) -> Result<Vec<Answer>, Error> {
+        let (mut answers, mut body) = (Vec::with_capacity(lines.len()), Vec::new());
+        for (index, line) in lines.iter().enumerate() {
+            serde_json::to_writer(&mut body, line).map_err(|error| Error::invalid("batch", error.to_string()))?;
+            body.push(b'\n');
+            let (earlier, these) = lines[..=index].split_at(answers.len());
+            if these.len() < REQUEST_OPERATIONS && body.len() < REQUEST_BYTES && index + 1 < lines.len() {
+                continue;
+            }
+            match self.send_request(these, std::mem::take(&mut body), options).await {
+                Ok(more) => answers.extend(more),
+                Err(error) if earlier.iter().any(|line| line.operation.is_write()) => {
+                    return Err(error.with_outcome(Some(Outcome::Unknown)));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(answers)
+    }
+
+    async fn send_request(&self, lines: &[Sent<'_>], body: Vec<u8>, options: &Options) -> Result<Vec<Answer>, Error> {
+        let kind = if lines.iter().any(|line| line.if_match.or(line.if_none_match).is_some()) {
+            Kind::GuardedWrite
+        } else if lines.iter().any(|line| line.operation.is_write()) {
+            write_kind(options)
+        } else {
+            Kind::Read
+        };
+        let call = Call {
+            kind,
+            headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"))]),
+            body: body.into(),
+            // A short timeout is meant for one operation.
+            timeout: options
+                .timeout
+                .filter(|timeout| *timeout > self.transport.policy.attempt),
+            deadline: options.deadline,
+            attempts: options.attempts,
+            ..call("batch".to_owned(), Method::POST, "/v1/batch".to_owned())
+        };
+        let reply = self.transport.call(call).await?.expect_success()?;
+        let results = reply.body.split(|&byte| byte == b'\n').filter(|line| !line.is_empty());
+        match results.map(Answer::decode).collect::<Result<Vec<_>, _>>() {
+            Ok(answers) if answers.len() == lines.len() => Ok(answers),
+            Ok(answers) => Err(reply.unreadable(&format!("{} lines for {} operations", answers.len(), lines.len()))),
+            Err(why) => Err(reply.unreadable(&why)),
+        }
     }
 }
 

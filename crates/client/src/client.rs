@@ -13,7 +13,6 @@ use tokio::sync::Mutex;
 use crate::{
     admin::{Bucket, Buckets, Cluster, Location, Readiness, Replication, Ring},
     answer::{CONTEXT, META_PREFIX, SESSION},
-    batch::{Answer, Operation},
     builder::Builder,
     error::Error,
     options::{OnUnknown, Options, Page},
@@ -211,7 +210,17 @@ impl Client {
 
     async fn read(&self, method: Method, bucket: &str, key: &[u8], options: &Options) -> Result<Reply, Error> {
         let operation = named(&method, bucket, key);
-        let mut path = key_path(&operation, bucket, key)?;
+        let path = key_path(&operation, bucket, key)?;
+        self.read_path(operation, method, path, options).await
+    }
+
+    pub(crate) async fn read_path(
+        &self,
+        operation: String,
+        method: Method,
+        mut path: String,
+        options: &Options,
+    ) -> Result<Reply, Error> {
         options.read_parameters(&mut path);
         let call = Call {
             timeout: options.timeout,
@@ -330,38 +339,6 @@ impl Client {
             path::parameter(&mut path, "sloppy", sloppy.to_string());
         }
         self.transport.call(call(operation, Method::GET, path)).await?.listing()
-    }
-
-    /// Sends several independent operations in one request. The answers have the same order. Some operations may fail while
-    /// others succeed.
-    ///
-    /// # Errors
-    /// If the whole batch got no valid answer. All, some or none of its writes may then have taken effect.
-    pub async fn batch(&self, operations: &[Operation], options: &Options) -> Result<Vec<Answer>, Error> {
-        let mut body = Vec::new();
-        for operation in operations {
-            serde_json::to_writer(&mut body, operation).map_err(|error| Error::invalid("batch", error.to_string()))?;
-            body.push(b'\n');
-        }
-        let writes = operations.iter().any(Operation::is_write);
-        let call = Call {
-            kind: if writes { write_kind(options) } else { Kind::Read },
-            headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"))]),
-            body: body.into(),
-            deadline: options.deadline,
-            attempts: options.attempts,
-            ..call("batch".to_owned(), Method::POST, "/v1/batch".to_owned())
-        };
-        let reply = self.transport.call(call).await?.expect_success()?;
-        let lines = reply.body.split(|&byte| byte == b'\n').filter(|line| !line.is_empty());
-        let answers: Result<Vec<_>, _> = lines.map(Answer::decode).collect();
-        match answers {
-            Ok(answers) if answers.len() == operations.len() => Ok(answers),
-            Ok(answers) => {
-                Err(reply.unreadable(&format!("{} lines for {} operations", answers.len(), operations.len())))
-            }
-            Err(why) => Err(reply.unreadable(&why)),
-        }
     }
 
     /// Declares a bucket. This replaces an earlier declaration: settings that are left out get their defaults.
@@ -620,7 +597,7 @@ fn bucket_call(operation: String, method: Method, name: &str) -> Result<Call, Er
     Ok(call(operation, method, path))
 }
 
-fn write_kind(options: &Options) -> Kind {
+pub(crate) fn write_kind(options: &Options) -> Kind {
     match options.on_unknown {
         OnUnknown::Retry => Kind::Write,
         OnUnknown::Report => Kind::GuardedWrite,

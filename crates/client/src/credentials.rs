@@ -3,6 +3,7 @@
 use std::{
     error::Error as StdError,
     fmt, io,
+    io::Read as _,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
@@ -260,9 +261,17 @@ fn authorization(source: &TokenSource) -> Result<HeaderValue, String> {
     Ok(value)
 }
 
+/// Larger files are refused. All authorities of a system together have less than a tenth of this.
+const MAX_FILE_BYTES: u64 = 4 << 20;
+
 /// Reads a text file, without the byte order mark that editors on Windows add.
 fn read(path: &Path) -> Result<Vec<u8>, String> {
-    match &std::fs::read(path).map_err(|error| unusable(path, error))?[..] {
+    let mut bytes = Vec::new();
+    let read = std::fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| unusable(path, error))? as u64 > MAX_FILE_BYTES {
+        return Err(unusable(path, "it is too large for a token or certificates"));
+    }
+    match &bytes[..] {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err(unusable(path, "it is UTF-16; save it as ASCII or UTF-8")),
         [0xef, 0xbb, 0xbf, text @ ..] | text => Ok(text.to_vec()),
     }

@@ -51,6 +51,7 @@ mod consumers;
 mod credentials;
 mod encoding;
 mod error;
+mod exact;
 mod following;
 mod inspect;
 mod keys;
@@ -84,6 +85,7 @@ pub use client::Client;
 pub use consumers::Consumer;
 pub use encoding::JsonKey;
 pub use error::{Cause, Error};
+pub use exact::Exact;
 pub use following::Changes;
 pub use inspect::{
     Attention, Explanation, Hint, HintsFor, Load, NodeOverview, NodeReport, Overview, OwnerCopy, StoredVersion,
