@@ -460,7 +460,9 @@ const LEAST_CATCH_UP_RATE: Size = Size(1 << 20);
 const LARGEST_REGION_LATENCY: Span = Span(Duration::from_secs(2));
 
 /// A value must fit into a frame between nodes, together with its key, context and metadata.
-const LARGEST_VALUE_LIMIT: Size = Size(8 << 20);
+const LARGEST_VALUE_LIMIT: Size = Size(LARGEST_VALUE_BYTES);
+/// No node accepts a larger value.
+pub(crate) const LARGEST_VALUE_BYTES: u64 = 8 << 20;
 
 fn missing(field: &str) -> ConfigError {
     let option = field.replace('_', "-");

@@ -4,6 +4,7 @@ mod client;
 mod config;
 mod dev;
 mod engine;
+mod files;
 mod kafka;
 mod logs;
 mod migrate;

@@ -4,6 +4,7 @@
 mod support;
 
 mod addresses;
+mod archives;
 mod cli;
 mod client;
 mod damage;

@@ -22,6 +22,7 @@ pub(crate) enum Bucket {
     },
     /// Declare a bucket, or replace its declaration; options that are left out have the cluster's defaults
     Declare(Declare),
+    Copy(super::bucket_copy::BucketCopy),
     /// Delete the declaration of an empty bucket
     Delete {
         name: String,
@@ -99,6 +100,7 @@ impl Bucket {
                 show(&[bucket], &target)
             }
             Self::Declare(declare) => declare.run().await,
+            Self::Copy(copy) => copy.run().await,
             Self::Delete { name, target } => {
                 target.client()?.delete_bucket(&name).await?;
                 if target.json {

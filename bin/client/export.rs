@@ -2,11 +2,13 @@
 //! directory.
 
 use std::{
-    fs, io,
-    os::unix::ffi::OsStringExt as _,
+    collections::BTreeSet,
+    fs,
+    io::{self, Write as _},
+    os::unix::{ffi::OsStringExt as _, fs::DirBuilderExt as _},
     path::{Path, PathBuf},
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -30,6 +32,7 @@ use super::{
     target::{ReadOptions, Target},
     tree,
 };
+use crate::{config::LARGEST_VALUE_BYTES, files};
 
 /// Write the keys of a bucket to a directory tree, one file per key, or to an archive
 ///
@@ -42,7 +45,8 @@ use super::{
 ///
 /// Without --archive:
 ///
-/// Every key becomes a file below DIR. Slashes in a key separate directories. Other files in DIR are not changed.
+/// Every key becomes a file below DIR. Slashes in a key separate directories. Other files in DIR are not changed. Only you can read
+/// new files and directories.
 ///
 /// A file appears only when it is complete. Its content is first compared with the ETag, unless the key has concurrent
 /// values. Run an interrupted export again to continue: files that are up to date are skipped. Keys that are written or
@@ -98,6 +102,8 @@ struct Exporter {
     partial: Partial,
     /// The name of the next incomplete file.
     next: AtomicU64,
+    /// The directories of the keys so far. They are synced at the end.
+    folders: Mutex<BTreeSet<PathBuf>>,
     patience: Patience,
     siblings: Siblings,
     options: Options,
@@ -133,18 +139,23 @@ impl Export {
                     deadline: self.deadline,
                     concurrency,
                 };
-                return super::until_interrupted(async { finish(save.run(&self.path).await, &self.path, json) }).await;
+                return super::until_interrupted(async {
+                    finish(save.run(archive::Destination::Path(&self.path)).await, &self.path, json)
+                })
+                .await;
             }
         };
         let prefix = self.prefix.into_vec();
         let mut keys = Keys::new(&self.target, &bucket, prefix, options.sloppy, self.deadline)?;
-        let partial = fs::create_dir_all(&self.path).and_then(|()| Partial::create(&self.path));
+        let partial =
+            files::create_folders(&self.path, files::PRIVATE_FOLDER).and_then(|()| Partial::create(&self.path));
         let exporter = Arc::new(Exporter {
             client,
             bucket,
             partial: partial
                 .map_err(|error| Failure::new(format!("cannot create files in {}: {error}", self.path.display())))?,
             next: AtomicU64::new(0),
+            folders: Mutex::default(),
             dir: self.path,
             patience: Patience::new(self.deadline),
             siblings: self.siblings,
@@ -166,6 +177,7 @@ impl Export {
                 exporter.bucket
             )));
         }
+        exporter.sync_folders()?;
         report.finish(json)
     }
 
@@ -209,6 +221,7 @@ impl Exporter {
     async fn one(&self, key: &[u8]) -> Result<(u64, Outcome), String> {
         let relative = tree::path(key).map_err(|why| format!("the key is not a valid file path: {why}"))?;
         tree::check_parents(&self.dir, &relative)?;
+        self.note_folders(&relative);
         let present = self.present(&relative).await?;
         let end = self.patience.end();
         if let Some(bytes) = present
@@ -241,13 +254,32 @@ impl Exporter {
         }
     }
 
-    /// The content of the existing file, if there is one.
+    fn note_folders(&self, relative: &Path) {
+        let mut folders = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
+        folders.extend(relative.ancestors().skip(1).map(|folder| self.dir.join(folder)));
+    }
+
+    fn sync_folders(&self) -> Result<(), Failure> {
+        let folders = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
+        // That of a key which has failed may be missing.
+        folders.iter().filter(|folder| folder.is_dir()).try_for_each(|folder| {
+            files::sync_folder(folder).map_err(|error| {
+                Failure::new(format!(
+                    "cannot sync {}: {error}; its files may not survive a power loss",
+                    folder.display()
+                ))
+            })
+        })
+    }
+
+    /// The content of the existing file, if there is one that could be a value.
     async fn present(&self, relative: &Path) -> Result<Option<Bytes>, String> {
         let path = self.dir.join(relative);
         let read = move || match fs::symlink_metadata(&path) {
             Ok(found) if found.is_dir() => Err(format!("{} is a directory, but must be a file", path.display())),
-            Ok(found) if found.is_file() => {
-                let bytes = fs::read(&path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+            Ok(found) if found.is_file() && found.len() <= LARGEST_VALUE_BYTES => {
+                let read = fs::File::open(&path).and_then(|file| files::read_at_most(file, LARGEST_VALUE_BYTES));
+                let bytes = read.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
                 Ok(Some(bytes.into()))
             }
             // Nothing is there, or something like a link, which the rename replaces.
@@ -302,8 +334,20 @@ impl Exporter {
         let (path, partial) = (self.dir.join(relative), self.partial.path().join(name));
         let write = move || {
             let parent = path.parent().unwrap_or(&path);
-            fs::create_dir_all(parent).map_err(|error| format!("cannot create {}: {error}", parent.display()))?;
-            fs::write(&partial, bytes).map_err(|error| format!("cannot write {}: {error}", partial.display()))?;
+            let mut folders = fs::DirBuilder::new();
+            folders
+                .recursive(true)
+                .mode(files::PRIVATE_FOLDER)
+                .create(parent)
+                .map_err(|error| format!("cannot create {}: {error}", parent.display()))?;
+            let written = files::create_private(&partial).and_then(|mut file| {
+                if let Some(earlier) = fs::symlink_metadata(&path).ok().filter(fs::Metadata::is_file) {
+                    files::inherit(&file, &earlier, 0o777)?;
+                }
+                file.write_all(&bytes)?;
+                file.sync_all()
+            });
+            written.map_err(|error| format!("cannot write {}: {error}", partial.display()))?;
             fs::rename(&partial, &path).map_err(|error| format!("cannot create {}: {error}", path.display()))
         };
         spawn_blocking(write).await.map_err(|error| error.to_string())?

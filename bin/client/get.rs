@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::{self, IsTerminal as _, Write as _},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use annulus_client::{Read, Value};
@@ -15,6 +15,7 @@ use super::{
     target::{Place, ReadOptions, Target},
     waterfall::Waterfall,
 };
+use crate::files;
 
 #[derive(clap::Args)]
 pub(crate) struct Get {
@@ -54,8 +55,9 @@ impl Get {
             describe(value);
         }
         match &self.output {
-            Some(file) => fs::write(file, &value.bytes)
-                .map_err(|error| Failure::new(format!("cannot write {}: {error}", file.display()))),
+            Some(file) => {
+                save(file, value).map_err(|error| Failure::new(format!("cannot write {}: {error}", file.display())))
+            }
             None => print(value),
         }
     }
@@ -94,6 +96,18 @@ impl Get {
             read.context(),
         ))
     }
+}
+
+/// Writes into the file, and does not replace it: it may be a device or a pipe.
+fn save(path: &Path, value: &Value) -> io::Result<()> {
+    let is_new = !path.exists();
+    let mut file = files::create_private(path)?;
+    file.write_all(&value.bytes)?;
+    files::sync_if_regular(&file)?;
+    if is_new {
+        files::sync_folder(files::folder_of(&fs::canonicalize(path)?))?;
+    }
+    Ok(())
 }
 
 fn sibling_line(index: usize, value: &Value) -> String {

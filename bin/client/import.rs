@@ -28,6 +28,7 @@ use super::{
     target::{AllOptions, Target},
     tree, until_interrupted,
 };
+use crate::{config::LARGEST_VALUE_BYTES, files::read_at_most};
 
 /// Larger files are read and sent one at a time, to bound the memory. This is the default limit for a value.
 const LARGE: u64 = 1 << 20;
@@ -40,7 +41,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Store a directory tree, one key per file, or restore an archive
 ///
 /// An archive is a file that `annulus export --archive` wrote. Its keys replace those in the cluster, and other keys stay. Buckets that
-/// are not declared get the archived declaration. An interrupted import can be repeated.
+/// are not declared get the archived declaration. An interrupted import can be repeated. If a key cannot come back exactly as it was, nothing is
+/// written.
 /// From stdin, the archive is first copied to a temporary file, because all of it is checked before anything is written.
 ///
 /// For a directory:
@@ -112,7 +114,11 @@ impl Import {
                 patience: Patience::new(self.deadline),
             };
             return until_interrupted(async {
-                let report = load.run(source, self.concurrency.into()).await?;
+                let mut report = Report::new("import", "stored", None);
+                report.advise(
+                    "After the cause is gone, run the same command again. It restores all keys, also those that have changed since.",
+                );
+                load.run(source, self.concurrency.into(), &mut report).await?;
                 report.finish(self.target.json)
             })
             .await;
@@ -161,12 +167,12 @@ impl Importer {
             _ => Some(self.large.acquire().await.map_err(|error| error.to_string())?),
         };
         let limit = self.limit.load(Ordering::Relaxed);
-        if file.size > limit {
-            return Err(too_large(file.size, Some(limit)));
+        if file.size > limit.min(LARGEST_VALUE_BYTES) {
+            return Err(too_large(file.size, (limit < u64::MAX).then_some(limit)));
         }
         let end = self.patience.end();
         let path = file.path.clone();
-        let read = spawn_blocking(move || fs::read(path)).await;
+        let read = spawn_blocking(move || read_at_most(fs::File::open(path)?, LARGEST_VALUE_BYTES)).await;
         let read = read.map_err(|error| error.to_string())?;
         let bytes = Bytes::from(read.map_err(|error| format!("cannot read the file: {error}"))?);
         let content_type = mime_guess::from_path(&file.path).first_or_octet_stream().to_string();

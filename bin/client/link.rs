@@ -390,7 +390,7 @@ async fn say_who_takes_writes(client: &Client, link: &Shown) -> Result<(), Failu
 
 /// Reads a token or a certificate, without the byte order mark that editors on Windows add.
 fn read_text(path: &Path) -> Result<String, Failure> {
-    let text = std::fs::read_to_string(path)
+    let text = crate::files::read_text(path)
         .map_err(|error| Failure::new(format!("{}: cannot read it: {error}", path.display())))?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }

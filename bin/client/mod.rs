@@ -9,6 +9,7 @@ mod advise;
 mod archive;
 mod bench;
 mod bucket;
+mod bucket_copy;
 mod cert;
 mod change;
 mod changes;
@@ -162,7 +163,7 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
 }
 
 /// Ends a long command cleanly on Ctrl-C and SIGTERM, so that temporary files are removed.
-async fn until_interrupted(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+async fn until_interrupted<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let terminate = signal(SignalKind::terminate());
     let mut terminate = terminate.map_err(|error| Failure::new(format!("cannot listen for signals: {error}")))?;
     tokio::select! {

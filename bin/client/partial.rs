@@ -4,10 +4,13 @@
 use std::{
     fs::{self, File},
     io,
+    os::unix::fs::PermissionsExt as _,
     path::Path,
 };
 
 use tempfile::TempDir;
+
+use crate::files::PRIVATE_FOLDER;
 
 const PREFIX: &str = ".annulus-partial-";
 
@@ -22,7 +25,11 @@ impl Partial {
     pub(crate) fn create(folder: &Path) -> io::Result<Self> {
         remove_abandoned(folder);
         loop {
-            let dir = tempfile::Builder::new().prefix(PREFIX).tempdir_in(folder)?;
+            let private = fs::Permissions::from_mode(PRIVATE_FOLDER);
+            let dir = tempfile::Builder::new()
+                .prefix(PREFIX)
+                .permissions(private)
+                .tempdir_in(folder)?;
             let lock = File::open(dir.path())?;
             // Not all file systems have locks. There, nobody removes the directory either.
             let _ = lock.try_lock();

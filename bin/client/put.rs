@@ -1,13 +1,6 @@
 //! `annulus put`: writes a value from an argument, a file or stdin, byte for byte.
 
-use std::{
-    ffi::OsString,
-    fs,
-    io::{self, Read as _},
-    os::unix::ffi::OsStringExt as _,
-    path::PathBuf,
-    time::Duration,
-};
+use std::{ffi::OsString, fs::File, io, os::unix::ffi::OsStringExt as _, path::PathBuf, time::Duration};
 
 use annulus_client::{Condition, Context, Put as Request, Written};
 use serde::Serialize;
@@ -18,6 +11,7 @@ use super::{
     target::{Place, Target, WriteOptions},
     waterfall::Waterfall,
 };
+use crate::{config::LARGEST_VALUE_BYTES, files::read_at_most};
 
 #[derive(clap::Args)]
 // clap would show the value before the bucket.
@@ -103,18 +97,22 @@ impl Put {
     }
 
     fn source(&self) -> Result<(Vec<u8>, String), Failure> {
-        let cannot = |what: &str, error: io::Error| Failure::new(format!("cannot read {what}: {error}"));
+        let cannot = |what: &str, error: io::Error| match error.kind() {
+            io::ErrorKind::FileTooLarge => Failure::Failed {
+                message: format!("{what}: {error}, and no node accepts such a value; nothing was written"),
+                advice: Some("Split the value."),
+            },
+            _ => Failure::new(format!("cannot read {what}: {error}")),
+        };
         match (&self.file, &self.value) {
             (Some(file), _) => {
-                let bytes = fs::read(file).map_err(|error| cannot(&file.display().to_string(), error))?;
+                let read = File::open(file).and_then(|file| read_at_most(file, LARGEST_VALUE_BYTES));
+                let bytes = read.map_err(|error| cannot(&file.display().to_string(), error))?;
                 Ok((bytes, mime_guess::from_path(file).first_or_octet_stream().to_string()))
             }
             (None, Some(value)) if value == "-" => {
-                let mut bytes = Vec::new();
-                io::stdin()
-                    .lock()
-                    .read_to_end(&mut bytes)
-                    .map_err(|error| cannot("stdin", error))?;
+                let bytes =
+                    read_at_most(io::stdin().lock(), LARGEST_VALUE_BYTES).map_err(|error| cannot("stdin", error))?;
                 Ok((bytes, "application/octet-stream".to_owned()))
             }
             (None, value) => {

@@ -7,8 +7,10 @@ use serde::Serialize;
 
 use super::{failure::Failure, output};
 
-/// Maximum number of failures to print. Further ones are only counted, but the JSON document has all of them.
+/// Maximum number of failures to print. Further ones are only counted.
 const SHOWN_FAILURES: usize = 20;
+/// Maximum number of failures in the JSON document. If a cluster goes down, every key of an archive fails.
+const LISTED_FAILURES: usize = 100_000;
 
 pub(crate) enum Outcome {
     /// Written and verified.
@@ -17,6 +19,8 @@ pub(crate) enum Outcome {
     Unchanged,
     /// Deleted since it was listed.
     Gone,
+    /// Expired since it was archived.
+    Expired,
     Failed(String),
 }
 
@@ -39,11 +43,16 @@ pub(crate) struct Report {
     bytes: u64,
     unchanged: u64,
     gone: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    expired: u64,
     skipped: Vec<(&'static str, u64)>,
     /// Buckets that were declared.
     #[serde(skip_serializing_if = "is_zero")]
     declared: u64,
     failed: Vec<Failed>,
+    /// Failures beyond those in `failed`.
+    #[serde(skip_serializing_if = "is_zero")]
+    more_failed: u64,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -85,9 +94,11 @@ impl Report {
             bytes: 0,
             unchanged: 0,
             gone: 0,
+            expired: 0,
             skipped: Vec::new(),
             declared: 0,
             failed: Vec::new(),
+            more_failed: 0,
         }
     }
 
@@ -123,13 +134,14 @@ impl Report {
             }
             Outcome::Unchanged => self.unchanged += 1,
             Outcome::Gone => self.gone += 1,
+            Outcome::Expired => self.expired += 1,
             Outcome::Failed(why) => self.failure(name, why),
         }
         self.bar.inc(size);
         self.bar.set_message(format!(
             "{} files, {} failed",
             self.done + self.unchanged,
-            self.failed.len()
+            self.failures()
         ));
     }
 
@@ -142,11 +154,15 @@ impl Report {
                 .suspend(|| eprintln!("annulus: {command}: further failures are only counted")),
             _ => {}
         }
-        self.failed.push(Failed { name, why });
+        if self.failed.len() < LISTED_FAILURES {
+            self.failed.push(Failed { name, why });
+        } else {
+            self.more_failed += 1;
+        }
     }
 
-    pub(crate) fn failures(&self) -> usize {
-        self.failed.len()
+    pub(crate) fn failures(&self) -> u64 {
+        self.failed.len() as u64 + self.more_failed
     }
 
     /// Prints the summary, and returns a failure if any file failed.
@@ -158,7 +174,7 @@ impl Report {
         } else {
             output::line(summary)?;
         }
-        match self.failed.len() {
+        match self.failures() {
             0 => Ok(()),
             failed => Err(Failure::Failed {
                 message: format!("{}: {failed} failed", self.command),
@@ -176,6 +192,7 @@ impl Report {
         };
         counted(self.unchanged, "unchanged");
         counted(self.gone, "deleted meanwhile");
+        counted(self.expired, "expired meanwhile");
         match self.declared {
             1 => counted(1, "bucket declared"),
             declared => counted(declared, "buckets declared"),
@@ -183,7 +200,7 @@ impl Report {
         for (what, count) in &self.skipped {
             counted(*count, &format!("{what} skipped"));
         }
-        counted(self.failed.len() as u64, "failed");
+        counted(self.failures(), "failed");
         parts.join(", ")
     }
 }

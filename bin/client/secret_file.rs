@@ -8,16 +8,16 @@ use std::{
 };
 
 use super::failure::Failure;
+use crate::files;
 
-pub(super) const SECRET: u32 = 0o600;
+pub(super) const SECRET: u32 = files::PRIVATE_FILE;
 pub(super) const PUBLIC: u32 = 0o644;
 
 /// Replaces the file in one step, because a program may be reading it. It keeps its permissions and its owner, so that the program still can.
 pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let folder = folder.unwrap_or(Path::new("."));
+    let folder = files::folder_of(path);
     let written = || -> io::Result<()> {
-        fs::create_dir_all(folder)?;
+        files::create_folders(folder, 0o777)?;
         let mut file = tempfile::NamedTempFile::new_in(folder)?;
         let mut permissions = fs::Permissions::from_mode(mode);
         if let Ok(old) = fs::metadata(path) {
@@ -32,7 +32,7 @@ pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
         file.write_all(text.as_bytes())?;
         file.as_file().sync_all()?;
         file.persist(path)?;
-        fs::File::open(folder)?.sync_all()
+        files::sync_folder(folder)
     };
     written().map_err(|error| Failure::new(format!("{}: cannot write it: {error}", path.display())))
 }

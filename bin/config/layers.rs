@@ -70,7 +70,7 @@ fn read_environment(lookup: impl Fn(&str) -> Option<OsString>) -> Result<Argumen
 
 fn read_file(path: &Path) -> Result<Options, ConfigError> {
     let place = path.display().to_string();
-    let text = std::fs::read_to_string(path).map_err(|error| ConfigError::new(&place, &error.to_string()))?;
+    let text = crate::files::read_text(path).map_err(|error| ConfigError::new(&place, &error.to_string()))?;
     parse_file(&place, &text)
 }
 

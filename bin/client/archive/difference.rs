@@ -1,4 +1,5 @@
-//! The changes that turn the present state of a counter, set or map into the archived one.
+//! The changes that turn the present state of a counter, set or map into the archived one. What makes a key smaller comes first, so
+//! that it stays within its limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,8 +9,12 @@ use bytes::Bytes;
 /// The most increments that restore one counter.
 const INCREMENTS: usize = 100;
 
-/// A single increment is at most an `i64`. A counter can be larger.
-pub(super) fn counter(archived: i128, present: i128) -> Result<Vec<Change>, String> {
+/// A single increment is at most an `i64`. A counter can be larger. `present` is `None` if the key is missing.
+pub(super) fn counter(archived: i128, present: Option<i128>) -> Result<Vec<i64>, String> {
+    if (archived, present) == (0, None) {
+        return Ok(vec![1, -1]);
+    }
+    let present = present.unwrap_or_default();
     let too_far = || format!("the counter is at {present}, too far from {archived} to restore it");
     let mut rest = archived.checked_sub(present).ok_or_else(too_far)?;
     let mut changes = Vec::new();
@@ -18,7 +23,7 @@ pub(super) fn counter(archived: i128, present: i128) -> Result<Vec<Change>, Stri
             return Err(too_far());
         }
         let by = i64::try_from(rest).unwrap_or(if rest < 0 { i64::MIN } else { i64::MAX });
-        changes.push(Change::Increment(by));
+        changes.push(by);
         rest -= i128::from(by);
     }
     Ok(changes)
@@ -33,12 +38,14 @@ pub(super) fn set(archived: Vec<JsonKey>, present: Vec<JsonKey>) -> Vec<Change> 
     let removed = present
         .difference(&archived)
         .map(|element| Change::Remove(Bytes::copy_from_slice(element)));
-    added.chain(removed).collect()
+    removed.chain(added).collect()
 }
 
 pub(super) fn map(archived: BTreeMap<String, JsonKey>, present: BTreeMap<String, JsonKey>) -> Vec<Change> {
     let removed = present.keys().filter(|field| !archived.contains_key(*field));
     let mut changes: Vec<Change> = removed.map(|field| Change::Unset(field.clone())).collect();
+    let mut archived = Vec::from_iter(archived);
+    archived.sort_by_key(|(field, value)| present.get(field).is_none_or(|old| old.0.len() < value.0.len()));
     for (field, value) in archived {
         if present.get(&field) != Some(&value) {
             changes.push(Change::Set {
@@ -61,15 +68,14 @@ mod tests {
 
     #[test]
     fn only_differences_are_restored() {
-        assert_eq!(counter(5, 7), Ok(vec![Change::Increment(-2)]));
-        assert_eq!(counter(5, 5), Ok(vec![]));
-        let max = i64::MAX;
-        let two = [Change::Increment(max), Change::Increment(2)];
-        assert_eq!(counter(i128::from(max) + 1, -1), Ok(two.into()));
-        assert!(counter(i128::MAX, -1).is_err());
-        assert!(counter(i128::MAX, 0).is_err());
+        assert_eq!(counter(5, Some(7)), Ok(vec![-2]));
+        assert_eq!(counter(5, Some(5)), Ok(vec![]));
+        assert_eq!(counter(0, None), Ok(vec![1, -1]));
+        assert_eq!(counter(i128::from(i64::MAX) + 1, Some(-1)), Ok(vec![i64::MAX, 2]));
+        assert!(counter(i128::MAX, Some(-1)).is_err());
+        assert!(counter(i128::MAX, None).is_err());
         let changes = set(keys(&["a", "b"]), keys(&["b", "c"]));
-        assert_eq!(changes, [Change::Add("a".into()), Change::Remove("c".into())]);
+        assert_eq!(changes, [Change::Remove("c".into()), Change::Add("a".into())]);
         let document = |fields: &[&str], value: &str| -> BTreeMap<String, JsonKey> {
             let field = |field: &&str| ((*field).to_owned(), JsonKey(value.as_bytes().to_vec()));
             fields.iter().map(field).collect()

@@ -9,7 +9,7 @@ use std::{
 };
 
 use annulus_causality::{ConflictPolicy, DecodeError, Reader, Version};
-use annulus_client::{Bucket as Declaration, JsonKey};
+use annulus_client::Bucket as Declaration;
 use annulus_coordinator::{BucketConfig, Durability, Level, Mode, is_forever};
 use annulus_membership::MemberRecord;
 use annulus_protocol::BucketRecord;
@@ -24,7 +24,7 @@ use clap::ValueEnum as _;
 
 use super::{
     Contents, Entry, Stored, is_stream,
-    writer::{Writer, folder_of},
+    writer::{Destination, Writer},
 };
 use crate::{
     client::{
@@ -34,6 +34,7 @@ use crate::{
         report::{Outcome, Report},
     },
     engine::{EngineKind, EngineSizes},
+    files::folder_of,
 };
 
 /// The data is read only once, so a cache would be of no use.
@@ -104,7 +105,7 @@ impl Disks {
         let copies = Partial::create(folder)
             .map_err(|error| format!("cannot create a folder in {}: {error}", folder.display()))?;
         let (cluster, nodes) = open_copies(&directories, copies.path(), go_on)?;
-        let mut writer = Writer::create(path, cluster.contents(wanted.as_ref()))?;
+        let mut writer = Writer::create(Destination::Path(path), cluster.contents(wanted.as_ref()))?;
         let mut report = Report::new("export", "written", None);
         report.advise("The archive has all other keys. The directories of other nodes may have these, too.");
         let mut keys = JoinedKeys::new(nodes);
@@ -191,7 +192,8 @@ fn add(
         )
     };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let versions = object.shown(u64::try_from(now.as_millis()).unwrap_or(u64::MAX), policy);
+    let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+    let versions = object.shown(now, policy);
     match (&versions[..], damage.first()) {
         ([], Some(damage)) => {
             report.add(name(), 0, Outcome::Failed(damage.to_string()));
@@ -202,11 +204,10 @@ fn add(
         (versions, _) => {
             let size = versions.iter().map(|version| version.value.len() as u64).sum();
             report.add(name(), size, Outcome::Done);
-            writer.add(Entry {
-                bucket: names_bucket.then(|| address.bucket.as_str().to_owned()),
-                key: JsonKey(address.key.as_bytes().to_vec()),
-                values: versions.iter().map(Stored::from).collect(),
-            })
+            let bucket = names_bucket.then(|| address.bucket.as_str().to_owned());
+            let values = versions.iter().map(Stored::from).collect();
+            let parts = object.parts(now, policy).iter().map(Stored::from).collect();
+            writer.add(Entry::new(bucket, address.key.as_bytes().to_vec(), values, parts))
         }
     }
 }

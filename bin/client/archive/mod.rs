@@ -6,25 +6,44 @@
 mod difference;
 mod disks;
 mod load;
+mod merged;
+mod needs;
+mod plan;
 mod reader;
 mod save;
 mod writer;
 
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    time::{Duration, SystemTime},
+};
 
-use annulus_client::{Bucket, JsonKey, Value};
+use annulus_client::{Bucket, Conflicts, JsonKey, Value};
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub(crate) use disks::Disks;
 pub(crate) use load::Load;
+pub(crate) use plan::has_keys;
 pub(crate) use reader::Source;
 pub(crate) use save::Save;
+pub(crate) use writer::Destination;
 
 /// The format of an archive of one bucket. All versions can read it.
 const ONE_BUCKET: u32 = 1;
 /// The format of an archive of all buckets. Each key names its bucket.
 const ALL_BUCKETS: u32 = 2;
+
+/// The longest line. Nodes send each other a key in at most 128 MiB, which base64 makes a third longer.
+const MAX_LINE_BYTES: usize = 192 << 20;
+
+/// The type of a bucket's keys. `None` stands for a bucket that is not declared.
+fn conflicts_of(declaration: Option<&Bucket>) -> Conflicts {
+    declaration
+        .and_then(|bucket| bucket.conflicts)
+        .unwrap_or(Conflicts::Siblings)
+}
 
 /// Whether this path stands for stdin or stdout.
 pub(crate) fn is_stream(path: &Path) -> bool {
@@ -73,6 +92,14 @@ enum Contents {
 }
 
 impl Contents {
+    /// How the bucket of an entry is declared.
+    fn declaration(&self, bucket: Option<&str>) -> Option<&Bucket> {
+        match self {
+            Self::All { declarations } => declarations.get(bucket?),
+            Self::One { declaration, .. } => declaration.as_ref(),
+        }
+    }
+
     fn format(&self) -> u32 {
         match self {
             Self::All { .. } => ALL_BUCKETS,
@@ -88,7 +115,42 @@ struct Entry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     bucket: Option<String>,
     key: JsonKey,
+    /// What a reader gets.
     values: Vec<Stored>,
+    /// What `values` do not show; see [`annulus_client::Exact::parts`]. Earlier versions ignore it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    parts: Vec<Stored>,
+}
+
+impl Entry {
+    fn new(bucket: Option<String>, key: Vec<u8>, values: Vec<Stored>, mut parts: Vec<Stored>) -> Self {
+        // Most counters have a single part.
+        if let ([value], [part]) = (&values[..], &parts[..])
+            && (&value.value, &value.expires) == (&part.value, &part.expires)
+        {
+            parts.clear();
+        }
+        Self {
+            bucket,
+            key: JsonKey(key),
+            values,
+            parts,
+        }
+    }
+
+    /// The parts of a counter.
+    fn totals(&self) -> &[Stored] {
+        if self.parts.is_empty() {
+            &self.values
+        } else {
+            &self.parts
+        }
+    }
+
+    /// The size of its values, in bytes.
+    fn size(&self) -> u64 {
+        self.values.iter().map(|value| value.value.len() as u64).sum()
+    }
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -103,6 +165,19 @@ struct Stored {
     /// When it was written. Only for people: a restored value gets a new time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     modified: Option<String>,
+}
+
+impl Stored {
+    /// How long it still lives by this machine's clock. `None` if it does not expire.
+    fn lifetime(&self) -> Option<Duration> {
+        let expires = humantime::parse_rfc3339(self.expires.as_deref()?).ok()?;
+        Some(expires.duration_since(SystemTime::now()).unwrap_or_default())
+    }
+
+    /// The JSON document of a counter, set or map.
+    fn parsed<T: DeserializeOwned>(&self) -> Result<T, String> {
+        serde_json::from_slice(&self.value).map_err(|error| format!("cannot read the value: {error}"))
+    }
 }
 
 impl From<&Value> for Stored {

@@ -1,19 +1,20 @@
-//! Reads an archive, after it has checked that the file is complete and unaltered.
+//! Reads an archive, after it has checked that the file is complete and unaltered. Only one line is in memory at a time.
 
 use std::{
-    borrow::Cow,
-    collections::BTreeSet,
+    collections::BTreeMap,
     fs::File,
-    io::{self, BufRead, BufReader, Seek as _},
+    io::{self, BufRead, BufReader, Read as _, Seek as _, Write as _},
     path::Path,
 };
 
 use annulus_http::text::{Foreign, without_mark};
-use serde::Deserialize;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{ALL_BUCKETS, Contents, Entry, Line, ONE_BUCKET, is_stream};
+use super::{ALL_BUCKETS, Contents, Entry, Line, MAX_LINE_BYTES, ONE_BUCKET, conflicts_of, is_stream, needs::Needs};
 use crate::client::failure::Failure;
+
+/// The longest first line. The declarations of as many buckets as a cluster can have take much less.
+const MAX_FIRST_LINE_BYTES: usize = 16 << 20;
 
 /// An archive that can be read more than once.
 pub(crate) struct Source {
@@ -27,159 +28,164 @@ impl Source {
         let (name, file) = if is_stream(path) {
             ("stdin".to_owned(), copy_stdin())
         } else {
-            (path.display().to_string(), File::open(path))
+            (path.display().to_string(), File::open(path).map_err(unreadable))
         };
-        match file {
-            Ok(file) => Ok(Self { file, name }),
-            Err(error) => Err(Failure::new(format!(
-                "{name}: cannot read the archive: {error}; nothing was restored"
-            ))),
-        }
+        let file = file.map_err(|why| flawed(&name, &why))?;
+        Ok(Self { file, name })
+    }
+
+    /// An archive that this process has written.
+    pub(crate) fn temporary(file: File) -> Self {
+        let name = "the temporary archive".to_owned();
+        Self { file, name }
     }
 }
 
-fn copy_stdin() -> io::Result<File> {
-    let mut file = tempfile::tempfile()?;
-    io::copy(&mut io::stdin().lock(), &mut file)?;
-    file.rewind()?;
-    Ok(file)
+/// Copies nothing unless stdin begins like an archive.
+fn copy_stdin() -> Result<File, String> {
+    let mut stdin = io::stdin().lock();
+    let (first, _) = read_first(&mut stdin)?;
+    let mut copy = || {
+        let mut file = tempfile::tempfile()?;
+        file.write_all(&first)?;
+        io::copy(&mut stdin, &mut file)?;
+        Ok(file)
+    };
+    copy().map_err(unreadable)
+}
+
+fn flawed(name: &str, why: &str) -> Failure {
+    Failure::new(format!("{name}: {why}; nothing was restored"))
+}
+
+#[allow(clippy::needless_pass_by_value, reason = "`map_err` passes it so")]
+fn unreadable(error: io::Error) -> String {
+    format!("cannot read the archive: {error}")
+}
+
+/// The next line as it was written, without the carriage return that some programs add. `None` at the end.
+fn read_line(source: &mut impl BufRead, limit: usize) -> io::Result<Option<Vec<u8>>> {
+    let mut line = Vec::new();
+    if source.take(limit as u64 + 1).read_until(b'\n', &mut line)? > limit {
+        let why = format!("a line has more than {limit} bytes");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+    }
+    if line.ends_with(b"\r\n") {
+        line.truncate(line.len() - 2);
+        line.push(b'\n');
+    }
+    Ok((!line.is_empty()).then_some(line))
+}
+
+/// The first line without a byte order mark, and what it says.
+fn read_first(source: &mut impl BufRead) -> Result<(Vec<u8>, Contents), String> {
+    match Foreign::recognise(source.fill_buf().map_err(unreadable)?) {
+        None => {}
+        Some(Foreign::Compressed(program)) => {
+            return Err(format!("it is compressed with {program}; decompress it first"));
+        }
+        Some(Foreign::Utf16) => return Err("it is encoded as UTF-16; convert it to UTF-8 first".to_owned()),
+    }
+    let first = match read_line(source, MAX_FIRST_LINE_BYTES) {
+        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => Vec::new(),
+        line => without_mark(&line.map_err(unreadable)?.unwrap_or_default()).to_vec(),
+    };
+    // Parsing a large document of another kind would take many times its size.
+    let line = first
+        .starts_with(br#"{"annulus_archive":"#)
+        .then(|| serde_json::from_slice(&first));
+    match line {
+        Some(Ok(Line::First {
+            annulus_archive: ONE_BUCKET..=ALL_BUCKETS,
+            contents,
+        })) => Ok((first, contents)),
+        Some(Ok(Line::First { annulus_archive, .. })) => Err(format!(
+            "the archive has format {annulus_archive}, and this version reads formats up to {ALL_BUCKETS}"
+        )),
+        _ => Err(
+            "this is no archive; to store a single file, use `annulus put --file`, and for a directory tree give the directory".to_owned(),
+        ),
+    }
 }
 
 /// An archive whose checksum is right.
 pub(super) struct Checked {
-    lines: Lines,
-    pub(super) contents: Contents,
-    /// The buckets of all keys. Empty if the keys do not name theirs.
-    pub(super) used: BTreeSet<String>,
-}
-
-/// The lines of an archive as they were written, without the byte order mark and the carriage returns that some programs add.
-struct Lines {
     file: BufReader<File>,
-    is_first: bool,
-}
-
-impl Iterator for Lines {
-    type Item = io::Result<Vec<u8>>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let mut line = Vec::new();
-        match self.file.read_until(b'\n', &mut line) {
-            Ok(0) => return None,
-            Ok(_) => {}
-            Err(error) => return Some(Err(error)),
-        }
-        if line.ends_with(b"\r\n") {
-            line.truncate(line.len() - 2);
-            line.push(b'\n');
-        }
-        if std::mem::take(&mut self.is_first) {
-            line = without_mark(&line).to_vec();
-        }
-        Some(Ok(line))
-    }
-}
-
-impl Lines {
-    fn of(file: File) -> Self {
-        Self {
-            file: BufReader::new(file),
-            is_first: true,
-        }
-    }
-
-    fn restart(&mut self) -> io::Result<()> {
-        self.is_first = true;
-        self.file.rewind()
-    }
-}
-
-/// The part of an entry that says where it belongs. Values are skipped, not decoded.
-#[derive(Deserialize)]
-struct Place<'l> {
-    #[serde(borrow)]
-    bucket: Option<Cow<'l, str>>,
+    keys: u64,
+    pub(super) contents: Contents,
+    /// What the keys of each bucket need. The keys of an archive of one bucket do not name it.
+    pub(super) needs: BTreeMap<Option<String>, Needs>,
 }
 
 impl Checked {
     /// Reads the whole archive once, and compares its checksum.
     pub(super) fn read(Source { file, name }: Source) -> Result<Self, Failure> {
-        let flawed = |why: &str| Failure::new(format!("{name}: {why}; nothing was restored"));
-        let unreadable = |error: io::Error| flawed(&format!("cannot read the archive: {error}"));
-        let mut lines = Lines::of(file);
-        match Foreign::recognise(lines.file.fill_buf().map_err(unreadable)?) {
-            None => {}
-            Some(Foreign::Compressed(program)) => {
-                return Err(flawed(&format!("it is compressed with {program}; decompress it first")));
-            }
-            Some(Foreign::Utf16) => return Err(flawed("it is encoded as UTF-16; convert it to UTF-8 first")),
-        }
-        let first = lines.next().transpose().map_err(unreadable)?.unwrap_or_default();
-        let contents = match serde_json::from_slice(&first) {
-            Ok(Line::First {
-                annulus_archive: ONE_BUCKET..=ALL_BUCKETS,
-                contents,
-            }) => contents,
-            Ok(Line::First { annulus_archive, .. }) => {
-                return Err(flawed(&format!(
-                    "the archive has format {annulus_archive}, and this version reads formats up to {ALL_BUCKETS}"
-                )));
-            }
-            _ => {
-                return Err(flawed(
-                    "this is no archive; to store a single file, use `annulus put --file`, and for a directory tree give the directory",
-                ));
-            }
-        };
-        let (mut hash, mut keys, mut previous) = (Xxh3::new(), 0, first);
-        let mut used = BTreeSet::new();
-        for line in lines.by_ref() {
-            hash.update(&std::mem::replace(&mut previous, line.map_err(unreadable)?));
-            keys += 1;
-            if matches!(contents, Contents::All { .. })
-                && let Ok(Place { bucket: Some(bucket) }) = serde_json::from_slice(&previous)
-                && !used.contains(&*bucket)
-            {
-                used.insert(bucket.into_owned());
-            }
-        }
-        let Ok(Line::Last {
-            keys: written,
-            checksum,
-        }) = serde_json::from_slice(&previous)
-        else {
-            return Err(flawed("the archive was cut short: its last line is missing"));
-        };
-        // The first line is no key.
-        if (written + 1, checksum) != (keys, format!("{:016x}", hash.digest())) {
-            return Err(flawed("the archive was altered: its checksum is wrong"));
-        }
-        lines.restart().map_err(unreadable)?;
-        lines.next();
-        Ok(Self { lines, contents, used })
+        Self::try_read(BufReader::new(file)).map_err(|why| flawed(&name, &why))
     }
 
-    pub(super) fn entries(self) -> impl Iterator<Item = Result<Entry, String>> {
-        let entry = |line: io::Result<Vec<u8>>| {
-            let parsed = line.and_then(|line| Ok(serde_json::from_slice(&line)?));
-            match parsed {
-                Ok(Line::Entry(entry)) => Some(Ok(entry)),
-                Ok(Line::First { .. } | Line::Last { .. }) => None,
-                Err(error) => Some(Err(format!("cannot read the archive: {error}"))),
+    fn try_read(mut file: BufReader<File>) -> Result<Self, String> {
+        file.rewind().map_err(unreadable)?;
+        let (first, contents) = read_first(&mut file)?;
+        let start = file.stream_position().map_err(unreadable)?;
+        let (mut hash, mut keys, mut needs) = (Xxh3::new(), 0, BTreeMap::<_, Needs>::new());
+        hash.update(&first);
+        let last = loop {
+            let line = read_line(&mut file, MAX_LINE_BYTES)
+                .map_err(unreadable)?
+                .unwrap_or_default();
+            if file.fill_buf().map_err(unreadable)?.is_empty() {
+                break line;
             }
+            hash.update(&line);
+            keys += 1;
+            let entry: Entry = serde_json::from_slice(&line)
+                .map_err(|error| format!("the archive was altered: line {} is no key: {error}", keys + 1))?;
+            if entry.bucket.is_some() != matches!(contents, Contents::All { .. }) {
+                return Err(format!(
+                    "the archive was altered: line {} does not fit its format",
+                    keys + 1
+                ));
+            }
+            let conflicts = conflicts_of(contents.declaration(entry.bucket.as_deref()));
+            needs.entry(entry.bucket.clone()).or_default().add(&entry, conflicts);
         };
-        self.lines.filter_map(entry)
+        let last = last.starts_with(br#"{"keys":"#).then(|| serde_json::from_slice(&last));
+        let Some(Ok(Line::Last {
+            keys: written,
+            checksum,
+        })) = last
+        else {
+            return Err("the archive was cut short: its last line is missing".to_owned());
+        };
+        if (written, checksum) != (keys, format!("{:016x}", hash.digest())) {
+            return Err("the archive was altered: its checksum is wrong".to_owned());
+        }
+        file.seek(io::SeekFrom::Start(start)).map_err(unreadable)?;
+        Ok(Self {
+            file,
+            keys,
+            contents,
+            needs,
+        })
+    }
+
+    /// Ends after the first error.
+    pub(super) fn entries(mut self) -> impl Iterator<Item = Result<Entry, String>> {
+        std::iter::from_fn(move || {
+            self.keys = self.keys.checked_sub(1)?;
+            let line = read_line(&mut self.file, MAX_LINE_BYTES);
+            let entry = line.and_then(|line| Ok(serde_json::from_slice(&line.unwrap_or_default())?));
+            Some(entry.map_err(unreadable).inspect_err(|_| self.keys = 0))
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use annulus_client::JsonKey;
     use bytes::Bytes;
 
-    use super::super::{Stored, writer::Writer};
+    use super::super::{Destination, Stored, writer::Writer};
     use super::*;
 
     fn entry(key: &[u8]) -> Entry {
@@ -194,6 +200,7 @@ mod tests {
             bucket: None,
             key: JsonKey(key.to_vec()),
             values: vec![value.clone(), value],
+            parts: Vec::new(),
         }
     }
 
@@ -206,7 +213,7 @@ mod tests {
             bucket: Some("b".to_owned()),
             declaration: None,
         };
-        let mut writer = Writer::create(path, contents).expect("created");
+        let mut writer = Writer::create(Destination::Path(path), contents).expect("created");
         for key in [&b"a"[..], b"\xff\n"] {
             writer.add(entry(key)).expect("written");
         }

@@ -1,14 +1,18 @@
 //! Writes an archive of one bucket, or of all of them.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use annulus_client::{Bucket, Buckets, Client, Error, JsonKey, Options, Page, Read};
+use annulus_client::{Bucket, Buckets, Client, Conflicts, Error, Options, Page, Value};
 
-use super::{Contents, Entry, Stored, writer::Writer};
+use super::{
+    Contents, Entry, Stored, conflicts_of,
+    writer::{Destination, Writer},
+};
 use crate::client::{
     absent::Absent,
     bucket::declaration_of,
     each::each,
+    etag,
     failure::Failure,
     keys::Keys,
     output,
@@ -37,7 +41,7 @@ pub(crate) struct Save<'t> {
 impl Save<'_> {
     /// Reads all keys into an archive. Returns a report of the keys. If a key fails, an earlier archive stays as it was, because a backup
     /// must be complete.
-    pub(crate) async fn run(self, path: &Path) -> Result<Report, Failure> {
+    pub(crate) async fn run(self, destination: Destination<'_>) -> Result<Report, Failure> {
         let buckets = match &self.bucket {
             Some(bucket) => vec![(bucket.clone(), declaration_of(&self.client, bucket).await?)],
             None => self.all_buckets().await?,
@@ -54,12 +58,12 @@ impl Save<'_> {
                     .collect::<BTreeMap<_, _>>(),
             },
         };
-        let failed = |error| Failure::new(format!("cannot write {}: {error}", path.display()));
-        let mut writer = Writer::create(path, contents).map_err(failed)?;
+        let failed = |error| Failure::new(format!("cannot write {destination}: {error}"));
+        let mut writer = Writer::create(destination, contents).map_err(failed)?;
         let mut report = Report::new("export", "written", None);
         let shared = Arc::new((Patience::new(self.deadline), self.options.clone()));
         for (bucket, declaration) in buckets {
-            let before = writer.keys;
+            let (before, mut lacks_parts) = (writer.keys, false);
             let mut keys = Keys::new(
                 self.target,
                 &bucket,
@@ -77,33 +81,35 @@ impl Save<'_> {
                     let (client, shared, bucket) = (self.client.clone(), Arc::clone(&shared), bucket.clone());
                     async move {
                         let (patience, options) = &*shared;
-                        let read = client.get(&bucket, &key, &until(patience.end(), options)).await;
+                        let read = read_exact(&client, &bucket, &key, &until(patience.end(), options)).await;
                         patience.learn(&read);
                         (key, read)
                     }
                 };
                 let mut written = Ok(());
-                let done = |(key, read): (Vec<u8>, Result<Read, Error>)| {
+                let done = |(key, read): (Vec<u8>, Result<[Vec<Stored>; 2], Error>)| {
                     let name = format!("key {bucket}/{}", output::key(&key));
                     match read {
-                        Ok(Read::None { .. }) => report.add(name, 0, Outcome::Gone),
-                        Ok(read) => {
-                            let size = read.values().iter().map(|value| value.bytes.len() as u64).sum();
-                            let values = read.values().iter().map(Stored::from).collect();
+                        Ok([values, _]) if values.is_empty() => report.add(name, 0, Outcome::Gone),
+                        Ok([values, parts]) => {
+                            lacks_parts |= parts.is_empty();
+                            let entry = Entry::new(self.bucket.is_none().then(|| bucket.clone()), key, values, parts);
+                            report.add(name, entry.size(), Outcome::Done);
                             if written.is_ok() {
-                                written = writer.add(Entry {
-                                    bucket: self.bucket.is_none().then(|| bucket.clone()),
-                                    key: JsonKey(key),
-                                    values,
-                                });
+                                written = writer.add(entry);
                             }
-                            report.add(name, size, Outcome::Done);
                         }
                         Err(error) => report.add(name, 0, Outcome::Failed(error.to_string())),
                     }
                 };
                 each(page, self.concurrency, read, done).await?;
                 written.map_err(failed)?;
+            }
+            if lacks_parts && conflicts_of(declaration.as_ref()) == Conflicts::Counter {
+                eprintln!(
+                    "warning: bucket {bucket}: nodes of an earlier version show only the sum of a counter. If a part of one expires before the \
+                     rest, it lasts as long as the rest after an import."
+                );
             }
             if self.bucket.is_some() && writer.keys == before && declaration.is_none() && report.failures() == 0 {
                 return Err(Failure::new(format!("bucket {bucket} has no keys and is not declared")));
@@ -168,5 +174,20 @@ impl Save<'_> {
             }
             tokio::time::sleep(PAUSE).await;
         }
+    }
+}
+
+/// The values of a key, and its parts.
+async fn read_exact(client: &Client, bucket: &str, key: &[u8], options: &Options) -> Result<[Vec<Stored>; 2], Error> {
+    let stored = |values: &[Value]| values.iter().map(Stored::from).collect();
+    match client.get_exact(bucket, key, options).await {
+        Ok(exact) => Ok([stored(&exact.values), stored(&exact.parts)]),
+        // The node has an earlier version.
+        Err(error) if error.status() == Some(400) => {
+            let mut values = client.get(bucket, key, options).await?.values().to_vec();
+            etag::remove_default_types(&mut values);
+            Ok([stored(&values), Vec::new()])
+        }
+        Err(error) => Err(error),
     }
 }

@@ -1,23 +1,42 @@
 //! Writes an archive to stdout or a file. The file appears only when it is complete and on disk.
 
 use std::{
-    fs::{self, File, Permissions},
+    fmt,
+    fs::{self, File},
     io::{self, BufWriter, Write as _},
-    os::fd::AsFd as _,
+    os::{fd::AsFd as _, unix::fs::MetadataExt as _},
     path::{Path, PathBuf},
 };
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{Contents, Entry, Line, is_stream};
-use crate::client::partial::Partial;
+use super::{Contents, Entry, Line, MAX_LINE_BYTES, is_stream};
+use crate::{client::partial::Partial, files};
 
 /// The name of an incomplete archive in its [`Partial`].
 const ARCHIVE: &str = "archive";
 
+/// Where an archive is written.
+#[derive(Clone, Copy)]
+pub(crate) enum Destination<'d> {
+    /// A file, or stdout.
+    Path(&'d Path),
+    /// A file without a name, which this process reads again.
+    Temporary(&'d File),
+}
+
+impl fmt::Display for Destination<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Path(path) => write!(f, "{}", path.display()),
+            Self::Temporary(_) => write!(f, "a temporary file in {} (TMPDIR)", std::env::temp_dir().display()),
+        }
+    }
+}
+
 pub(super) struct Writer {
     out: BufWriter<File>,
-    /// Where the file is until it is complete, and its path. `None` for stdout.
+    /// Where the file is until it is complete, and its path. `None` if it has no name.
     target: Option<(Partial, PathBuf)>,
     hash: Xxh3,
     /// Keys written so far.
@@ -25,12 +44,16 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn create(path: &Path, contents: Contents) -> io::Result<Self> {
-        let (file, target) = if is_stream(path) {
-            (File::from(io::stdout().as_fd().try_clone_to_owned()?), None)
-        } else {
-            let (file, partial, path) = create_file(path)?;
-            (file, Some((partial, path)))
+    pub(super) fn create(destination: Destination<'_>, contents: Contents) -> io::Result<Self> {
+        let (file, target) = match destination {
+            Destination::Temporary(file) => (file.try_clone()?, None),
+            Destination::Path(path) if is_stream(path) => {
+                (File::from(io::stdout().as_fd().try_clone_to_owned()?), None)
+            }
+            Destination::Path(path) => {
+                let (file, partial, path) = create_file(path)?;
+                (file, Some((partial, path)))
+            }
         };
         let mut writer = Self {
             out: BufWriter::new(file),
@@ -53,6 +76,11 @@ impl Writer {
     fn line(&mut self, line: &Line) -> io::Result<()> {
         let mut bytes = serde_json::to_vec(line)?;
         bytes.push(b'\n');
+        if bytes.len() > MAX_LINE_BYTES {
+            return Err(io::Error::other(
+                "the siblings of a key are too large for an archive; merge them",
+            ));
+        }
         self.hash.update(&bytes);
         self.out.write_all(&bytes)
     }
@@ -63,33 +91,29 @@ impl Writer {
             checksum: format!("{:016x}", self.hash.digest()),
         })?;
         let file = self.out.into_inner().map_err(io::IntoInnerError::into_error)?;
+        files::sync_if_regular(&file)?;
         let Some((partial, path)) = self.target else {
             return Ok(());
         };
-        file.sync_all()?;
-        fs::rename(partial.path().join(ARCHIVE), path)
+        fs::rename(partial.path().join(ARCHIVE), &path)?;
+        files::sync_folder(files::folder_of(&path))
     }
 }
 
 /// Creates a file that will replace the one at this path. Returns that path without links.
 fn create_file(path: &Path) -> io::Result<(File, Partial, PathBuf)> {
-    // The archive replaces the file, so a link must be followed first, and its permissions must be kept.
+    // The archive replaces the file, so a link must be followed first.
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    let permissions: Option<Permissions> = match fs::metadata(&path) {
-        Ok(earlier) if !earlier.is_file() => return Err(io::Error::other("it is not a regular file")),
-        Ok(earlier) => Some(earlier.permissions()),
-        Err(_) => None,
-    };
-    let partial = Partial::create(folder_of(&path))?;
-    let file = File::create(partial.path().join(ARCHIVE))?;
-    permissions.map_or(Ok(()), |permissions| file.set_permissions(permissions))?;
-    Ok((file, partial, path))
-}
-
-/// The folder that a file is in.
-pub(super) fn folder_of(path: &Path) -> &Path {
-    match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
+    let earlier = fs::metadata(&path).ok();
+    if earlier.as_ref().is_some_and(|earlier| !earlier.is_file()) {
+        return Err(io::Error::other("it is not a regular file"));
     }
+    let partial = Partial::create(files::folder_of(&path))?;
+    let file = files::create_private(&partial.path().join(ARCHIVE))?;
+    // An operator may have let a group read the backups. That all users can is rather left from an earlier version.
+    earlier.map_or(Ok(()), |earlier| {
+        let mask = if earlier.mode() & 0o004 == 0 { 0o770 } else { 0o700 };
+        files::inherit(&file, &earlier, mask)
+    })?;
+    Ok((file, partial, path))
 }

@@ -81,7 +81,7 @@ impl Folder {
     pub(super) fn open(path: &Path) -> Result<Folder, Failure> {
         let [certificate, key] = [AUTHORITY, AUTHORITY_KEY].map(|name| {
             let file = path.join(name);
-            fs::read(&file).map_err(|error| {
+            crate::files::read_small(&file).map_err(|error| {
                 about(&file, error).and("--dir must name the directory that `annulus cert cluster` has made")
             })
         });
@@ -183,7 +183,7 @@ fn files_in(folder: &Path) -> Result<Files, Failure> {
 
 /// The certificate of the file's holder, or else its first authority.
 pub(super) fn read(path: &Path) -> Result<Certificate, Failure> {
-    let pem = fs::read(path).map_err(|error| about(path, error))?;
+    let pem = crate::files::read_small(path).map_err(|error| about(path, error))?;
     let mut all = Certificate::all_in(&pem).map_err(|error| about(path, error))?;
     let own = all.iter().position(|certificate| !certificate.is_authority);
     Ok(all.swap_remove(own.unwrap_or(0)))

@@ -70,8 +70,8 @@ impl Position {
             path: path.to_owned(),
             error,
         };
-        let bytes = match fs::read(path) {
-            Ok(bytes) => bytes,
+        let file = match File::open(path) {
+            Ok(file) => file,
             Err(missing) if missing.kind() == io::ErrorKind::NotFound => {
                 return Ok(Self {
                     route: route.to_owned(),
@@ -80,7 +80,9 @@ impl Position {
             }
             Err(other) => return Err(error(other)),
         };
-        let position: Self = serde_json::from_slice(&bytes).map_err(|invalid| error(invalid.into()))?;
+        // A file of another kind is refused at its first bytes, however large it is.
+        let position: Self =
+            serde_json::from_reader(io::BufReader::new(file)).map_err(|invalid| error(invalid.into()))?;
         if position.route == route {
             return Ok(position);
         }

@@ -1,0 +1,91 @@
+//! Restores counters, sets and maps. However often that is repeated or interrupted, nothing counts twice.
+
+use std::time::Duration;
+
+use annulus_client::{Change, Conflicts, Options, Quorum, Read, Value};
+use serde::de::DeserializeOwned;
+
+use super::{Entry, Load, Stored, difference, plan::Target};
+
+impl Load {
+    pub(super) async fn merge(&self, bucket: &str, entry: &Entry, target: Target) -> Result<(), String> {
+        match target.conflicts {
+            Conflicts::Counter if target.resets => self.reset(bucket, entry).await,
+            Conflicts::Counter => self.add_difference(bucket, entry).await,
+            conflicts => self.change_entries(bucket, entry, conflicts).await,
+        }
+    }
+
+    /// Gives each part of a counter its archived value.
+    async fn reset(&self, bucket: &str, entry: &Entry) -> Result<(), String> {
+        let (key, totals) = (&entry.key.0, entry.totals());
+        let present = self.learn(self.client.get_exact(bucket, key, &self.options()).await)?;
+        let is_archived = |part: &Value| totals.iter().any(|total| total.expires == part.expires);
+        // In a session, a reset does not offset totals that were just deleted.
+        let client = self.client.in_new_session();
+        if !present.parts.iter().all(is_archived) {
+            self.learn(
+                client
+                    .delete(bucket, key, Some(&present.context), &self.options())
+                    .await,
+            )?;
+        }
+        for total in totals {
+            let (to, expires) = (total.parsed()?, total.expires.as_deref());
+            self.learn(client.reset_counter(bucket, key, to, expires, &self.options()).await)?;
+        }
+        Ok(())
+    }
+
+    /// Restores a counter of one part on nodes that cannot reset it. An increment of an earlier import may have reached a single owner. So this
+    /// reads from all owners, and leaves no increment with a fallback.
+    async fn add_difference(&self, bucket: &str, entry: &Entry) -> Result<(), String> {
+        let (key, total) = (&entry.key.0, &entry.totals()[0]);
+        let options = || Options {
+            r: Some(Quorum::All),
+            sloppy: Some(false),
+            ..self.options()
+        };
+        let read = self.learn(self.client.get(bucket, key, &options()).await)?;
+        let mut present = read.values().first().map(Stored::from);
+        // Increments cannot change when a counter expires.
+        if present
+            .take_if(|present| present.expires.is_some() || total.expires.is_some())
+            .is_some()
+        {
+            self.learn(self.client.delete(bucket, key, Some(read.context()), &options()).await)?;
+        }
+        for by in difference::counter(total.parsed()?, present.as_ref().map(Stored::parsed).transpose()?)? {
+            let ttl = total.lifetime().unwrap_or(Duration::MAX);
+            if !ttl.is_zero() {
+                self.learn(self.client.increment(bucket, key, by, Some(ttl), &options()).await)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Changes the elements of a set, or the fields of a map, that differ from the archived ones.
+    async fn change_entries(&self, bucket: &str, entry: &Entry, conflicts: Conflicts) -> Result<(), String> {
+        let (key, archived) = (&entry.key.0, &entry.values[0]);
+        let read = self.learn(self.client.get(bucket, key, &self.options()).await)?;
+        let changes: Vec<Change> = match conflicts {
+            Conflicts::Set => difference::set(archived.parsed()?, parsed(&read)?),
+            _ => difference::map(archived.parsed()?, parsed(&read)?),
+        };
+        for change in changes {
+            self.learn(
+                self.client
+                    .change(bucket, key, &change, Some(read.context()), &self.options())
+                    .await,
+            )?;
+        }
+        Ok(())
+    }
+}
+
+/// The JSON document of a set or map, or an empty one if the key is missing.
+fn parsed<T: DeserializeOwned + Default>(read: &Read) -> Result<T, String> {
+    read.values()
+        .first()
+        .map_or(Ok(T::default()), |value| Stored::from(value).parsed())
+}

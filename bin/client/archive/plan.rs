@@ -1,0 +1,353 @@
+//! Decides what an import does with each bucket. It refuses an archive that would not come back exactly, and changes nothing while it checks.
+//!
+//! Only the nodes know their limits, the rights of the account, and which buckets are standbys. So this sends them *trials*: writes that need
+//! more replicas than any key has. A node checks everything else before it refuses such a write for its `w`.
+
+use std::{collections::BTreeMap, num::NonZeroU8};
+
+use annulus_client::{Answer, Bucket, Client, Condition, Conflicts, Options, Page, Problem, Put, Quorum};
+
+use super::{Contents, conflicts_of, needs::Needs, reader::Checked};
+use crate::{
+    client::{bucket::declaration_of, failure::Failure, output, report::Report},
+    config::LARGEST_VALUE_BYTES,
+};
+
+/// The `max_siblings` of a bucket that is not declared.
+const USUAL_SIBLINGS: u32 = 64;
+
+const NOTHING: &str = "nothing was restored";
+
+/// A bucket of the cluster that keys are restored to.
+#[derive(Clone, Copy)]
+pub(super) struct Target {
+    pub(super) conflicts: Conflicts,
+    /// Whether values that do not name their expiry get one.
+    pub(super) has_ttl: bool,
+    /// Whether all nodes can reset counters. Earlier versions can only add to them.
+    pub(super) resets: bool,
+}
+
+pub(super) struct Plan {
+    /// The buckets to restore, by name.
+    pub(super) targets: BTreeMap<String, Target>,
+    /// Those that must be declared first.
+    declarations: Vec<(String, Bucket)>,
+}
+
+/// A bucket of the archive, under the name that it gets.
+struct Archived<'a> {
+    name: &'a str,
+    declaration: Option<&'a Bucket>,
+    /// `None` if it has no keys.
+    needs: Option<&'a Needs>,
+}
+
+impl Plan {
+    /// `only` is the only bucket to restore. If the archive has only one, it may have had another name.
+    pub(super) async fn make(client: &Client, archive: &Checked, only: Option<&str>) -> Result<Self, Failure> {
+        let checked = async { Self::check(client, &wanted(archive, only)?).await };
+        checked.await.map_err(|failure| failure.and(NOTHING))
+    }
+
+    async fn check(client: &Client, buckets: &[Archived<'_>]) -> Result<Self, Failure> {
+        // The archive may come from a cluster with more copies.
+        let copies = u8::try_from(client.ring().await?.n).unwrap_or(u8::MAX);
+        let (mut targets, mut declarations) = (BTreeMap::new(), Vec::new());
+        for bucket in buckets {
+            let present = declaration_of(client, bucket.name).await?;
+            let new = bucket.declaration.filter(|_| present.is_none());
+            let new = new.map(|archived| within(archived.clone(), copies));
+            let declaration = present.as_ref().or(new.as_ref());
+            bucket.check_fits(declaration)?;
+            if let Some(new) = &new {
+                bucket.check_can_declare(client, new, copies).await?;
+            }
+            if bucket.needs.is_some() || new.is_some() {
+                bucket.check_takes_writes(client).await?;
+            }
+            let conflicts = conflicts_of(declaration);
+            let target = Target {
+                conflicts,
+                has_ttl: declaration.is_some_and(|declaration| declaration.ttl.is_some()),
+                resets: conflicts == Conflicts::Counter && bucket.resets(client).await?,
+            };
+            targets.insert(bucket.name.to_owned(), target);
+            declarations.extend(new.map(|new| (bucket.name.to_owned(), new)));
+        }
+        let largest = buckets
+            .iter()
+            .max_by_key(|bucket| bucket.needs.map(|needs| needs.bytes.number));
+        if let Some(largest) = largest {
+            largest.check_size(client).await?;
+        }
+        // Those that change the ring, or need all nodes, come first. If the cluster cannot do that now, no other one has been declared.
+        declarations.sort_by_key(|(_, new)| (new.regions.is_none(), new.n == Some(copies)));
+        Ok(Self { targets, declarations })
+    }
+
+    pub(super) async fn declare(&self, client: &Client, report: &mut Report) -> Result<(), Failure> {
+        for (done, (name, declaration)) in self.declarations.iter().enumerate() {
+            if let Err(error) = client.declare_bucket(name, declaration).await {
+                let declared: Vec<&str> = self.declarations[..done]
+                    .iter()
+                    .map(|(name, _)| name.as_str())
+                    .collect();
+                let consequence = match &declared[..] {
+                    [] => "no key was restored, and no other bucket was declared".to_owned(),
+                    names => format!(
+                        "no key was restored, but these buckets were declared: {}",
+                        names.join(", ")
+                    ),
+                };
+                return Err(Failure::new(error.to_string()).and(&consequence));
+            }
+            report.declared();
+        }
+        Ok(())
+    }
+}
+
+fn wanted<'a>(archive: &'a Checked, only: Option<&'a str>) -> Result<Vec<Archived<'a>>, Failure> {
+    match &archive.contents {
+        Contents::One { bucket, declaration } => {
+            let name = only.or(bucket.as_deref()).ok_or_else(|| {
+                Failure::Usage("the archive does not say which bucket it has; name one with --bucket".to_owned())
+            })?;
+            Ok(vec![Archived {
+                name,
+                declaration: declaration.as_ref(),
+                needs: archive.needs.get(&None),
+            }])
+        }
+        Contents::All { declarations } => {
+            let undeclared = archive
+                .needs
+                .keys()
+                .flatten()
+                .filter(|name| !declarations.contains_key(*name));
+            let names = declarations.keys().chain(undeclared);
+            let archived = |name: &'a String| Archived {
+                name,
+                declaration: declarations.get(name),
+                needs: archive.needs.get(&Some(name.clone())),
+            };
+            let buckets: Vec<_> = names
+                .filter(|name| only.is_none_or(|only| only == *name))
+                .map(archived)
+                .collect();
+            match only {
+                Some(only) if buckets.is_empty() => Err(Failure::new(format!("the archive has no bucket {only}"))),
+                _ => Ok(buckets),
+            }
+        }
+    }
+}
+
+impl Archived<'_> {
+    fn refuse<T>(&self, key: &[u8], why: &str, advice: &'static str) -> Result<T, Failure> {
+        Err(Failure::Failed {
+            message: format!("key {}/{} cannot be restored: {why}", self.name, output::key(key)),
+            advice: Some(advice),
+        })
+    }
+
+    /// Checks that a bucket with this declaration can hold the keys.
+    fn check_fits(&self, declaration: Option<&Bucket>) -> Result<(), Failure> {
+        let (is, was) = (conflicts_of(declaration), conflicts_of(self.declaration));
+        if is != was && (is_merged(is) || is_merged(was)) {
+            return Err(Failure::Failed {
+                message: format!(
+                    "bucket {} has another type than the archive: {} instead of {}",
+                    self.name,
+                    name(is),
+                    name(was)
+                ),
+                advice: Some("Use another bucket."),
+            });
+        }
+        let Some(Needs { siblings, flaw, .. }) = self.needs else {
+            return Ok(());
+        };
+        if let Some((key, why)) = flaw {
+            return self.refuse(
+                key,
+                why,
+                "Correct the key at its source, and export again. With --bucket, you can restore the other buckets.",
+            );
+        }
+        let most = declaration
+            .and_then(|bucket| bucket.max_siblings)
+            .unwrap_or(USUAL_SIBLINGS);
+        let has = format!("it has {} siblings", siblings.number);
+        match is {
+            Conflicts::Lww if siblings.number > 1 => self.refuse(
+                &siblings.key,
+                &format!("{has}, and an lww bucket keeps only one"),
+                "Use a bucket with --conflicts siblings.",
+            ),
+            Conflicts::Siblings if siblings.number > most as usize => self.refuse(
+                &siblings.key,
+                &format!("{has}, and the bucket allows {most}"),
+                "Declare the bucket with a larger --max-siblings first.",
+            ),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that the cluster has the regions of a new declaration, and that it does not move or reinterpret keys that exist.
+    async fn check_can_declare(&self, client: &Client, new: &Bucket, copies: u8) -> Result<(), Failure> {
+        let refuse = |why: String| {
+            Err(Failure::Failed {
+                message: format!("bucket {} cannot get its archived declaration: {why}", self.name),
+                advice: Some("Declare it as it should be here. The import then keeps that declaration."),
+            })
+        };
+        if let Some(wanted) = &new.regions {
+            let regions = client.regions().await?;
+            for (region, copies) in wanted {
+                let found = regions.iter().find(|found| found.name == *region);
+                let nodes = found.map_or(0, |found| found.nodes.len());
+                if nodes < usize::from(*copies) {
+                    return refuse(format!(
+                        "it has {copies} of its copies in region {region}, where this cluster has {nodes} nodes"
+                    ));
+                }
+            }
+        }
+        let is_usual = new.regions.is_none()
+            && new.n.is_none_or(|n| n == copies)
+            && conflicts_of(Some(new)) == Conflicts::Siblings;
+        if !is_usual && has_keys(client, self.name).await? {
+            return refuse("it has keys, and would get another `n`, `regions` or `conflicts`".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Rights name prefixes, so one that covers the least and the greatest key covers all.
+    async fn check_takes_writes(&self, client: &Client) -> Result<(), Failure> {
+        let keys = self.needs.and_then(|needs| needs.keys.clone());
+        for key in keys.map_or_else(|| vec![b"any".to_vec()], Vec::from) {
+            if let Some(problem) = try_put(client, self.name, &key, 0).await? {
+                return Err(Failure::new(format!("bucket {} refuses writes: {problem}", self.name)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Each node has its own limit for values, and the client asks them in turn.
+    async fn check_size(&self, client: &Client) -> Result<(), Failure> {
+        let Some(Needs { bytes, .. }) = self.needs.filter(|needs| needs.bytes.number > 0) else {
+            return Ok(());
+        };
+        let size = bytes.number.min(LARGEST_VALUE_BYTES as usize + 1);
+        for _ in 0..client.urls().count() {
+            if let Some(problem) = try_put(client, self.name, &bytes.key, size).await? {
+                let why = format!("it has a value of {} bytes: {problem}", bytes.number);
+                return self.refuse(&bytes.key, &why, "Raise --max-value-bytes on every node.");
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the nodes can reset counters. Fails if they cannot, and increments would not do.
+    async fn resets(&self, client: &Client) -> Result<bool, Failure> {
+        let Some(Needs { parts, .. }) = self.needs else {
+            return Ok(false);
+        };
+        let is_unknown = match client.reset_counter(self.name, &parts.key, 0, None, &trial()).await {
+            Err(error) if error.status() != Some(400) => return Err(error.into()),
+            tried => tried.is_err_and(|error| !error.problem().is_some_and(is_about_w)),
+        };
+        if is_unknown && parts.number > 1 {
+            let why = "its parts expire at different times, and some nodes have an earlier version";
+            return self.refuse(&parts.key, why, "Upgrade all nodes first.");
+        }
+        Ok(!is_unknown)
+    }
+}
+
+/// Whether enough owners know a key of this bucket.
+pub(crate) async fn has_keys(client: &Client, bucket: &str) -> Result<bool, Failure> {
+    let mut page = Page {
+        limit: Some(1),
+        sloppy: Some(false),
+        ..Page::default()
+    };
+    loop {
+        let listing = client.list(bucket, &page).await?;
+        // A page can be empty because its keys have expired.
+        if !listing.keys.is_empty() || listing.next.is_none() {
+            return Ok(!listing.keys.is_empty());
+        }
+        (page.start, page.limit) = (listing.next, None);
+    }
+}
+
+fn trial() -> Options {
+    Options {
+        w: Some(Quorum::Count(NonZeroU8::MAX)),
+        ..Options::default().idempotent()
+    }
+}
+
+fn is_about_w(problem: &Problem) -> bool {
+    problem.facts.get("parameter").is_some_and(|parameter| parameter == "w")
+}
+
+/// Why a node would refuse a value of this size. Writes nothing.
+async fn try_put(client: &Client, bucket: &str, key: &[u8], size: usize) -> Result<Option<Problem>, Failure> {
+    let never = Condition::Matches(format!("\"{:032x}\"", 0));
+    let put = [(key, Put::new(vec![0; size]).only_if(never))];
+    Ok(match client.put_many(bucket, &put, &trial()).await?.pop() {
+        Some(Answer::Failed(problem)) if matches!(problem.status, 400 | 403 | 409 | 413) && !is_about_w(&problem) => {
+            Some(problem)
+        }
+        _ => None,
+    })
+}
+
+/// The declaration for a cluster that keeps at most so many copies. That limit does not apply to a bucket with regions.
+fn within(declaration: Bucket, most: u8) -> Bucket {
+    if declaration.regions.is_some() {
+        return declaration;
+    }
+    let fits = |quorum: &Quorum| !matches!(quorum, Quorum::Count(count) if count.get() > most);
+    Bucket {
+        n: declaration.n.map(|n| n.min(most)),
+        r: declaration.r.filter(fits),
+        w: declaration.w.filter(fits),
+        ..declaration
+    }
+}
+
+fn is_merged(conflicts: Conflicts) -> bool {
+    !matches!(conflicts, Conflicts::Siblings | Conflicts::Lww)
+}
+
+fn name(conflicts: Conflicts) -> String {
+    serde_json::to_value(conflicts).map_or_else(|_| String::new(), |name| name.as_str().unwrap_or_default().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_declaration_fits_a_cluster_with_fewer_copies() {
+        let count = |count: u8| NonZeroU8::new(count).map(Quorum::Count);
+        let declaration = Bucket {
+            n: Some(3),
+            r: count(1),
+            w: count(3),
+            ..Bucket::default()
+        };
+        let regional = Bucket {
+            regions: Some(BTreeMap::from([("eu".to_owned(), 2), ("us".to_owned(), 1)])),
+            ..declaration.clone()
+        };
+        assert_eq!(within(regional.clone(), 2), regional);
+        let smaller = within(declaration, 2);
+        assert_eq!((smaller.n, smaller.r, smaller.w), (Some(2), count(1), None));
+    }
+}

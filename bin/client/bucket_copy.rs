@@ -1,0 +1,115 @@
+//! `annulus bucket copy`: exports a bucket and imports it under another name.
+//!
+//! The archive is a temporary file. So the copy takes little memory, and writes nothing unless all keys were read and can be restored.
+
+use std::time::Duration;
+
+use annulus_client::{Client, Options};
+
+use super::{
+    archive::{self, Destination, Load, Save, Source},
+    bucket::declaration_of,
+    failure::Failure,
+    patience::{self, Patience},
+    report::Report,
+    target::{AllOptions, Target},
+    until_interrupted,
+};
+
+const NOTHING: &str = "nothing was copied";
+const INCOMPLETE: &str = "The copy is incomplete. Delete its keys and copy again, or complete it with `annulus export --archive` and `annulus import`.";
+
+/// Copy the declaration and all keys of a bucket to a new one, with siblings, types, metadata and expiry
+///
+/// Writes during the copy may be missed, so stop the writers first if you want to rename a bucket. TO must have no keys. If it is declared, it keeps
+/// its declaration: so a copy can have other regions, or another number of copies.
+///
+/// The keys pass through a temporary file in TMPDIR, or else /tmp.
+#[derive(clap::Args)]
+pub(crate) struct BucketCopy {
+    /// The bucket to read; it is not changed
+    from: String,
+    /// The bucket to write
+    to: String,
+    /// Number of requests at the same time
+    #[arg(long, default_value_t = 32, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    concurrency: u16,
+    /// How long to retry a key before it counts as failed
+    #[arg(long, default_value = "60s", value_parser = humantime::parse_duration)]
+    deadline: Duration,
+    #[command(flatten)]
+    options: AllOptions,
+    #[command(flatten)]
+    target: Target,
+}
+
+impl BucketCopy {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        for bucket in [&self.from, &self.to] {
+            patience::check(&self.target.client()?, Some(bucket)).await?;
+        }
+        let client = self
+            .target
+            .client_with(Client::builder().attempts(u32::MAX).deadline(self.deadline))?;
+        let exported = until_interrupted(self.export(&client)).await;
+        let source = exported.map_err(|failure| failure.and(NOTHING))?;
+        let load = Load {
+            client,
+            bucket: Some(self.to.clone()),
+            options: self.options.options(),
+            patience: Patience::new(self.deadline),
+        };
+        let mut report = Report::new("copy", "copied", None);
+        report.advise(INCOMPLETE);
+        // A second run would refuse the keys of this one, so an interruption needs other advice than usual.
+        let import = until_interrupted(async { Ok(load.run(source, self.concurrency.into(), &mut report).await) });
+        import.await.map_err(|_| Failure::Failed {
+            message: "interrupted".to_owned(),
+            advice: Some(INCOMPLETE),
+        })??;
+        report.finish(self.target.json)
+    }
+
+    async fn export(&self, client: &Client) -> Result<Source, Failure> {
+        self.check_is_empty(client).await?;
+        let file = tempfile::tempfile().map_err(|error| {
+            Failure::new(format!(
+                "cannot create a file in {} (TMPDIR): {error}",
+                std::env::temp_dir().display()
+            ))
+        })?;
+        let options = self.options.options();
+        let save = Save {
+            target: &self.target,
+            client: client.clone(),
+            bucket: Some(self.from.clone()),
+            prefix: Vec::new(),
+            // A node that has just returned may have old values.
+            options: Options {
+                sloppy: options.sloppy.or(Some(false)),
+                ..options
+            },
+            deadline: self.deadline,
+            concurrency: self.concurrency.into(),
+        };
+        save.run(Destination::Temporary(&file)).await?;
+        // The export may have taken long.
+        self.check_is_empty(client).await?;
+        if declaration_of(client, &self.to).await?.is_some() {
+            eprintln!("note: bucket {} is declared, and keeps its declaration", self.to);
+        }
+        Ok(Source::temporary(file))
+    }
+
+    async fn check_is_empty(&self, client: &Client) -> Result<(), Failure> {
+        if archive::has_keys(client, &self.to).await? {
+            return Err(Failure::Failed {
+                message: format!("bucket {} has keys", self.to),
+                advice: Some(
+                    "Use another name. `annulus export --archive` and `annulus import --bucket` copy into a bucket that has keys.",
+                ),
+            });
+        }
+        Ok(())
+    }
+}
