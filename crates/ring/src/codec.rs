@@ -5,11 +5,12 @@
 //! 1. Header: format `u8`, version `u64`, replicas `u8`, number of partitions at first `u32` and now `u32`, number
 //!    of members `u16`.
 //! 2. For each member: name, region and zone (each a length `u8` and UTF-8 text), and capacity in hundredths `u32`.
-//! 3. Only in the format with regions: the number of placements `u8`, and for each its number `u8`, the bucket for which it is
+//! 3. Only in the format with a pin: the number of its regions `u16`, their names, and a flag `u8` that says whether the next part follows.
+//! 4. Only if there are placements in regions: the number of placements `u8`, and for each its number `u8`, the bucket for which it is
 //!    reserved (text, only if the number has the bit [`RESERVED`]), its home (text, may be empty), the
 //!    number of regions `u8`, and for each region its name and number of copies `u8`. Then the number of regions' rings `u8`, and for each
 //!    the region's name, the length `u32` and the encoded ring.
-//! 4. For each partition: the member index of each owner, `u16`.
+//! 5. For each partition: the member index of each owner, `u16`.
 //!
 //! A topology has another format number. It contains rings, each with its length `u32`.
 
@@ -17,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::key::Bucket;
 use crate::member::{Capacity, Member, NodeId, NodeName};
+use crate::pin::{NO_PIN, Pin};
 use crate::placement::Placement;
 use crate::position::{Partitions, PartitionsError};
 use crate::regional::Regional;
@@ -28,6 +30,8 @@ use crate::topology::{Moves, PastChange, RingChange, Stage, Topology};
 pub(crate) const FORMAT: u8 = 3;
 /// The same, with placements in regions. Used only if there are any, so that earlier versions can read all other rings.
 const FORMAT_WITH_REGIONS: u8 = 4;
+/// The same, with a pin. Used once [`Ring::was_pinned_or_renamed`].
+const FORMAT_WITH_PIN: u8 = 5;
 const TOPOLOGY_FORMAT: u8 = 4;
 /// The same, and at the end [`RingChange::cancelled`]. Used only if it contains rings, so that earlier versions can read all others.
 const FORMAT_WITH_CANCELLED: u8 = 5;
@@ -36,7 +40,9 @@ const FORMAT_WITH_CANCELLED: u8 = 5;
 const MIN_MEMBER_BYTES: usize = 3 + 4;
 
 pub(crate) fn encode(ring: &Ring, out: &mut Vec<u8>) {
-    out.push(if ring.regional().is_empty() {
+    out.push(if ring.was_pinned_or_renamed() {
+        FORMAT_WITH_PIN
+    } else if ring.regional().is_empty() {
         FORMAT
     } else {
         FORMAT_WITH_REGIONS
@@ -50,6 +56,11 @@ pub(crate) fn encode(ring: &Ring, out: &mut Vec<u8>) {
             put_text(text, out);
         }
         out.extend(member.capacity.hundredths().to_le_bytes());
+    }
+    if ring.was_pinned_or_renamed() {
+        out.extend((ring.pin().regions().count() as u16).to_le_bytes());
+        ring.pin().regions().for_each(|region| put_text(region, out));
+        out.push(u8::from(!ring.regional().is_empty()));
     }
     if !ring.regional().is_empty() {
         put_regional(ring.regional(), out);
@@ -89,9 +100,8 @@ fn put_regional(regional: &Regional, out: &mut Vec<u8>) {
 
 pub(crate) fn decode(bytes: &[u8]) -> Result<Parts, RingError> {
     let mut reader = Reader { rest: bytes };
-    let has_regions = match reader.array()? {
-        [FORMAT] => false,
-        [FORMAT_WITH_REGIONS] => true,
+    let format = match reader.array()? {
+        [format @ (FORMAT | FORMAT_WITH_REGIONS | FORMAT_WITH_PIN)] => format,
         [format] => return Err(RingError::Format { got: format }),
     };
     let version = u64::from_le_bytes(reader.array()?);
@@ -103,12 +113,14 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Parts, RingError> {
         .map(|index| reader.member(index))
         .collect::<Result<Vec<_>, _>>()?;
     check_members(replicas, &members)?;
-    let regional = if has_regions {
+    let pin = (format == FORMAT_WITH_PIN).then(|| reader.pin()).transpose()?;
+    let regional = if format == FORMAT_WITH_REGIONS || (pin.is_some() && reader.flag()?) {
         reader.regional(&members, partitions)?
     } else {
         Regional::default()
     };
-    let table = reader.table(partitions.count() as usize * copies(replicas, members.len()))?;
+    let allowed = pin.as_ref().unwrap_or(&NO_PIN).indexes_in(&members).len();
+    let table = reader.table(partitions.count() as usize * copies(replicas, allowed))?;
     Ok(Parts {
         version,
         replicas,
@@ -116,6 +128,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Parts, RingError> {
         members,
         table,
         regional,
+        pin,
     })
 }
 
@@ -321,6 +334,17 @@ impl<'a> Reader<'a> {
     fn any_text(&mut self) -> Result<Option<&'a str>, RingError> {
         let [length] = self.array()?;
         Ok(std::str::from_utf8(self.take(usize::from(length))?).ok())
+    }
+
+    fn pin(&mut self) -> Result<Pin, RingError> {
+        let mut regions = Vec::new();
+        for _ in 0..u16::from_le_bytes(self.array()?) {
+            regions.push(self.any_text()?.ok_or(RingError::Pin)?);
+        }
+        if !regions.is_sorted_by(|earlier, later| earlier < later) {
+            return Err(RingError::Pin);
+        }
+        Ok(Pin::new(regions))
     }
 
     fn regional(&mut self, members: &[Member], partitions: Partitions) -> Result<Regional, RingError> {

@@ -16,6 +16,7 @@ mod queue;
 mod targets;
 
 use crate::member::{Member, NodeId};
+use crate::pin::{NO_PIN, Pin};
 use crate::position::Partitions;
 use crate::regional::Regional;
 use crate::ring::{Parts, Ring, RingError, check_members, copies};
@@ -40,6 +41,7 @@ pub enum PlanError {
 /// - Every member owns partitions in proportion to its capacity, rounded up or down.
 /// - A replica moves only if its node left, or owns more than its new share.
 /// - The copies of buckets with regions stay in these regions, where the same rules hold.
+/// - The other buckets stay in the regions of the previous ring's [`Pin`]. A region without members is dropped from it.
 ///
 /// `members` can be in any order. `partitions` and `replicas` may differ from those of the previous ring.
 ///
@@ -47,9 +49,24 @@ pub enum PlanError {
 /// If there are no members or too many, if a name occurs twice, or if a value is out of range.
 pub fn plan(
     previous: Option<&Ring>,
+    members: Vec<Member>,
+    partitions: Partitions,
+    replicas: u8,
+) -> Result<Ring, PlanError> {
+    let pin = previous.map_or(&NO_PIN, Ring::pin);
+    plan_with_pin(previous, members, partitions, replicas, pin)
+}
+
+/// The same as [`plan`], with another pin.
+///
+/// # Errors
+/// See [`plan`].
+pub fn plan_with_pin(
+    previous: Option<&Ring>,
     mut members: Vec<Member>,
     partitions: Partitions,
     replicas: u8,
+    pin: &Pin,
 ) -> Result<Ring, PlanError> {
     let version = match previous {
         Some(ring) => ring.version().checked_add(1).ok_or(PlanError::VersionsExhausted)?,
@@ -57,7 +74,25 @@ pub fn plan(
     };
     members.sort_by(|a, b| a.name.cmp(&b.name));
     check_members(replicas, &members)?;
-    let table = place(previous, &members, partitions, copies(replicas, members.len()), version);
+    let pin = pin.among(&members);
+    let is_marked = !pin.is_empty() || previous.is_some_and(Ring::was_pinned_or_renamed);
+    let (allowed, indexes) = (pin.select(&members), pin.indexes_in(&members));
+    let copies = copies(replicas, allowed.len());
+    // Members outside the pin come and go without any effect on the others, not even on the order of owners.
+    let unchanged = previous.filter(|ring| {
+        is_marked
+            && (ring.partitions(), ring.copies()) == (partitions, copies)
+            && ring.pin().select(ring.members()) == allowed
+    });
+    let table = match unchanged {
+        Some(ring) => {
+            let before = ring.pin().indexes_in(ring.members());
+            let among_allowed = |owner: &u16| before.partition_point(|index| index < owner) as u16;
+            ring.table().iter().map(among_allowed).collect()
+        }
+        None => place(previous, &allowed, partitions, copies, version),
+    };
+    let table = table.into_iter().map(|owner| indexes[usize::from(owner)]).collect();
     let regional = match previous.map(Ring::regional).filter(|regional| !regional.is_empty()) {
         Some(regional) => Regional::plan(regional, regional.definitions().clone(), &members, partitions, replicas)?,
         None => Regional::default(),
@@ -69,6 +104,7 @@ pub fn plan(
         members,
         table,
         regional,
+        pin: is_marked.then_some(pin),
     })?)
 }
 

@@ -142,6 +142,20 @@ impl Regional {
         Some(Regional::build(self.definitions.clone(), rings.collect::<Option<_>>()?))
     }
 
+    /// See [`Ring::renamed`].
+    pub(crate) fn renamed(&self, names: &BTreeMap<String, String>) -> Option<Regional> {
+        let definitions = self.definitions.iter();
+        let definitions = definitions.map(|(placement, regions)| Some((*placement, regions.renamed(names)?)));
+        let rings = self.rings.iter().map(|(region, ring)| match names.get(region) {
+            Some(name) => Some((name.clone(), ring.renamed(names)?)),
+            None => Some((region.clone(), ring.clone())),
+        });
+        Some(Regional::build(
+            definitions.collect::<Option<_>>()?,
+            rings.collect::<Option<_>>()?,
+        ))
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.definitions.is_empty()
     }

@@ -108,6 +108,17 @@ impl Regions {
         self.reserved_for.as_ref()
     }
 
+    /// The same places, with other names for some regions. `None` if a new name is invalid.
+    pub(crate) fn renamed(&self, names: &BTreeMap<String, String>) -> Option<Regions> {
+        let copies = self.copies.iter();
+        let copies = copies.map(|(region, copies)| (names.get(region).unwrap_or(region).as_str(), *copies));
+        let home = self.home.as_ref().map(|home| names.get(home).unwrap_or(home).as_str());
+        Some(Regions {
+            reserved_for: self.reserved_for.clone(),
+            ..Regions::new(copies, home).ok()?
+        })
+    }
+
     /// Whether both have the same copies and the same home.
     pub fn has_same_places(&self, other: &Regions) -> bool {
         (&self.copies, &self.home) == (&other.copies, &other.home)

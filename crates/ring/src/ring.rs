@@ -7,8 +7,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::codec;
 use crate::member::{Member, NodeId};
 use crate::name::MAX_NAME_BYTES;
+use crate::pin::{NO_PIN, Pin};
 use crate::placement::Placement;
-use crate::planner::PlanError;
+use crate::planner::{PlanError, plan};
 use crate::position::{PartitionId, Partitions, PartitionsError};
 use crate::preference::{self, PreferenceList};
 use crate::regional::Regional;
@@ -32,6 +33,10 @@ pub struct Ring {
     /// The owners' member indexes, [`Ring::copies`] per partition.
     table: Vec<u16>,
     regional: Regional,
+    /// `None` until the first pin, or until a region that the ring names is renamed. See [`Ring::was_pinned_or_renamed`].
+    pin: Option<Pin>,
+    /// The number of owners per partition. Derived.
+    copies: usize,
     /// Each member's ID and index, sorted by ID. Derived.
     by_id: Vec<(NodeId, u16)>,
     /// Every partition's preference list, `width` nodes each, owners first. Derived.
@@ -99,6 +104,9 @@ pub enum RingError {
     /// The placements in regions are malformed, or do not fit the ring.
     #[error("the placements in regions are malformed, or do not fit the ring")]
     Regions,
+    /// The pin names a region without members, or a member outside its regions is an owner.
+    #[error("the pin is malformed, or does not fit the ring")]
+    Pin,
 }
 
 pub(crate) struct Parts {
@@ -108,6 +116,7 @@ pub(crate) struct Parts {
     pub(crate) members: Vec<Member>,
     pub(crate) table: Vec<u16>,
     pub(crate) regional: Regional,
+    pub(crate) pin: Option<Pin>,
 }
 
 impl Ring {
@@ -119,6 +128,7 @@ impl Ring {
             members,
             table,
             regional,
+            pin,
         } = parts;
         check_members(replicas, &members)?;
         let mut by_id: Vec<_> = members
@@ -132,11 +142,20 @@ impl Ring {
                 index: usize::from(pair[1].1),
             });
         }
-        let copies = copies(replicas, members.len());
+        let pinned = pin.as_ref().unwrap_or(&NO_PIN);
+        if pinned.among(&members) != *pinned {
+            return Err(RingError::Pin);
+        }
+        // The preference lists are those of a ring that has only the members that the pin allows.
+        let (allowed, indexes) = (pinned.select(&members), pinned.indexes_in(&members));
+        let copies = copies(replicas, allowed.len());
         check_table(partitions, members.len(), copies, &table)?;
-        let width = preference::width(members.len(), replicas);
-        let ids: Vec<_> = members.iter().map(Member::id).collect();
-        let lists = preference::lists(&Zones::of(&members), &table, copies, width);
+        let among_allowed = |owner: &u16| indexes.binary_search(owner).map(|index| index as u16);
+        let owners: Result<Vec<u16>, usize> = table.iter().map(among_allowed).collect();
+        let owners = owners.map_err(|_| RingError::Pin)?;
+        let width = preference::width(allowed.len(), replicas);
+        let ids: Vec<_> = allowed.iter().map(Member::id).collect();
+        let lists = preference::lists(&Zones::of(&allowed), &owners, copies, width);
         let lists = lists.into_iter().map(|index| ids[usize::from(index)]).collect();
         let mut ring = Ring {
             version,
@@ -145,6 +164,8 @@ impl Ring {
             members,
             table,
             regional,
+            pin,
+            copies,
             by_id,
             lists,
             width,
@@ -191,9 +212,26 @@ impl Ring {
         Placement::anywhere(self.replicas)
     }
 
-    /// The number of owners per partition: N, or the number of members if that is smaller.
+    /// The number of owners per partition: N, or the number of members that the pin allows if that is smaller.
     pub fn copies(&self) -> usize {
-        copies(self.replicas, self.members.len())
+        self.copies
+    }
+
+    /// The regions that store the buckets without regions of their own.
+    pub fn pin(&self) -> &Pin {
+        self.pin.as_ref().unwrap_or(&NO_PIN)
+    }
+
+    /// Whether this ring or an earlier one has had a pin, or has renamed a region that it [names](Ring::names_region). Nodes of protocol 10
+    /// cannot read such a ring.
+    pub fn was_pinned_or_renamed(&self) -> bool {
+        self.pin.is_some()
+    }
+
+    /// Whether the pin or a placement names this region.
+    pub fn names_region(&self, region: &str) -> bool {
+        let mut definitions = self.regional.definitions().values();
+        self.pin().regions().any(|pinned| pinned == region) || definitions.any(|regions| regions.copies_in(region) > 0)
     }
 
     /// How the ring divides positions into partitions.
@@ -258,16 +296,49 @@ impl Ring {
             members: self.members.clone(),
             table: owners.flat_map(|owners| owners.repeat(parts)).collect(),
             regional: self.regional.halved(partitions)?,
+            pin: self.pin.clone(),
         };
         Ring::build(halved).ok()
     }
 
-    /// Whether both rings have the same members, and each partition has the same owners.
-    pub(crate) fn has_same_owners(&self, other: &Ring) -> bool {
-        self.members == other.members && self.table == other.table && self.regional == other.regional
+    /// The next ring, in which some regions have other names: in members, placements, homes and the pin. All partitions keep their owners.
+    ///
+    /// `None` if two regions would have the same name, or if a new name is invalid.
+    pub fn renamed(&self, names: &BTreeMap<String, String>) -> Option<Ring> {
+        let name = |region: &str| names.get(region).map_or(region, String::as_str).to_owned();
+        let named = self.regional.definitions().values().flat_map(Regions::iter);
+        let mut known: BTreeSet<&str> = named.map(|(region, _)| region).collect();
+        known.extend(self.members.iter().map(|member| member.region.as_str()));
+        let distinct: BTreeSet<String> = known.iter().map(|region| name(region)).collect();
+        if distinct.len() < known.len() {
+            return None;
+        }
+        let member = |member: &Member| Member {
+            region: name(&member.region),
+            ..member.clone()
+        };
+        let pinned: Vec<String> = self.pin().regions().map(name).collect();
+        let is_marked = self.pin.is_some() || names.keys().any(|region| self.names_region(region));
+        let renamed = Parts {
+            version: self.version.checked_add(1)?,
+            replicas: self.replicas,
+            partitions: self.partitions,
+            members: self.members.iter().map(member).collect(),
+            table: self.table.clone(),
+            regional: self.regional.renamed(names)?,
+            pin: is_marked.then(|| Pin::new(pinned.iter().map(String::as_str))),
+        };
+        Ring::build(renamed).ok()
     }
 
-    /// The same ring with other members in the place of some. Each gets exactly the partitions of its predecessor.
+    /// Whether both rings have the same members and the same pin, and each partition has the same owners.
+    pub(crate) fn has_same_owners(&self, other: &Ring) -> bool {
+        (&self.members, &self.table, &self.regional, &self.pin)
+            == (&other.members, &other.table, &other.regional, &other.pin)
+    }
+
+    /// The same ring with other members in the place of some. Each gets exactly the partitions of its predecessor, unless the pin allows only
+    /// one of the two.
     ///
     /// # Errors
     /// If a member is in the ring already.
@@ -276,6 +347,11 @@ impl Ring {
         let replaced: Vec<Member> = self.members.iter().map(successor).collect();
         let mut members = replaced.clone();
         members.sort_by(|a, b| a.name.cmp(&b.name));
+        let mut pairs = self.members.iter().zip(&replaced);
+        let loses_region = self.pin().among(&members) != *self.pin();
+        if loses_region || pairs.any(|(old, new)| self.pin().allows(old) != self.pin().allows(new)) {
+            return plan(Some(self), members, self.partitions, self.replicas);
+        }
         let index_now = |member: &Member| members.partition_point(|other| other.name < member.name) as u16;
         let now: Vec<u16> = replaced.iter().map(index_now).collect();
         let table = self.table.iter().map(|&owner| now[usize::from(owner)]);
@@ -285,6 +361,7 @@ impl Ring {
             partitions: self.partitions,
             table: table.collect(),
             regional: self.regional.with_successors(successors, &members, self.partitions)?,
+            pin: self.pin.clone(),
             members,
         })?)
     }
@@ -306,19 +383,39 @@ impl Ring {
         };
         let keeps = |partition: PartitionId| {
             let kept = owned(before, partition);
-            owned(self, partition) == kept && (kept.is_empty() || self.places(partition) == before.places(partition))
+            let is_alike = || self.places(partition) == before.places(partition) && self.succeeds(before, partition);
+            owned(self, partition) == kept && (kept.is_empty() || is_alike())
         };
         let placements = self.placements().chain(before.placements());
         let mut partitions = placements.flat_map(|placement| self.partitions.ids(placement));
         self.partitions == before.partitions && (nodes.is_empty() || partitions.all(keeps))
     }
 
-    /// The region of each owner, sorted. Without names if the copies can live anywhere.
+    /// Whether each owner that a partition had in the ring `before` is still one in the same region, or has a successor there: a node that
+    /// was no owner.
+    pub(crate) fn succeeds(&self, before: &Ring, partition: PartitionId) -> bool {
+        let (old, new) = (before.preference_list(partition), self.preference_list(partition));
+        let successors = new.owners.iter().filter(|owner| !old.is_owner(**owner));
+        let mut successors: Vec<Option<&str>> = successors.map(|owner| self.place_of(*owner, partition)).collect();
+        old.owners.iter().all(|&owner| {
+            let place = before.place_of(owner, partition);
+            if new.is_owner(owner) {
+                return self.place_of(owner, partition) == place;
+            }
+            let successor = successors.iter().position(|other| *other == place);
+            successor.map(|index| successors.swap_remove(index)).is_some()
+        })
+    }
+
+    /// The region of an owner. `None` if the partition's copies can live anywhere.
+    fn place_of(&self, owner: NodeId, partition: PartitionId) -> Option<&str> {
+        let member = self.member(owner).filter(|_| partition.placement.is_regional());
+        member.map(|member| member.region.as_str())
+    }
+
+    /// The [place](Ring::place_of) of each owner, sorted.
     fn places(&self, partition: PartitionId) -> Vec<Option<&str>> {
-        let region = |owner: &NodeId| {
-            let member = self.member(*owner).filter(|_| partition.placement.is_regional());
-            member.map(|member| member.region.as_str())
-        };
+        let region = |owner: &NodeId| self.place_of(*owner, partition);
         let mut places: Vec<_> = self.preference_list(partition).owners.iter().map(region).collect();
         places.sort_unstable();
         places
@@ -344,6 +441,7 @@ impl Ring {
                 self.partitions,
                 self.replicas,
             )?,
+            pin: self.pin.clone(),
         })?)
     }
 

@@ -14,6 +14,10 @@
 //! row asks. Rows that are not neighbours cannot. So a stage begins only when all [`Topology::members`] have stored the one before
 //! it, and the new owners have all writes of the old ones.
 //!
+//! **Why no write is lost.** Owners that leave delete their data when the change has settled. Before reads move, each node that gets a partition
+//! catches up with all old owners. So if it takes the place of one that leaves, each write keeps its number of copies. If an owner leaves
+//! without a successor in its region, all owners that stay must catch up too: see [`Topology::takes_over`].
+//!
 //! **Absent members.** A change can go on without members that own the same partitions in both rings. They need not know its stages: others
 //! refuse their requests until they have adopted the present one, and a quorum that they form among themselves still shares an owner with
 //! each quorum of the new ring. What only they have stays with them, and a new owner does not count in strict reads before it has that too.
@@ -24,22 +28,20 @@
 //! A change can also halve the partitions. It does that first, in three stages that move no data: [`Stage::Announced`],
 //! [`Stage::SharingClocks`] and [`Stage::SharingCounters`]. See [`Halving`].
 
+mod removal;
+mod voters;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::member::{Member, NodeId};
 use crate::placement::Placement;
-use crate::planner::{movement, plan};
 use crate::position::{PartitionId, Partitions};
 use crate::preference::PreferenceList;
 use crate::regions::Regions;
 use crate::ring::{Ring, RingError};
 
-/// Each new topology needs a majority of the voters. More voters would only make that slower.
-const MAX_VOTERS: usize = 7;
-/// The same if copies live in given regions. With three regions of three nodes, the ring can change while one region and one more node are down.
-const MAX_VOTERS_IN_REGIONS: usize = 15;
 /// A recovery skips at least this many epochs, so that lost nodes cannot have reached a later one.
 const RECOVERY_EPOCHS: u64 = 1_000_000;
 /// The number of ended changes to remember.
@@ -289,6 +291,17 @@ impl Topology {
         owners.filter(|owner| !next.is_owner(*owner)).collect()
     }
 
+    /// Whether this node keeps a partition that loses a copy in some region, so that it must catch up with all other owners in
+    /// [`Stage::WritingBoth`]. Those that leave may have been a quorum without it, and no new owner makes up for them.
+    pub fn takes_over(&self, node: NodeId, partition: PartitionId) -> bool {
+        let change = self.change.as_ref();
+        let change = change.filter(|change| change.stage == Stage::WritingBoth && !change.is_cancelled);
+        change.is_some_and(|change| {
+            let is_owner = |ring: &Ring| ring.preference_list(partition).is_owner(node);
+            is_owner(&self.ring) && is_owner(&change.next) && !change.next.succeeds(&self.ring, partition)
+        })
+    }
+
     /// Whether a node gets a partition in the change in progress.
     pub fn gains(&self, node: NodeId, partition: PartitionId) -> bool {
         let is_new = |change: &RingChange| change.next.preference_list(partition).is_owner(node);
@@ -330,32 +343,6 @@ impl Topology {
         }
     }
 
-    /// The nodes that decide the next topology. They are spread over zones.
-    pub fn voters(&self) -> BTreeSet<NodeId> {
-        let mut in_zone = BTreeMap::<_, u32>::new();
-        let present = |ring: &Ring| ring.members().iter().any(|member| !self.is_lost(member.id()));
-        // If all old members are lost, the new ones decide.
-        let ring = self.rings().find(|ring| present(ring)).unwrap_or(&self.ring);
-        let members = ring.members().iter().filter(|member| !self.is_lost(member.id()));
-        let mut ranked: Vec<_> = members
-            .map(|member| {
-                let rank = in_zone.entry((&member.region, &member.zone)).or_default();
-                *rank += 1;
-                (*rank, member.id())
-            })
-            .collect();
-        ranked.sort_unstable();
-        // Earlier versions do not know rings with regional placements, so these can have other voters.
-        let most = if self.ring.regional().is_empty() {
-            MAX_VOTERS
-        } else {
-            // With an even number in two regions, neither region alone could change the ring.
-            let is_even = ranked.len().is_multiple_of(2) && ranked.len() > 2;
-            MAX_VOTERS_IN_REGIONS.min(ranked.len() - usize::from(is_even))
-        };
-        ranked.into_iter().take(most).map(|(_, voter)| voter).collect()
-    }
-
     /// The topology with which a change begins. `None` if another change is in progress.
     pub fn begin(&self, next: Ring, lost: BTreeSet<NodeId>, moves: Moves) -> Option<Topology> {
         let epoch = self.epoch + 1;
@@ -387,21 +374,39 @@ impl Topology {
     /// The next definition need not wait for that.
     pub fn define(&self, next: Ring) -> Option<Topology> {
         let moves_nothing = next.keeps_owners_of(&self.ring);
-        let only_defines = |change: &&RingChange| {
-            change.stage == Stage::ReadingNew
-                && change.next == self.ring
-                && !change.is_cancelled
-                && change.lost.is_empty()
-        };
-        let ended = self.change.as_ref().filter(only_defines).map(|change| Topology {
+        let ended = self.change.as_ref().filter(|_| self.has_taken_effect());
+        let ended = ended.map(|change| Topology {
             epoch: self.epoch,
             ..self.end(change)
         });
-        let mut begun = ended
-            .as_ref()
-            .unwrap_or(self)
-            .begin(next, BTreeSet::new(), Moves::default())
-            .filter(|_| moves_nothing)?;
+        let begun = ended.as_ref().unwrap_or(self).begin_at_once(next);
+        begun.filter(|_| moves_nothing)
+    }
+
+    /// The topology in which regions have other names. `None` if a change is in progress, or if [`Ring::renamed`] refuses the names.
+    ///
+    /// No data moves. Members and placements must agree on the names in every epoch, so there are no stages.
+    pub fn rename(&self, names: &BTreeMap<String, String>) -> Option<Topology> {
+        self.begin_at_once(self.ring.renamed(names)?)
+    }
+
+    /// Whether the change in progress has replaced the ring at once, and only waits until all members know that. It cannot be undone by
+    /// cancelling it.
+    pub fn has_taken_effect(&self) -> bool {
+        self.change.as_ref().is_some_and(|change| {
+            let is_plain = !change.is_cancelled && change.lost.is_empty();
+            change.stage == Stage::ReadingNew && change.next == self.ring && is_plain
+        })
+    }
+
+    /// Whether any of its rings [was pinned or renamed](Ring::was_pinned_or_renamed).
+    pub fn was_pinned_or_renamed(&self) -> bool {
+        let next = self.change.as_ref().map(|change| &change.next);
+        self.rings().chain(next).any(Ring::was_pinned_or_renamed)
+    }
+
+    fn begin_at_once(&self, next: Ring) -> Option<Topology> {
+        let mut begun = self.begin(next, BTreeSet::new(), Moves::default())?;
         if let Some(change) = &mut begun.change {
             change.stage = Stage::ReadingNew;
             begun.ring = change.next.clone();
@@ -559,54 +564,6 @@ impl Topology {
             change: change.is_cancelled.then(|| self.removal_of_lost(change)).flatten(),
             past,
         }
-    }
-
-    /// The change that follows a cancelled one and removes the lost nodes. `None` if it is not needed, or if no other node remains.
-    ///
-    /// It is needed if members of the new ring were lost, or if the new owners have already stood in for lost members of the old ring. Then they
-    /// may have the only copies of some writes, and they must not delete them before others have them.
-    fn removal_of_lost(&self, cancelled: &RingChange) -> Option<RingChange> {
-        let loses_any = |ring: &Ring| {
-            ring.members()
-                .iter()
-                .any(|member| cancelled.lost.contains(&member.id()))
-        };
-        let stood_in = cancelled.stage >= Stage::WritingBoth && loses_any(&self.ring);
-        if cancelled.cancelled.is_empty() && !loses_any(&cancelled.next) && !stood_in {
-            return None;
-        }
-        let members = self.ring.members().iter();
-        let remaining = members
-            .filter(|member| !cancelled.lost.contains(&member.id()))
-            .cloned()
-            .collect();
-        let next = plan(
-            Some(&self.ring),
-            remaining,
-            self.ring.partitions(),
-            self.ring.replicas(),
-        )
-        .ok()?;
-        let copies = movement(&self.ring, &next) as u32;
-        let bytes_per_copy = cancelled.moves.bytes / u64::from(cancelled.moves.copies.max(1));
-        let mut rings = cancelled.cancelled.clone();
-        // In earlier stages, the new owners have no data.
-        if cancelled.stage >= Stage::Copying && !rings.iter().any(|ring| ring.has_same_owners(&cancelled.next)) {
-            rings.push(cancelled.next.clone());
-        }
-        Some(RingChange {
-            id: self.epoch + 1,
-            next,
-            partitions_before: self.ring.partitions(),
-            stage: Stage::Copying,
-            is_cancelled: false,
-            lost: cancelled.lost.clone(),
-            moves: Moves {
-                copies,
-                bytes: u64::from(copies) * bytes_per_copy,
-            },
-            cancelled: rings,
-        })
     }
 
     /// The rings whose owners have data: the old one, and while data moves also the new one and cancelled ones.

@@ -5,7 +5,7 @@ mod common;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_ring::{Member, Moves, NodeId, Placement, Regions, Ring, Stage, Topology, plan};
+use annulus_ring::{Member, Moves, NodeId, Pin, Placement, Regions, Ring, Stage, Topology, plan, plan_with_pin};
 use common::*;
 use proptest::prelude::*;
 
@@ -136,4 +136,36 @@ fn a_successor_gets_exactly_the_partitions_of_its_predecessor() {
         assert_eq!(next.load_of(new.id(), placement), ring.load_of(old.id(), placement));
     }
     assert!(next.member(old.id()).is_none());
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn members_outside_the_pin_change_no_preference_list(eu in 1..6usize, us in 1..6usize, has_regions: bool) {
+        let mut before = plan(None, members(&[("us", us)]), partitions(32), 3).unwrap();
+        if has_regions {
+            before = defined(&before, regional(0), &[("us", 1)]);
+        }
+        let all = members(&[("eu", eu), ("us", us)]);
+        let pinned = plan_with_pin(Some(&before), all.clone(), partitions(32), 3, &Pin::new(["us"])).unwrap();
+        let renamed = pinned.renamed(&[("us".to_owned(), "ap".to_owned())].into()).unwrap();
+        prop_assert_eq!(renamed.pin(), &Pin::new(["ap"]));
+        for ring in [&pinned, &renamed] {
+            for partition in before.placements().flat_map(|placement| before.partitions().ids(placement)) {
+                prop_assert_eq!(ring.preference_list(partition), before.preference_list(partition));
+            }
+            let mut bytes = Vec::new();
+            ring.encode(&mut bytes);
+            prop_assert_eq!(&Ring::decode(&bytes).unwrap(), ring);
+            for place in 0..bytes.len() {
+                // Damage may go unnoticed, but must cause no panic.
+                bytes[place] ^= 1;
+                let _ = Ring::decode(&bytes);
+                bytes[place] ^= 1;
+            }
+        }
+        let without = plan(Some(&pinned), all[..eu].to_vec(), partitions(32), 3).unwrap();
+        prop_assert!(without.pin().is_empty() && without.was_pinned_or_renamed());
+    }
 }

@@ -1,0 +1,87 @@
+//! Plans the change that removes lost nodes after they have ended another change.
+//!
+//! **The rule.** The cluster returns to the old ring without the lost nodes, unless data would have no owner there. Then it keeps as much of the
+//! cancelled change as that data needs. Otherwise the nodes that have copied it would delete its last copies.
+
+use std::collections::BTreeMap;
+
+use super::{Moves, RingChange, Stage, Topology};
+use crate::member::Member;
+use crate::planner::{movement, plan};
+use crate::regions::Regions;
+use crate::ring::Ring;
+
+impl Topology {
+    /// The change that follows a cancelled one and removes the lost nodes. `None` if it is not needed, or if no other node remains.
+    ///
+    /// It is needed if members of the new ring were lost, or if the new owners have already stood in for lost members of the old ring. Then they
+    /// may have the only copies of some writes, and they must not delete them before others have them.
+    pub(super) fn removal_of_lost(&self, cancelled: &RingChange) -> Option<RingChange> {
+        let loses_any = |ring: &Ring| {
+            ring.members()
+                .iter()
+                .any(|member| cancelled.lost.contains(&member.id()))
+        };
+        let stood_in = cancelled.stage >= Stage::WritingBoth && loses_any(&self.ring);
+        if cancelled.cancelled.is_empty() && !loses_any(&cancelled.next) && !stood_in {
+            return None;
+        }
+        let next = self.ring_without_lost(cancelled)?;
+        let copies = movement(&self.ring, &next) as u32;
+        let bytes_per_copy = cancelled.moves.bytes / u64::from(cancelled.moves.copies.max(1));
+        let mut rings = cancelled.cancelled.clone();
+        // In earlier stages, the new owners have no data.
+        if cancelled.stage >= Stage::Copying && !rings.iter().any(|ring| ring.has_same_owners(&cancelled.next)) {
+            rings.push(cancelled.next.clone());
+        }
+        Some(RingChange {
+            id: self.epoch + 1,
+            next,
+            partitions_before: self.ring.partitions(),
+            stage: Stage::Copying,
+            is_cancelled: false,
+            lost: cancelled.lost.clone(),
+            moves: Moves {
+                copies,
+                bytes: u64::from(copies) * bytes_per_copy,
+            },
+            cancelled: rings,
+        })
+    }
+
+    /// The ring after the removal. `None` if no node remains.
+    fn ring_without_lost(&self, cancelled: &RingChange) -> Option<Ring> {
+        let is_left = |member: &&Member| !cancelled.lost.contains(&member.id());
+        let old: Vec<&Member> = self.ring.members().iter().filter(is_left).collect();
+        let later = || [&cancelled.next].into_iter().chain(&cancelled.cancelled);
+        let mut members: Vec<Member> = old.iter().copied().cloned().collect();
+        for ring in later() {
+            // A node that was being added stays if no other one could take its data.
+            let is_needed = |member: &&Member| {
+                let is_last = old.iter().all(|other| other.region != member.region);
+                old.is_empty() || (is_last && self.ring.names_region(&member.region))
+            };
+            for member in ring.members().iter().filter(is_left).filter(is_needed) {
+                members.retain(|other| other.name != member.name);
+                members.push(member.clone());
+            }
+        }
+        let next = plan(Some(&self.ring), members, self.ring.partitions(), self.ring.replicas()).ok()?;
+        let has_owners = |regions: &&Regions| {
+            let mut members = next.members().iter();
+            members.any(|member| regions.copies_in(&member.region) > 0)
+        };
+        // Copies that were leaving regions which are now lost go where they were going.
+        let moved = next.placements().filter_map(|placement| {
+            next.regions_of(placement).filter(|regions| !has_owners(regions))?;
+            let regions = later().filter_map(|ring| ring.regions_of(placement)).find(has_owners)?;
+            Some((placement, regions.clone()))
+        });
+        let moved: BTreeMap<_, _> = moved.collect();
+        if moved.is_empty() {
+            Some(next)
+        } else {
+            next.with_regions(moved).ok()
+        }
+    }
+}
