@@ -24,6 +24,9 @@ pub const FORMAT_VERSION: u32 = 4;
 /// delete them.
 pub const LINKED_FORMAT: u32 = 5;
 
+/// The format of a directory whose ring has had a pin, or has renamed a region. Versions that know only earlier formats cannot read that ring.
+pub const PINNED_FORMAT: u32 = 6;
+
 const IDENTITY_FILE: &str = "identity";
 const ENGINE_PREFIX: &str = "engine-";
 /// Extension of an engine's directory while it is being created. It holds no data yet.
@@ -302,15 +305,28 @@ impl DataDirectory {
         self.write_identity().inspect_err(|_| self.copies = before)
     }
 
-    /// Changes the format to [`LINKED_FORMAT`], durably.
+    /// Raises the format to [`LINKED_FORMAT`], durably.
     ///
     /// # Errors
     /// If the identity file cannot be written.
     pub fn note_links(&mut self) -> Result<(), DirectoryError> {
-        match std::mem::replace(&mut self.format, LINKED_FORMAT) {
-            LINKED_FORMAT => Ok(()),
-            before => self.write_identity().inspect_err(|_| self.format = before),
+        self.raise_format(LINKED_FORMAT)
+    }
+
+    /// Raises the format to [`PINNED_FORMAT`], durably.
+    ///
+    /// # Errors
+    /// If the identity file cannot be written.
+    pub fn note_pin(&mut self) -> Result<(), DirectoryError> {
+        self.raise_format(PINNED_FORMAT)
+    }
+
+    fn raise_format(&mut self, format: u32) -> Result<(), DirectoryError> {
+        if self.format >= format {
+            return Ok(());
         }
+        let before = std::mem::replace(&mut self.format, format);
+        self.write_identity().inspect_err(|_| self.format = before)
     }
 
     /// Renames the directory of a damaged engine, so that the node can start with an empty one. Deletes nothing. Returns the new
@@ -525,9 +541,9 @@ mod tests {
     fn other_formats_and_garbage_are_rejected() {
         let place = tempfile::tempdir().unwrap();
         let identity = place.path().join("identity");
-        fs::write(&identity, "format 6\nsoul n1\n").unwrap();
+        fs::write(&identity, "format 7\nsoul n1\n").unwrap();
         let error = DataDirectory::open(place.path(), "n1").unwrap_err();
-        assert!(matches!(error, DirectoryError::NewerFormat { found: 6, .. }), "{error}");
+        assert!(matches!(error, DirectoryError::NewerFormat { found: 7, .. }), "{error}");
         fs::write(&identity, "format 3\nnode n1\n").unwrap();
         let error = DataDirectory::open(place.path(), "n1").unwrap_err();
         assert!(matches!(error, DirectoryError::OlderFormat { found: 3, .. }), "{error}");

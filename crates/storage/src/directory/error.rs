@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::{FORMAT_VERSION, LINKED_FORMAT};
+use super::{FORMAT_VERSION, PINNED_FORMAT};
 
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +42,7 @@ pub enum DirectoryError {
     /// It was written by a newer version.
     #[error(
         "the data directory {path} has format {found}, but this version of annulus reads only formats \
-         {FORMAT_VERSION} and {LINKED_FORMAT}; use a newer version"
+         {FORMAT_VERSION} to {PINNED_FORMAT}; use a newer version"
     )]
     NewerFormat {
         /// The directory.
@@ -64,7 +64,7 @@ pub enum DirectoryError {
     },
     /// It has a format that cannot even be read while the node is stopped.
     #[error(
-        "the data directory {path} has format {found}, and this version of annulus reads formats 3 to {LINKED_FORMAT}"
+        "the data directory {path} has format {found}, and this version of annulus reads formats 3 to {PINNED_FORMAT}"
     )]
     UnknownFormat {
         /// The directory.

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-use super::{DirectoryError, FORMAT_VERSION, IDENTITY_FILE, LINKED_FORMAT, io_error};
+use super::{DirectoryError, FORMAT_VERSION, IDENTITY_FILE, PINNED_FORMAT, io_error};
 
 /// The identity file: one "name value" per line. Unknown names are ignored, as newer versions may add some.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ impl Identity {
         };
         let (path, found) = (directory.to_owned(), identity.format);
         match found {
-            FORMAT_VERSION..=LINKED_FORMAT => Ok(Some(identity)),
+            FORMAT_VERSION..=PINNED_FORMAT => Ok(Some(identity)),
             ..FORMAT_VERSION => Err(DirectoryError::OlderFormat { path, found }),
             _ => Err(DirectoryError::NewerFormat { path, found }),
         }
@@ -51,7 +51,7 @@ impl Identity {
         let format = format
             .parse()
             .map_err(|_| format!("\"{format}\" is not a format number"))?;
-        if format > LINKED_FORMAT {
+        if format > PINNED_FORMAT {
             return Ok(Identity {
                 format,
                 node: String::new(),
