@@ -1,6 +1,11 @@
 //! The commands for several regions, on real nodes.
 
-use crate::support::{Cluster, eventually, run};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fs, thread};
+
+use serde_json::json;
+
+use crate::support::{Cluster, Connection, eventually, run};
 
 /// Runs a command that must succeed, and returns all that it has printed.
 fn annulus(cluster: &Cluster, command: &str) -> String {
@@ -47,4 +52,119 @@ fn the_advice_moves_a_bucket_to_its_readers() {
         (read.text().as_str(), read.header("annulus-region")),
         ("bread", Some("us"))
     );
+}
+
+/// Writes new keys of the bucket `logins` until `stop` is set, and returns those that were acknowledged. While nodes restart, it tries the next one.
+fn write_logins(addresses: &[String], stop: &AtomicBool) -> Vec<String> {
+    let mut written = Vec::new();
+    for (number, address) in addresses.iter().cycle().enumerate() {
+        if stop.load(Ordering::Relaxed) {
+            break;
+        }
+        let path = format!("/v1/kv/logins/k{number}");
+        let answer = Connection::open(address).and_then(|mut node| node.request("PUT", &path, &[], b"v"));
+        if answer.is_ok_and(|answer| answer.status == 204) {
+            written.push(path);
+        }
+        thread::sleep(std::time::Duration::from_millis(20));
+    }
+    written
+}
+
+/// The commands of the guide in `docs/regions.md`, in its order.
+fn guide() -> Vec<String> {
+    let page = fs::read_to_string("docs/regions.md").unwrap();
+    let (_, section) = page.split_once("## From one region to several").unwrap();
+    let section = section.split("\n#").next().unwrap();
+    let commands = section.lines().filter_map(|line| line.trim().strip_prefix("annulus "));
+    commands.map(str::to_owned).collect()
+}
+
+#[test]
+fn the_guide_adds_a_region_to_a_cluster_with_data_and_load() {
+    let mut cluster = Cluster::start_with(3, &["--partitions", "64"]);
+    let format = |cluster: &Cluster| fs::read_to_string(cluster.path().join("n1/data/identity")).unwrap();
+    let settle = |cluster: &Cluster| {
+        let is_settled = |node| cluster.get(node, "/v1/cluster/changes").json()["changes"][0]["state"] == "settled";
+        eventually("the ring to settle", || (0..cluster.count()).all(is_settled));
+    };
+    annulus(&cluster, "bucket declare carts --regions default=3 --ttl 24h");
+    assert_eq!(cluster.put(0, "/v1/kv/carts/eve", b"bread").status, 204);
+    settle(&cluster);
+    assert!(format(&cluster).starts_with("format 4"));
+    let owners = cluster.get(0, "/v1/ring").json()["owners"].clone();
+    let addresses: Vec<String> = (0..3).map(|node| cluster.http(node).to_owned()).collect();
+    let stop = std::sync::Arc::new(AtomicBool::new(false));
+    let load = thread::spawn({
+        let stop = stop.clone();
+        move || write_logins(&addresses, &stop)
+    });
+
+    let [rename, add, widen, follow] = &guide()[..] else {
+        panic!("the guide has other steps: {:?}", guide())
+    };
+    assert!(annulus(&cluster, &format!("{rename} --yes")).contains("moves no data"));
+    for node in 0..3 {
+        cluster.kill(node);
+        cluster.add_flag(node, "--region", "eu");
+        cluster.restart(node);
+    }
+    for _ in 0..3 {
+        cluster.join_with(&["--region", "us"]);
+    }
+    settle(&cluster);
+    assert!(annulus(&cluster, "ring add n4 n5 n6 --plan").contains("--pin eu"));
+    assert!(annulus(&cluster, &format!("{add} --yes")).contains("moves no data"));
+    settle(&cluster);
+    annulus(&cluster, widen);
+    eventually("all nodes to know the change", || {
+        (3..6).all(|node| cluster.get(node, "/v1/buckets/carts").json()["n"] == 6)
+    });
+    annulus(&cluster, follow);
+    settle(&cluster);
+    stop.store(true, Ordering::Relaxed);
+    let written = load.join().unwrap();
+
+    let ring = cluster.get(3, "/v1/ring").json();
+    assert_eq!((&ring["pin"], &ring["owners"]), (&json!(["eu"]), &owners));
+    assert!(format(&cluster).starts_with("format 6"));
+    assert!(!annulus(&cluster, "status").contains("nodes without data"));
+    assert_eq!(cluster.get(3, "/v1/buckets/carts").json()["ttl"], "24h");
+    let read = cluster.get(3, "/v1/kv/carts/eve");
+    assert_eq!(
+        (read.text().as_str(), read.header("annulus-region")),
+        ("bread", Some("us"))
+    );
+
+    (3..6).for_each(|node| cluster.kill(node));
+    assert!(!written.is_empty());
+    for (path, node) in written.iter().zip((0..3).cycle()) {
+        assert_eq!(cluster.get(node, &format!("{path}?r=all")).status, 200, "{path}");
+    }
+    for node in 0..3 {
+        assert_eq!(cluster.get(node, "/v1/kv/logins/missing?sloppy=false").status, 404);
+        assert_eq!(cluster.get(node, "/v1/kv/logins?sloppy=false").status, 200);
+        assert_eq!(cluster.get(node, "/ready").status, 200);
+    }
+}
+
+#[test]
+fn set_keeps_other_settings_and_declare_says_what_it_has_reset() {
+    let cluster = Cluster::start(1);
+    let declared = || cluster.get(0, "/v1/buckets/b").json();
+    assert!(!annulus(&cluster, "bucket declare b --ttl 24h --max-siblings 5").contains("reset"));
+    assert_eq!(cluster.put(0, "/v1/kv/b/k", b"v").status, 204);
+    annulus(&cluster, "bucket set b --w all --conflicts lww --reset max-siblings");
+    let settings = ["ttl", "w", "conflicts", "max_siblings"].map(|name| declared()[name].clone());
+    assert_eq!(json!(settings), json!(["24h", "all", "lww", 64]));
+    let said = annulus(&cluster, "bucket declare b --w one --conflicts siblings");
+    assert!(said.contains("what it does not name: ttl from 24h to none; "), "{said}");
+    for wrong in [
+        "bucket set b",
+        "bucket set b --ttl 1h --reset ttl",
+        "bucket declare b --home eu",
+    ] {
+        let arguments: Vec<&str> = wrong.split(' ').collect();
+        assert_eq!(run(&arguments).status.code(), Some(2), "{wrong}");
+    }
 }

@@ -24,7 +24,7 @@ impl Absent {
             return absent;
         };
         let mut members = cluster.nodes;
-        members.retain(|member| ring.owners.iter().flatten().any(|owner| *owner == member.name));
+        members.retain(|member| ring.has(&member.name));
         for member in members {
             if member.state == Liveness::Down {
                 absent.down.push(member.name);

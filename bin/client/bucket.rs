@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use annulus_client::{Bucket as Declaration, Buckets, Client, Conflicts, Durability, Error, Quorum};
+use annulus_client::{
+    Bucket as Declaration, BucketPatch, Buckets, Client, Conflicts, Durability, Error, Patch, Quorum,
+};
 
 use super::{failure::Failure, output, table::Table, target::Target};
 
@@ -22,6 +24,8 @@ pub(crate) enum Bucket {
     },
     /// Declare a bucket, or replace its declaration; options that are left out have the cluster's defaults
     Declare(Declare),
+    /// Change some settings of a bucket; the others stay as they are
+    Set(Set),
     Copy(super::bucket_copy::BucketCopy),
     /// Delete the declaration of an empty bucket
     Delete {
@@ -32,8 +36,42 @@ pub(crate) enum Bucket {
 }
 
 #[derive(clap::Args)]
+#[command(mut_arg("home", |home| home.requires("regions")))]
 pub(crate) struct Declare {
     name: String,
+    #[command(flatten)]
+    settings: Settings,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Set {
+    name: String,
+    #[command(flatten)]
+    settings: Settings,
+    /// Settings that get the cluster's default again, such as ttl,home
+    #[arg(long, value_name = "SETTING", value_delimiter = ',', value_parser = SETTINGS)]
+    reset: Vec<String>,
+    #[command(flatten)]
+    target: Target,
+}
+
+const SETTINGS: [&str; 10] = [
+    "n",
+    "regions",
+    "home",
+    "r",
+    "w",
+    "sloppy",
+    "durability",
+    "conflicts",
+    "ttl",
+    "max-siblings",
+];
+
+#[derive(clap::Args)]
+struct Settings {
     /// Copies of each key
     #[arg(long)]
     n: Option<u8>,
@@ -41,7 +79,7 @@ pub(crate) struct Declare {
     #[arg(long, value_name = "REGION=COPIES", value_delimiter = ',', value_parser = parse_copies, conflicts_with = "n")]
     regions: Vec<(String, u8)>,
     /// The region whose nodes coordinate writes
-    #[arg(long, value_name = "REGION", requires = "regions")]
+    #[arg(long, value_name = "REGION")]
     home: Option<String>,
     #[arg(long, help = format!("Replicas that must answer a read: {}", Quorum::VALUES))]
     r: Option<Quorum>,
@@ -62,8 +100,6 @@ pub(crate) struct Declare {
     /// Most concurrent values that a key may have
     #[arg(long)]
     max_siblings: Option<u32>,
-    #[command(flatten)]
-    target: Target,
 }
 
 fn parse_copies(text: &str) -> Result<(String, u8), String> {
@@ -100,6 +136,7 @@ impl Bucket {
                 show(&[bucket], &target)
             }
             Self::Declare(declare) => declare.run().await,
+            Self::Set(set) => set.run().await,
             Self::Copy(copy) => copy.run().await,
             Self::Delete { name, target } => {
                 target.client()?.delete_bucket(&name).await?;
@@ -113,8 +150,8 @@ impl Bucket {
     }
 }
 
-impl Declare {
-    async fn run(self) -> Result<(), Failure> {
+impl Settings {
+    fn declaration(self, name: &str) -> Result<Declaration, Failure> {
         let named = |(place, (region, _)): &(usize, &(String, u8))| {
             let mut others = self.regions[..*place].iter();
             others.any(|(other, _)| other == region)
@@ -122,8 +159,8 @@ impl Declare {
         if let Some((_, (region, _))) = self.regions.iter().enumerate().find(named) {
             return Err(Failure::Usage(format!("--regions names {region} twice")));
         }
-        let bucket = Declaration {
-            name: self.name.clone(),
+        Ok(Declaration {
+            name: name.to_owned(),
             n: self.n,
             regions: (!self.regions.is_empty()).then(|| self.regions.into_iter().collect()),
             home: self.home,
@@ -135,12 +172,90 @@ impl Declare {
             ttl: self.ttl,
             max_siblings: self.max_siblings,
             declared: true,
-        };
+        })
+    }
+}
+
+impl Declare {
+    async fn run(self) -> Result<(), Failure> {
+        let bucket = self.settings.declaration(&self.name)?;
         let client = self.target.client()?;
+        // If this fails, the declaration says why.
+        let before = declaration_of(&client, &self.name).await.ok().flatten();
         client.declare_bucket(&self.name, &bucket).await?;
         let mut declared = client.bucket(&self.name).await?;
         declared.name = self.name;
+        let reset = before
+            .map(|before| resets(&before, &bucket, &declared))
+            .unwrap_or_default();
+        if !reset.is_empty() {
+            eprintln!(
+                "warning: the declaration has reset what it does not name: {}; `annulus bucket set` changes only what it names",
+                reset.join(", ")
+            );
+        }
         show(&[declared], &self.target)
+    }
+}
+
+/// The settings that have changed although the declaration `asked` has left them out, each with its old and new value.
+fn resets(before: &Declaration, asked: &Declaration, after: &Declaration) -> Vec<String> {
+    let settings = |bucket: &Declaration| {
+        [
+            // With regions, it is only their sum.
+            ("n", text(bucket.n.filter(|_| asked.regions.is_none()))),
+            ("regions", bucket.regions.as_ref().map(shown).unwrap_or_default()),
+            ("home", text(bucket.home.as_ref())),
+            ("r", text(bucket.r)),
+            ("w", text(bucket.w)),
+            ("sloppy", text(bucket.sloppy)),
+            ("durability", text(bucket.durability)),
+            ("conflicts", text(bucket.conflicts)),
+            ("ttl", text(bucket.ttl.as_ref())),
+            ("max-siblings", text(bucket.max_siblings)),
+        ]
+    };
+    let or_none = |value: String| if value.is_empty() { "none".to_owned() } else { value };
+    let all = settings(before).into_iter().zip(settings(asked)).zip(settings(after));
+    let reset = all.filter(|(((_, old), (_, asked)), (_, new))| asked.is_empty() && old != new);
+    let reset = reset.map(|(((name, old), _), (_, new))| format!("{name} from {} to {}", or_none(old), or_none(new)));
+    reset.collect()
+}
+
+impl Set {
+    async fn run(self) -> Result<(), Failure> {
+        let given = self.settings.declaration(&self.name)?;
+        let reset = &self.reset;
+        let patch = BucketPatch {
+            n: patch("n", given.n, reset)?,
+            regions: patch("regions", given.regions, reset)?,
+            home: patch("home", given.home, reset)?,
+            r: patch("r", given.r, reset)?,
+            w: patch("w", given.w, reset)?,
+            sloppy: patch("sloppy", given.sloppy, reset)?,
+            durability: patch("durability", given.durability, reset)?,
+            conflicts: patch("conflicts", given.conflicts, reset)?,
+            ttl: patch("ttl", given.ttl, reset)?,
+            max_siblings: patch("max-siblings", given.max_siblings, reset)?,
+        };
+        if patch == BucketPatch::default() {
+            let text = "name at least one setting, such as --ttl 24h, or --reset ttl";
+            return Err(Failure::Usage(text.to_owned()));
+        }
+        let declared = self.target.client()?.set_bucket(&self.name, &patch).await?;
+        show(&[declared], &self.target)
+    }
+}
+
+/// What the command line says about one setting.
+fn patch<T>(name: &str, value: Option<T>, reset: &[String]) -> Result<Patch<T>, Failure> {
+    match (value, reset.iter().any(|setting| setting == name)) {
+        (Some(_), true) => Err(Failure::Usage(format!(
+            "--{name} and --reset {name} contradict each other"
+        ))),
+        (Some(value), false) => Ok(Patch::Set(value)),
+        (None, true) => Ok(Patch::Reset),
+        (None, false) => Ok(Patch::Keep),
     }
 }
 

@@ -30,8 +30,12 @@ enum Command {
     Remove(ring_change::Remove),
     /// Move the data of a node to a new one
     Replace(ring_change::Replace),
-    /// Change a node's capacity or zone
+    /// Change a node's capacity, zone or region, or rename a region
     Set(ring_change::Set),
+    /// Keep the buckets without regions of their own in these regions
+    Pin(ring_change::Pin),
+    /// Spread the buckets without regions of their own over all nodes again
+    Unpin(ring_change::Unpin),
     /// Split each partition into two, for clusters of more than 200 nodes; this cannot be undone. To add nodes, use `add`
     Grow(ring_change::Grow),
     /// Remove nodes that will never return, when so many are lost that `remove --lost` is refused
@@ -81,6 +85,8 @@ impl Ring {
             Some(Command::Remove(remove)) => remove.run().await,
             Some(Command::Replace(replace)) => replace.run().await,
             Some(Command::Set(set)) => set.run().await,
+            Some(Command::Pin(pin)) => pin.run().await,
+            Some(Command::Unpin(unpin)) => unpin.run().await,
             Some(Command::Grow(grow)) => grow.run().await,
             Some(Command::Recover(recover)) => recover.run().await,
             Some(Command::Advise(advise)) => advise.run().await,
@@ -123,14 +129,19 @@ fn names(nodes: &[String]) -> String {
 }
 
 fn print(ring: &api::Ring) -> Result<(), Failure> {
+    let pin = if ring.pin.is_empty() {
+        String::new()
+    } else {
+        format!("; buckets without regions are pinned to {}", ring.pin.join(", "))
+    };
     output::line(format!(
-        "epoch {}, {} partitions, {} owners each\n",
+        "epoch {}, {} partitions, {} owners each{pin}\n",
         ring.epoch,
         ring.partitions,
         ring.owners.first().map_or(0, Vec::len)
     ))?;
     // For each node: how many partitions it owns, and how many of them it coordinates, because it is their first owner.
-    let mut nodes = BTreeMap::<&str, (usize, usize)>::new();
+    let mut nodes: BTreeMap<&str, (usize, usize)> = ring.members.iter().map(|name| (name.as_str(), (0, 0))).collect();
     for owners in &ring.owners {
         for (place, owner) in owners.iter().enumerate() {
             let (owned, coordinated) = nodes.entry(owner).or_default();

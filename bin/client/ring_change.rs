@@ -1,4 +1,4 @@
-//! `annulus ring add`, `remove`, `replace`, `set`, `grow` and `recover`: each shows what the change would move, asks, and begins it. Also
+//! `annulus ring add`, `remove`, `replace`, `set`, `pin`, `unpin`, `grow` and `recover`: each shows what the change would move, asks, and begins it. Also
 //! `annulus ring changes` and `cancel`.
 
 use std::{
@@ -40,6 +40,24 @@ pub(crate) struct Add {
     /// Nodes that have joined the cluster and store no data yet
     #[arg(required = true)]
     nodes: Vec<String>,
+    /// Keep the buckets without regions in these regions, such as eu or eu,us; see `annulus ring pin`
+    #[arg(long, value_name = "REGION", value_delimiter = ',')]
+    pin: Vec<String>,
+    #[command(flatten)]
+    options: Options,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Pin {
+    /// The regions whose nodes store these buckets; copies on other nodes move there
+    #[arg(required = true, value_name = "REGION", value_delimiter = ',')]
+    regions: Vec<String>,
+    #[command(flatten)]
+    options: Options,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Unpin {
     #[command(flatten)]
     options: Options,
 }
@@ -77,7 +95,7 @@ pub(crate) struct Set {
     /// Their zone; the copies of a key are spread over zones
     #[arg(long)]
     zone: Option<String>,
-    /// Their region; buckets can say in which regions their copies live
+    /// Their region; buckets can say in which regions their copies live. With all nodes of a region, this renames it
     #[arg(long)]
     region: Option<String>,
     #[command(flatten)]
@@ -117,9 +135,27 @@ impl Add {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let change = RingChange {
             add: self.nodes,
+            pin: Some(self.pin).filter(|regions| !regions.is_empty()),
             ..RingChange::default()
         };
         self.options.make(change).await
+    }
+}
+
+impl Pin {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        let change = RingChange {
+            pin: Some(self.regions),
+            ..RingChange::default()
+        };
+        self.options.make(change).await
+    }
+}
+
+impl Unpin {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        let (regions, options) = (Vec::new(), self.options);
+        Pin { regions, options }.run().await
     }
 }
 
@@ -295,7 +331,7 @@ fn confirm() -> Result<bool, Failure> {
 /// Makes sure that the ring has the members that a change has asked for. Otherwise a script might delete a node that still has data.
 async fn check_members(client: &Client, change: &RingChange) -> Result<(), Failure> {
     let ring = client.ring().await?;
-    let has = |name: &&String| ring.owners.iter().flatten().any(|owner| owner == *name);
+    let has = |name: &&String| ring.has(name);
     let (old, new) = (change.replace.keys(), change.replace.values());
     if let Some(node) = change.remove.iter().chain(&change.lost).chain(old).find(has) {
         return Err(Failure::new(format!(

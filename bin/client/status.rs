@@ -67,10 +67,7 @@ impl Status {
         let mut warnings = ring
             .as_ref()
             .map_or_else(Vec::new, |ring| warnings(&seen.nodes, ring, is_changing));
-        let has_data = |member: &Member| {
-            let is_in = |ring: &Ring| ring.owners.iter().flatten().any(|owner| *owner == member.name);
-            ring.as_ref().is_none_or(is_in)
-        };
+        let has_data = |member: &Member| ring.as_ref().is_none_or(|ring| ring.has(&member.name));
         // Nodes of earlier versions do not tell.
         let mut regions = regions::seen_by(&seen, &client).await.unwrap_or_default();
         if regions.len() < 2 {
@@ -352,7 +349,7 @@ fn warnings(members: &[Member], ring: &Ring, is_changing: bool) -> Vec<String> {
     }
     let outside = members
         .values()
-        .filter(|member| member.state == Liveness::Alive && !in_ring.contains(&member.name));
+        .filter(|member| member.state == Liveness::Alive && !ring.has(&member.name));
     let outside: Vec<&str> = outside.map(|member| member.name.as_str()).collect();
     if !outside.is_empty() && !is_changing {
         warnings.push(format!(

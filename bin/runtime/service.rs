@@ -139,9 +139,11 @@ impl Clients {
 fn writes(request: &Request) -> bool {
     match request {
         Request::Key(request) | Request::InSession { request, .. } => request.operation.writes(),
-        Request::DeclareBucket(..) | Request::DropBucket(_) | Request::PutConsumer(..) | Request::DeleteConsumer(_) => {
-            true
-        }
+        Request::DeclareBucket(..)
+        | Request::PatchBucket(..)
+        | Request::DropBucket(_)
+        | Request::PutConsumer(..)
+        | Request::DeleteConsumer(_) => true,
         Request::Access(request) => request.writes(),
         Request::Links(request) => request.writes(),
         Request::WithRights(both) => writes(&both.1),

@@ -177,9 +177,14 @@ impl Cluster {
 
     /// Starts one more node, which joins the cluster and owns nothing. Returns its index.
     pub(crate) fn join(&mut self) -> usize {
+        self.join_with(&[])
+    }
+
+    /// The same, with more flags.
+    pub(crate) fn join_with(&mut self, flags: &[&str]) -> usize {
         let ports = free_ports(&self.host, 2);
         let [peer, http] = [0, 1].map(|index| format!("{}:{}", self.host, ports[index]));
-        self.add((&peer, &http), std::iter::empty());
+        self.add((&peer, &http), flags.iter().map(|flag| (*flag).to_owned()));
         let index = self.processes.len() - 1;
         self.restart(index);
         let name = self.processes[index].name.clone();

@@ -139,7 +139,7 @@ async fn ask(client: &Client, member: &Member) -> Result<(Traffic, Vec<Region>),
 impl Survey {
     async fn make(client: &Client) -> Result<Survey, Failure> {
         let (cluster, ring) = (client.cluster().await?, client.ring().await?);
-        let has_data = |member: &Member| ring.owners.iter().flatten().any(|owner| *owner == member.name);
+        let has_data = |member: &Member| ring.has(&member.name);
         let mut survey = Survey::default();
         for member in cluster.nodes.iter().filter(|member| has_data(member)) {
             *survey.regions.nodes.entry(member.region.clone()).or_default() += 1;

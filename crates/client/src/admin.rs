@@ -173,8 +173,23 @@ pub struct Ring {
     pub partitions: usize,
     /// The number of owners of each partition.
     pub n: usize,
-    /// The owners of each partition, in the order of the preference list.
+    /// The names of all nodes in the ring. Earlier versions do not say: use [`Ring::has`].
+    #[serde(default)]
+    pub members: Vec<String>,
+    /// The regions that store the buckets without [regions](Bucket::regions) of their own. Empty if all do.
+    #[serde(default)]
+    pub pin: Vec<String>,
+    /// The owners of each partition in these buckets, in the order of the preference list.
     pub owners: Vec<Vec<String>>,
+}
+
+impl Ring {
+    /// Whether a node belongs to the ring. Outside the pinned regions, it stores only buckets that name its region.
+    #[must_use]
+    pub fn has(&self, node: &str) -> bool {
+        let mut nodes = self.members.iter().chain(self.owners.iter().flatten());
+        nodes.any(|name| name == node)
+    }
 }
 
 /// The place of a key on the ring.

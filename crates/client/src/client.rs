@@ -341,10 +341,11 @@ impl Client {
         self.transport.call(call(operation, Method::GET, path)).await?.listing()
     }
 
-    /// Declares a bucket. This replaces an earlier declaration: settings that are left out get their defaults.
+    /// Declares a bucket. This replaces an earlier declaration: settings that are left out get their defaults. To change only some, use
+    /// [`set_bucket`](Self::set_bucket).
     ///
     /// # Errors
-    /// The status is 409 if the bucket contains keys and `n` or `conflicts` would change.
+    /// The status is 409 if the bucket contains keys and `n` or their type would change, or if `conflicts` is left out and is not `siblings`.
     pub async fn declare_bucket(&self, name: &str, bucket: &Bucket) -> Result<(), Error> {
         let operation = format!("declare bucket {name}");
         path::writable(&operation, name)?;
@@ -589,7 +590,7 @@ fn change_path(id: &str) -> Result<String, Error> {
     Ok(format!("/v1/cluster/changes/{id}"))
 }
 
-fn bucket_call(operation: String, method: Method, name: &str) -> Result<Call, Error> {
+pub(crate) fn bucket_call(operation: String, method: Method, name: &str) -> Result<Call, Error> {
     let path = format!(
         "/v1/buckets/{}",
         path::bucket(name).map_err(|why| Error::invalid(&operation, why))?

@@ -59,6 +59,7 @@ mod links;
 mod nodes;
 mod options;
 mod owners;
+mod patch;
 mod path;
 mod pool;
 mod problem;
@@ -93,6 +94,7 @@ pub use inspect::{
 pub use keys::Keys;
 pub use links::{Link, LinkSettings, LinkState};
 pub use options::{Durability, InvalidQuorum, OnUnknown, Options, Page, Quorum};
+pub use patch::{BucketPatch, Patch};
 pub use problem::{Outcome, Problem};
 pub use regions::{Region, RegionState};
 pub use ring_change::{MemberSettings, Moves, NodeMoves, RingChange, RingChangeStatus, RingPlan, Waiting};

@@ -126,6 +126,8 @@ mod tests {
             epoch: 7,
             partitions: 1,
             n: 3,
+            members: Vec::new(),
+            pin: Vec::new(),
             owners: vec![["c", "b", "a"].map(str::to_owned).to_vec()],
         };
         let owners = Owners::default();

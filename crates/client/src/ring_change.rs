@@ -31,6 +31,9 @@ pub struct RingChange {
     /// For buckets with [regions](crate::Bucket::regions): how many replicas live in which region. Not together with other changes.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub regions: BTreeMap<String, BTreeMap<String, u8>>,
+    /// The regions that store the buckets without [regions](crate::Bucket::regions) of their own. An empty list allows all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pin: Option<Vec<String>>,
     /// The new number of partitions. Partitions can only be halved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub partitions: Option<usize>,
@@ -51,7 +54,7 @@ pub struct MemberSettings {
     /// The node's zone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// The node's region.
+    /// The node's region. If all nodes of a region get the same new one, the region is renamed, also in buckets and in the pin.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
 }

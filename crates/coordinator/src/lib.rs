@@ -13,6 +13,7 @@ mod feed_position;
 mod follow;
 mod link;
 mod overview;
+mod patch;
 mod quorum;
 mod read;
 mod recording;
@@ -44,6 +45,7 @@ pub use link::{
     MAX_SOURCE_ADDRESSES, SourceCredentials,
 };
 pub use overview::{Attention, HintsFor, Load, LoadView, NodeOverview, NodeReport, Overview, Urgency};
+pub use patch::{BucketPatch, Patch};
 pub use quorum::{Quorum, Verdict};
 pub use read::{ReadRound, ReadStep, ReadVerdict};
 pub use recording::{EventKind, RecordedEvent, Recording};

@@ -18,6 +18,7 @@ use crate::failure::Failure;
 use crate::follow::{FollowRequest, Followed};
 use crate::link::{LinkRequest, LinkView};
 use crate::overview::Overview;
+use crate::patch::BucketPatch;
 use crate::recording::Recording;
 use crate::rights::Rights;
 use crate::ring_change::{RingChangeSpec, RingChangeView, RingPlanView};
@@ -384,6 +385,8 @@ pub enum Request {
     Changes(ChangesRequest),
     /// `PUT /v1/buckets/{bucket}`.
     DeclareBucket(Bucket, BucketSpec),
+    /// `PATCH /v1/buckets/{bucket}`.
+    PatchBucket(Bucket, Box<BucketPatch>),
     /// `DELETE /v1/buckets/{bucket}`.
     DropBucket(Bucket),
     /// `GET /v1/buckets/{bucket}`.

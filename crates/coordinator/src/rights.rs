@@ -82,6 +82,7 @@ impl Rights {
             Request::PutConsumer(..)
             | Request::DeleteConsumer(_)
             | Request::DeclareBucket(..)
+            | Request::PatchBucket(..)
             | Request::DropBucket(_)
             | Request::Repair
             | Request::PlanRing(_)

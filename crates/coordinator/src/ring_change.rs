@@ -23,6 +23,8 @@ pub struct RingChangeSpec {
     pub set: BTreeMap<String, MemberSettings>,
     /// For buckets with regions: how many copies live in which region. Not together with other changes.
     pub regions: BTreeMap<String, BTreeMap<String, u8>>,
+    /// The regions that store the buckets without regions of their own. An empty list allows all.
+    pub pin: Option<Vec<String>>,
     /// The new number of partitions. Partitions can only be halved.
     pub partitions: Option<u32>,
     /// Let the remaining nodes decide alone, because most of the voters are lost.

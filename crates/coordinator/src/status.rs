@@ -54,6 +54,10 @@ pub struct RingView {
     pub partitions: u32,
     /// The cluster's replication factor.
     pub n: u8,
+    /// The names of all nodes in the ring, sorted.
+    pub members: Vec<String>,
+    /// The regions that store the buckets without regions of their own, sorted. Empty if all do.
+    pub pin: Vec<String>,
     /// The owners of each partition, in the order of its preference list.
     pub owners: Vec<Vec<String>>,
 }

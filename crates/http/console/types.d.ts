@@ -74,6 +74,7 @@ interface Ring {
   epoch: number;
   partitions: number;
   n: number;
+  pin?: string[];
   owners: string[][];
 }
 

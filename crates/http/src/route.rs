@@ -207,7 +207,7 @@ async fn dispatch<S: Service>(
         return (Route::None, Err(problem));
     }
     let verb = Verb::of(&head.method);
-    if let (Target::Key(bucket, _) | Target::Bucket(bucket), Verb::Put | Verb::Post) = (&target, verb)
+    if let (Target::Key(bucket, _) | Target::Bucket(bucket), Verb::Put | Verb::Patch | Verb::Post) = (&target, verb)
         && let Err(problem) = refuse_dots(bucket)
     {
         return (Route::None, Err(problem));
@@ -232,7 +232,7 @@ async fn dispatch<S: Service>(
             Route::Batch,
             Box::pin(batch::run(connection, head, body, entered)).await,
         ),
-        (Target::Bucket(bucket), verb @ (Verb::Get | Verb::Put | Verb::Delete)) => (
+        (Target::Bucket(bucket), verb @ (Verb::Get | Verb::Put | Verb::Patch | Verb::Delete)) => (
             Route::Buckets,
             Box::pin(buckets::one(connection, bucket, verb, head, body)).await,
         ),

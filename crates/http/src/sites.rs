@@ -95,7 +95,7 @@ impl Sites {
             response.headers_mut().extend([
                 (
                     header::ACCESS_CONTROL_ALLOW_METHODS,
-                    HeaderValue::from_static("GET, HEAD, PUT, POST, DELETE"),
+                    HeaderValue::from_static("GET, HEAD, PUT, PATCH, POST, DELETE"),
                 ),
                 // `*` stands for all headers but this one.
                 (

@@ -15,6 +15,7 @@ use crate::{
 pub(crate) enum Verb {
     Get,
     Put,
+    Patch,
     Post,
     Delete,
     Other,
@@ -25,6 +26,7 @@ impl Verb {
         match *method {
             Method::GET | Method::HEAD => Verb::Get,
             Method::PUT => Verb::Put,
+            Method::PATCH => Verb::Patch,
             Method::POST => Verb::Post,
             Method::DELETE => Verb::Delete,
             _ => Verb::Other,
@@ -203,7 +205,8 @@ impl Target {
         match self {
             Target::Key(..) | Target::Account(_) | Target::Link(_) => "GET, HEAD, PUT, POST, DELETE",
             Target::Revocation(_) => "PUT",
-            Target::Bucket(_) | Target::Consumer(_) => "GET, HEAD, PUT, DELETE",
+            Target::Bucket(_) => "GET, HEAD, PUT, PATCH, DELETE",
+            Target::Consumer(_) => "GET, HEAD, PUT, DELETE",
             Target::Batch | Target::Follow(_) | Target::Repair | Target::RingPlan => "POST",
             Target::RingChanges => "GET, HEAD, POST",
             Target::RingChange(_) => "GET, HEAD, DELETE",

@@ -28,6 +28,7 @@ pub(crate) fn check(head: &Parts, target: &Target) -> Result<(), Problem> {
     if head.method == Method::POST && matches!(target, Target::Batch | Target::RingPlan | Target::RingChanges) {
         require_length(head)?;
     }
+    let is_patch = head.method == Method::PATCH && matches!(target, Target::Bucket(_));
     if matches!(target, Target::Batch) {
         return Ok(());
     }
@@ -40,10 +41,10 @@ pub(crate) fn check(head: &Parts, target: &Target) -> Result<(), Problem> {
     if !has_conditions {
         refuse_conditions(head)?;
     }
-    if matches!(head.method, Method::PUT | Method::POST) {
+    if is_patch || matches!(head.method, Method::PUT | Method::POST) {
         headers::refuse_encoding(&head.headers)?;
     }
-    if head.method == Method::PUT {
+    if is_patch || head.method == Method::PUT {
         refuse_part(head)?;
         require_length(head)?;
     }

@@ -99,6 +99,8 @@ pub enum Mutant {
     LeavingNotAsked,
     /// When a change is cancelled, the old owners do not ask the new ones for writes that these took for them.
     NothingTakenBack,
+    /// When a partition loses copies, the owners that stay do not ask those that leave.
+    StayingTrusted,
     /// A node answers requests from epochs that all members have left.
     OldEpochAccepted,
     /// A change feed reads a log from which older records are gone.
@@ -145,7 +147,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Mutant; 67] = [
+    pub const ALL: [Mutant; 68] = [
         Mutant::AcknowledgeBeforeSync,
         Mutant::FailedSyncIgnored,
         Mutant::HintCountsForRead,
@@ -192,6 +194,7 @@ impl Mutant {
         Mutant::GainedAfterOne,
         Mutant::LeavingNotAsked,
         Mutant::NothingTakenBack,
+        Mutant::StayingTrusted,
         Mutant::OldEpochAccepted,
         Mutant::TrimmedLogRead,
         Mutant::CoverAssumed,

@@ -451,7 +451,7 @@ impl Node {
             Message::Topology(bytes) => core.on_topology(&bytes),
             Message::Buckets(records) => core.merge_buckets(records),
             Message::Declare { request, record } => {
-                core.merge_buckets([record]);
+                core.on_declare(from, record);
                 core.durable.after_sync(Completion::PeerDeclare { peer: from, request });
             }
             Message::Hold { request, bucket } => {

@@ -135,6 +135,7 @@ impl Node {
                     cluster: cluster.to_string(),
                     copies: None,
                     has_had_links: false,
+                    has_had_pin: false,
                 });
             }
             Action::Outlived { seen } => self.take_incarnation(seen),
@@ -336,7 +337,10 @@ impl Core {
         match &before {
             None if self.replica.is_any_recovering() => self.unconfirm_all(),
             None => {}
-            Some(before) => self.gain_partitions(before),
+            Some(before) => {
+                self.follow_renamed_regions(before);
+                self.gain_partitions(before);
+            }
         }
         if is_first
             && self
@@ -401,6 +405,11 @@ impl Core {
             self.log(Severity::Info, text.into());
         }
         let held = self.held();
+        let takes_over = |partition: &PartitionId| {
+            let is_due = |topology: &Topology| topology.takes_over(self.me, *partition);
+            self.topology().is_some_and(is_due) && !is_due(before) && !planted(Mutant::StayingTrusted)
+        };
+        let taken_over: Vec<PartitionId> = held.iter().copied().filter(takes_over).collect();
         // If this node is now the only owner, there is nobody left to catch up with.
         let has_others = |partition: &PartitionId| !self.other_owners(*partition).is_empty();
         let shared: Vec<PartitionId> = held.iter().copied().filter(has_others).collect();
@@ -424,6 +433,9 @@ impl Core {
             } else if self.is_recovering(partition) && self.confirmation.is_confirmed(partition) {
                 // There was no other owner to catch up with before. Now there may be one.
                 self.unconfirm(partition);
+            } else if taken_over.binary_search(&partition).is_ok() {
+                // Owners that leave may have acknowledged writes without this one until they knew this epoch.
+                self.take_back(partition);
             }
         }
     }
@@ -431,11 +443,14 @@ impl Core {
     /// Records the cluster's id and its smallest number of copies in the data directory, outside the engine.
     pub(crate) fn note_cluster(&mut self) {
         let Some(cluster) = &self.cluster else { return };
-        let members = u8::try_from(cluster.topology.ring().members().len()).unwrap_or(u8::MAX);
+        let ring = cluster.topology.ring();
+        let owners = |placement| ring.preference_list(ring.partitions().id(placement, 0)).owners.len();
+        let owners = owners(self.least_copied()).clamp(1, ring.copies());
         self.out.push(Effect::Formed {
             cluster: cluster.id.to_string(),
-            copies: Some(self.copies_of(self.least_copied()).min(members)),
+            copies: Some(u8::try_from(owners).unwrap_or(u8::MAX)),
             has_had_links: self.links.has_had_any(),
+            has_had_pin: cluster.topology.was_pinned_or_renamed(),
         });
     }
 

@@ -3,9 +3,11 @@
 pub(crate) mod access;
 pub(crate) mod attempts;
 pub(crate) mod bucket;
+mod bucket_config;
 pub(crate) mod change;
 pub(crate) mod client;
 pub(crate) mod consumer;
+pub(crate) mod declaring;
 pub(crate) mod forward;
 pub(crate) mod forwarded;
 pub(crate) mod latency;
@@ -31,6 +33,7 @@ use annulus_ring::{PartitionId, Partitions};
 use crate::core::Core;
 use crate::io::Effect;
 use crate::request::change::LastTotals;
+use crate::request::declaring::Declaring;
 use crate::request::forward::Unsettled;
 use crate::request::latency::Latency;
 use crate::request::peer_forward::RecentForwards;
@@ -51,6 +54,8 @@ pub(crate) struct Requests {
     pub(crate) latency: Latency,
     /// Replies that the links have not taken yet.
     pub(crate) for_links: VecDeque<(u64, Reply)>,
+    /// Declarations that have finished a step, and have not begun the next one yet.
+    pub(crate) resumed: VecDeque<Declaring>,
 }
 
 impl Requests {
@@ -65,6 +70,7 @@ impl Requests {
             sessions: Sessions::default(),
             latency: Latency::default(),
             for_links: VecDeque::new(),
+            resumed: VecDeque::new(),
         }
     }
 

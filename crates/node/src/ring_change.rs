@@ -3,8 +3,10 @@
 //! A client's request begins a change. From then on, the voters propose the next stage as soon as all members have stored the
 //! present one and finished their work in it.
 
+mod pin;
 pub(crate) mod placing;
 pub(crate) mod plan;
+mod rename;
 pub(crate) mod view;
 pub(crate) mod votes;
 
@@ -16,15 +18,15 @@ use annulus_consensus::{Ballot, Progress, Proposal, Relearning};
 use annulus_coordinator::{Answer, Failure, Outcome, RingChangeSpec, RingPlanView};
 use annulus_membership::{Advertised, Liveness};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{BallotStep, Message};
+use annulus_protocol::{BallotStep, Message, PINS_SINCE};
 use annulus_ring::{NodeId, Stage, Topology};
 use bytes::Bytes;
 use rand::RngExt;
 
 use crate::core::{Core, records};
 use crate::request::Requests;
+use crate::request::declaring::Declaring;
 use crate::request::task::Requester;
-use crate::ring_change::placing::Placing;
 use crate::ring_change::votes::{RelearningVotes, answer_of};
 
 /// An attempt without a decision begins again after at least this time, with a later ballot.
@@ -45,7 +47,7 @@ enum Wish {
     /// The cancellation of the change with this ID, for a client.
     Cancel(Requester, u64),
     /// The places that a bucket's declaration asks for.
-    Place(Box<Placing>),
+    Place(Box<Declaring>),
     /// The next stage of the change in progress.
     Advance,
     /// What a client has asked for, although it has already been told that there was no decision in time. Voters may have accepted it. If
@@ -75,7 +77,7 @@ pub(crate) struct RingChanges {
     /// The epoch in which all members have finished their work, and when this node noticed it.
     done: Option<(u64, Instant)>,
     /// Declarations of buckets that wait for the end of a change.
-    placing: Vec<Placing>,
+    placing: Vec<Declaring>,
 }
 
 impl RingChanges {
@@ -94,8 +96,10 @@ impl RingChanges {
         requester: Requester,
         spec: &RingChangeSpec,
     ) {
+        // Without the lost nodes, the voters may never decide what this node has proposed before.
+        let is_advancing = matches!(&self.attempt, Some(attempt) if matches!(attempt.wish, Wish::Advance));
         let planned = core.plan_change(spec).and_then(|planned| {
-            if self.is_free() {
+            if self.is_free() || is_advancing || spec.recover {
                 Ok(planned)
             } else {
                 Err(just_changing())
@@ -105,12 +109,26 @@ impl RingChanges {
             Ok(planned) => planned,
             Err(failure) => return requests.reply(core, requester, Err(failure)),
         };
+        if spec.recover {
+            self.give_up(core, requests);
+        }
         match core.check_voters() {
             Ok(()) if spec.recover => self.propose(core, Wish::Recover(requester, Box::new(view)), &topology),
             Ok(()) => self.propose(core, Wish::Begin(requester, Box::new(view)), &topology),
             Err(_) if spec.recover => decide_alone(core, requests, requester, topology, view),
             Err(failure) => requests.reply(core, requester, Err(failure)),
         }
+    }
+
+    /// Ends this node's proposal. A client that waits for it is told that there was no decision.
+    fn give_up(&mut self, core: &mut Core, requests: &mut Requests) {
+        let Some(attempt) = self.attempt.take() else { return };
+        let requester = match attempt.wish {
+            Wish::Begin(requester, _) | Wish::Recover(requester, _) | Wish::Cancel(requester, _) => requester,
+            Wish::Place(declaring) => declaring.requester,
+            Wish::Advance | Wish::Finish => return,
+        };
+        requests.reply(core, requester, Err(undecided(core, &attempt.forgetful)));
     }
 
     /// Cancels a change for a client.
@@ -120,6 +138,11 @@ impl RingChanges {
         }
         let change = core.topology().and_then(Topology::change);
         let is_current = change.is_some_and(|change| change.id.to_string() == id);
+        if is_current && core.topology().is_some_and(Topology::has_taken_effect) {
+            let detail =
+                format!("change {id} moves no data, and has taken effect; to undo it, make the opposite change");
+            return requests.reply(core, requester, Err(Failure::RingConflict { detail }));
+        }
         let next = core.topology().filter(|_| is_current).and_then(Topology::cancel);
         let followed_by = next.as_ref().and_then(Topology::change);
         if let Some(change) = change
@@ -288,8 +311,16 @@ impl RingChanges {
         }
     }
 
-    /// Ends this node's proposal if its epoch has been decided, and replies to the client. Called after each input.
+    /// Goes on with proposals and declarations that no longer wait. Called after each input.
     pub(crate) fn follow(&mut self, core: &mut Core, requests: &mut Requests) {
+        self.follow_decision(core, requests);
+        while let Some(declaring) = requests.resumed.pop_front() {
+            self.declare(core, requests, declaring);
+        }
+    }
+
+    /// Ends this node's proposal if its epoch has been decided, and replies to the client.
+    fn follow_decision(&mut self, core: &mut Core, requests: &mut Requests) {
         let is_decided = |attempt: &mut Attempt| attempt.epoch <= core.epoch();
         let Some(attempt) = self.attempt.take_if(is_decided) else {
             return;
@@ -337,7 +368,7 @@ impl RingChanges {
                     decide_alone(core, requests, requester, topology, *view);
                 }
                 (Wish::Place(placing), _) => {
-                    requests.reply(core, placing.requester(), Err(undecided(core, &attempt.forgetful)));
+                    requests.reply(core, placing.requester, Err(undecided(core, &attempt.forgetful)));
                 }
                 (Wish::Begin(requester, _) | Wish::Recover(requester, _) | Wish::Cancel(requester, _), _) => {
                     requests.reply(core, requester, Err(undecided(core, &attempt.forgetful)));
@@ -505,6 +536,11 @@ impl Core {
             self.holds(partition) && is_open && !self.has_caught_up_without_absent(partition)
         };
         let mut unfinished = self.partitions_where(is_open).len() as u64;
+        unfinished += topology
+            .members()
+            .into_iter()
+            .filter(|node| self.would_lose_writes(*node))
+            .count() as u64;
         // The hints for a lost node go to the new owners. Before the stage `ReadingNew`, there may be none to take them.
         let has_taker = |owner| {
             !topology.is_lost(owner)
@@ -532,6 +568,23 @@ impl Core {
             unfinished += hints();
         }
         unfinished
+    }
+
+    /// Whether a peer must [take over](Topology::takes_over) from owners that leave, and runs a version that does not. The change then waits
+    /// for its upgrade, because a node that restarts catches up with all other owners.
+    pub(crate) fn would_lose_writes(&self, peer: NodeId) -> bool {
+        let protocol = self.membership.protocol_of(peer);
+        let Some(topology) = self
+            .topology()
+            .filter(|_| protocol.is_some_and(|spoken| spoken < PINS_SINCE))
+        else {
+            return false;
+        };
+        let loses = |partition| {
+            let has_data = |owner: &NodeId| !topology.is_lost(*owner);
+            topology.takes_over(peer, partition) && topology.leaving_owners(partition).iter().any(has_data)
+        };
+        !self.partitions_where(loses).is_empty()
     }
 
     /// What a peer has advertised last. `None` if it cannot be reached, or has not stored this node's epoch.

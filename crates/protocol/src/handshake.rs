@@ -24,6 +24,9 @@ pub const PROTOCOL_MAX: u16 = 11;
 /// The first protocol version that has [`annulus_causality::Change::Reset`].
 pub const RESET_SINCE: u16 = 11;
 
+/// The first protocol version whose nodes know pins and renamed regions, and catch up with owners that leave when a partition loses copies.
+pub const PINS_SINCE: u16 = 11;
+
 /// Longer reasons in [`Refused`] are truncated.
 pub const MAX_REASON_BYTES: usize = 512;
 

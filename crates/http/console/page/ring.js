@@ -38,6 +38,7 @@ function Holdings({ cluster, ring, selected }) {
       html`Nodes <small>Select one to see its partitions</small>`,
       shares.some(({ node }) => node.region !== shares[0]?.node.region) &&
         note("This is the ring of buckets without regions. Other buckets place their copies in each region."),
+      ring.pin?.length ? note(`Buckets without regions are pinned to ${ring.pin.join(", ")}.`) : null,
       table(
         shares,
         ["Node", link],

@@ -1,9 +1,11 @@
 //! Bucket declarations as JSON. The answer to a GET is also a valid PUT.
 
-use std::{rc::Rc, time::Duration};
+use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
 use annulus_causality::ConflictPolicy;
-use annulus_coordinator::{Answer, BucketSpec, BucketView, BucketsView, Durability, Failure, Level, Mode, Request};
+use annulus_coordinator::{
+    Answer, BucketPatch, BucketSpec, BucketView, BucketsView, Durability, Failure, Level, Mode, Patch, Request,
+};
 use annulus_ring::{Bucket, Regions, RegionsError};
 use http::{HeaderMap, StatusCode, header, request::Parts};
 use serde::Serialize;
@@ -43,7 +45,7 @@ pub(crate) async fn all<S: Service>(connection: &Rc<Connection<S>>, head: Parts)
     }
 }
 
-/// `PUT`, `GET` and `DELETE /v1/buckets/{bucket}`.
+/// `PUT`, `PATCH`, `GET` and `DELETE /v1/buckets/{bucket}`.
 pub(crate) async fn one<S: Service>(
     connection: &Rc<Connection<S>>,
     bucket: Bucket,
@@ -57,6 +59,11 @@ pub(crate) async fn one<S: Service>(
             accept_json(&head.headers)?;
             let spec = parse(&bucket, &connection.read_document(body).await?)?;
             Request::DeclareBucket(bucket, spec)
+        }
+        Verb::Patch => {
+            accept_json(&head.headers)?;
+            let patch = parse_patch(&bucket, &connection.read_document(body).await?)?;
+            Request::PatchBucket(bucket, Box::new(patch))
         }
         Verb::Delete => Request::DropBucket(bucket),
         _ => Request::GetBucket(bucket),
@@ -112,16 +119,54 @@ fn not_json(text: &str) -> Problem {
 }
 
 fn parse(bucket: &Bucket, body: &[u8]) -> Result<BucketSpec, Problem> {
-    let members: Map<String, Value> = serde_json::from_slice(body)
-        .map_err(|error| INVALID_JSON.because(format!("the body must be a JSON object: {error}")))?;
+    let members = members(body)?;
+    let spec = settings(bucket, &members)?;
+    let regions = regions(members.get("regions"), members.get("home"))?;
+    Ok(BucketSpec { regions, ..spec })
+}
+
+/// A member that is `null` gets its default, and one that is absent stays as it is.
+fn parse_patch(bucket: &Bucket, body: &[u8]) -> Result<BucketPatch, Problem> {
+    fn patch<T>(members: &Map<String, Value>, name: &str, value: Option<T>) -> Patch<T> {
+        match value {
+            Some(value) => Patch::Set(value),
+            None if members.contains_key(name) => Patch::Reset,
+            None => Patch::Keep,
+        }
+    }
+    let members = members(body)?;
+    let spec = settings(bucket, &members)?;
+    let given = |name| members.get(name).filter(|value| !value.is_null());
+    let regions = given("regions").map(copies_by_region).transpose()?;
+    let home = given("home").map(|home| text("home", home)).transpose()?;
+    Ok(BucketPatch {
+        n: patch(&members, "n", spec.n),
+        regions: patch(&members, "regions", regions),
+        home: patch(&members, "home", home.map(str::to_owned)),
+        r: patch(&members, "r", spec.r),
+        w: patch(&members, "w", spec.w),
+        mode: patch(&members, "sloppy", spec.mode),
+        durability: patch(&members, "durability", spec.durability),
+        conflicts: patch(&members, "conflicts", spec.conflicts),
+        ttl: patch(&members, "ttl", spec.ttl),
+        max_siblings: patch(&members, "max_siblings", spec.max_siblings),
+    })
+}
+
+fn members(body: &[u8]) -> Result<Map<String, Value>, Problem> {
+    serde_json::from_slice(body)
+        .map_err(|error| INVALID_JSON.because(format!("the body must be a JSON object: {error}")))
+}
+
+/// All settings except `regions` and `home`.
+fn settings(bucket: &Bucket, members: &Map<String, Value>) -> Result<BucketSpec, Problem> {
     let mut spec = BucketSpec::default();
-    for (name, value) in &members {
+    for (name, value) in members {
         // A known member that is `null` counts as absent.
         if !value.is_null() || !is_member(name) {
             set(&mut spec, bucket, name, value)?;
         }
     }
-    spec.regions = regions(members.get("regions"), members.get("home"))?;
     Ok(spec)
 }
 
@@ -137,6 +182,19 @@ fn regions(copies: Option<&Value>, home: Option<&Value>) -> Result<Option<Region
             None => Ok(None),
         };
     };
+    let copies = copies_by_region(copies)?;
+    let copies = copies.iter().map(|(region, copies)| (region.as_str(), *copies));
+    let regions = Regions::new(copies, home).map_err(|error| {
+        let member = match error {
+            RegionsError::Home { .. } => "home",
+            _ => "regions",
+        };
+        invalid(member, &error.to_string())
+    });
+    regions.map(Some)
+}
+
+fn copies_by_region(copies: &Value) -> Result<BTreeMap<String, u8>, Problem> {
     let wrong = || {
         invalid(
             "regions",
@@ -148,16 +206,7 @@ fn regions(copies: Option<&Value>, home: Option<&Value>) -> Result<Option<Region
         let copies = copies.as_u64().and_then(|copies| u8::try_from(copies).ok());
         Some((region.clone(), copies?))
     };
-    let copies: Vec<(String, u8)> = copies.iter().map(number).collect::<Option<_>>().ok_or_else(wrong)?;
-    let copies = copies.iter().map(|(region, copies)| (region.as_str(), *copies));
-    let regions = Regions::new(copies, home).map_err(|error| {
-        let member = match error {
-            RegionsError::Home { .. } => "home",
-            _ => "regions",
-        };
-        invalid(member, &error.to_string())
-    });
-    regions.map(Some)
+    copies.iter().map(number).collect::<Option<_>>().ok_or_else(wrong)
 }
 
 fn is_member(name: &str) -> bool {

@@ -18,13 +18,14 @@ use crate::{
 };
 
 /// The members of a change.
-const MEMBERS: [&str; 9] = [
+const MEMBERS: [&str; 10] = [
     "add",
     "remove",
     "lost",
     "replace",
     "set",
     "regions",
+    "pin",
     "partitions",
     "recover",
     "if_epoch",

@@ -341,9 +341,11 @@ fn changes_cluster(request: &Request) -> bool {
     match request {
         Request::Access(request) => request.writes(),
         Request::Links(request) => request.writes(),
-        Request::DeclareBucket(..) | Request::DropBucket(_) | Request::ChangeRing(_) | Request::CancelRingChange(_) => {
-            true
-        }
+        Request::DeclareBucket(..)
+        | Request::PatchBucket(..)
+        | Request::DropBucket(_)
+        | Request::ChangeRing(_)
+        | Request::CancelRingChange(_) => true,
         _ => false,
     }
 }

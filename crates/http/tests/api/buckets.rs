@@ -115,3 +115,30 @@ fn undeclared_buckets_are_marked() {
         assert_eq!(declared.status, 200, "{}", declared.text());
     });
 }
+
+#[test]
+fn a_patch_changes_only_what_it_names() {
+    test(async |server| {
+        let declared = server
+            .put("/v1/buckets/b", br#"{"n":2,"conflicts":"lww","ttl":"24h"}"#)
+            .await;
+        let mut expected = declared.json();
+        for (member, value) in [("w", json!("all")), ("ttl", json!(null)), ("sloppy", json!(false))] {
+            let body = json!({member: value}).to_string();
+            let patched = server.ask("PATCH /v1/buckets/b", body.as_bytes()).await;
+            expected[member] = value;
+            assert_eq!((patched.status, patched.json()), (200, expected.clone()));
+        }
+        for (body, problem) in [
+            (r#"{"w":"most"}"#, "invalid-parameter"),
+            (r#"{"home":"eu"}"#, "invalid-parameter"),
+            (r#"{"regions":{"eu":0}}"#, "invalid-parameter"),
+            (r#"{"tll":null}"#, "unknown-parameter"),
+            ("[]", "invalid-json"),
+        ] {
+            let refused = server.ask("PATCH /v1/buckets/b", body.as_bytes()).await;
+            refused.problem(400, problem);
+        }
+        assert_eq!(server.get("/v1/buckets/b").await.json(), expected);
+    });
+}

@@ -137,6 +137,13 @@ impl Fake {
             Request::List(request) => self.list(&request),
             Request::Changes(_) => unreachable!("`call` answers it"),
             Request::DeclareBucket(bucket, spec) => self.declare(bucket, &spec),
+            Request::PatchBucket(bucket, patch) => {
+                if !self.buckets.borrow().contains_key(bucket.as_str()) {
+                    self.declare(bucket.clone(), &BucketSpec::default())?;
+                }
+                let config = self.buckets.borrow()[bucket.as_str()].clone();
+                self.declare(bucket.clone(), &patch.applied_to(&view(bucket, config, true))?)
+            }
             Request::GetBucket(bucket) => match self.buckets.borrow().get(bucket.as_str()) {
                 Some(config) => Ok(Answer::Bucket(view(bucket, config.clone(), true))),
                 None => Err(Failure::NoSuchBucket {
@@ -176,6 +183,8 @@ impl Fake {
                     epoch: 1,
                     partitions: 2,
                     n: 2,
+                    members: ["n1", "n2", "n3"].map(str::to_owned).to_vec(),
+                    pin: vec!["eu".to_owned()],
                     owners,
                 }))
             }

@@ -66,7 +66,7 @@ fn reports_have_the_documented_json() {
         ),
         (
             "GET /v1/ring",
-            r#"{"epoch":1,"partitions":2,"n":2,"owners":[["n1","n2"],["n1","n2"]]}"#,
+            r#"{"epoch":1,"partitions":2,"n":2,"members":["n1","n2","n3"],"pin":["eu"],"owners":[["n1","n2"],["n1","n2"]]}"#,
         ),
         ("GET /v1/ring/b/dir/k", located),
         (
@@ -159,7 +159,7 @@ fn malformed_ring_change_is_refused() {
 #[test]
 fn wrong_method_gets_the_allowed_ones() {
     const READ: &str = "GET, HEAD";
-    const ALL: &str = "GET, HEAD, PUT, DELETE";
+    const ALL: &str = "GET, HEAD, PUT, PATCH, DELETE";
     const KEY: &str = "GET, HEAD, PUT, POST, DELETE";
     let paths = [
         ("/v1/kv/b/k", KEY),
@@ -183,6 +183,9 @@ fn wrong_method_gets_the_allowed_ones() {
     test(async |server| {
         for (path, allowed) in paths {
             for method in ["PATCH", "OPTIONS", "BREW"] {
+                if allowed.contains(method) {
+                    continue;
+                }
                 let response = server.ask(&format!("{method} {path}"), b"").await;
                 response.problem(405, "method-not-allowed");
                 assert_eq!(response.header("allow"), Some(allowed), "{path}");

@@ -55,6 +55,11 @@ impl Confirmation {
         !self.unconfirmed.contains_key(&partition)
     }
 
+    /// Whether this node has every write of a partition that it has ever acknowledged.
+    pub(crate) fn counts(&self, partition: PartitionId) -> bool {
+        self.unconfirmed.get(&partition).is_none_or(|state| state.counts)
+    }
+
     /// Forgets all other partitions. `shared` is sorted.
     pub(crate) fn keep_only(&mut self, shared: &[PartitionId]) {
         self.unconfirmed
@@ -92,11 +97,9 @@ impl Core {
         self.must_catch_up(partition, false);
     }
 
-    /// As [`Core::unconfirm`], but the partition still counts in reads. Other nodes may have taken writes for this one.
+    /// As [`Core::unconfirm`], but the partition still counts in reads. Other nodes have writes that this one must get before they delete them.
     pub(crate) fn take_back(&mut self, partition: PartitionId) {
-        let unconfirmed = &self.confirmation.unconfirmed;
-        let counts = unconfirmed.get(&partition).is_none_or(|state| state.counts);
-        self.must_catch_up(partition, counts);
+        self.must_catch_up(partition, self.confirmation.counts(partition));
     }
 
     fn must_catch_up(&mut self, partition: PartitionId, counts: bool) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use annulus_causality::Instant;
 use annulus_coordinator::Quorum;
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::{NodeId, PartitionId};
+use annulus_ring::{NodeId, PartitionId, Topology};
 
 use crate::core::{Core, records};
 
@@ -55,6 +55,18 @@ impl Core {
         let caught = BTreeSet::new();
         self.gaps.open.insert(region.to_owned(), Gap { since_ms, caught });
         self.store_gaps();
+    }
+
+    /// What this node has missed of a member is still missing if the member's region has another name now.
+    pub(crate) fn follow_renamed_regions(&mut self, before: &Topology) {
+        for member in before.ring().members() {
+            let region = self.region_of(member.id());
+            let gap = self.gaps.open.get(&member.region);
+            if let Some(gap) = gap.filter(|_| region != member.region && region != self.region_of(self.me)) {
+                let (region, since_ms) = (region.to_owned(), gap.since_ms);
+                self.open_gap(&region, since_ms);
+            }
+        }
     }
 
     /// This node has everything that a peer had of a partition a moment ago.

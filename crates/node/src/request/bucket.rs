@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{
-    Answer, BucketConfig, BucketSpec, BucketView, Counted, Durability, Failure, Level, ListRequest, Mode, Options,
-    Outcome, Reply,
+    Answer, BucketConfig, BucketSpec, BucketView, Durability, Failure, Level, ListRequest, Mode, Options, Outcome,
+    Reply,
 };
 use annulus_protocol::{ACCESS_SINCE, BucketRecord, ConsumerRecord, LINKS_SINCE, LinkRecord, Message};
 use annulus_ring::{Bucket, NodeId, Placement, Regions, Topology};
@@ -16,6 +16,7 @@ use crate::core::Core;
 use crate::core::durable::Completion;
 use crate::request::Requests;
 use crate::request::access::AccessChange;
+use crate::request::declaring::Declaring;
 use crate::request::registry::{Record, Registry};
 use crate::request::task::{Requester, Task, TaskId, Work};
 
@@ -27,8 +28,6 @@ const MAX_BUCKETS: usize = 4096;
 const MAX_NAMES: usize = 65_536;
 /// Pause before owners are asked again whether a bucket is empty.
 const RETRY: Duration = Duration::from_millis(100);
-/// The largest `max_siblings` a bucket may declare.
-const MAX_SIBLINGS: u16 = 1024;
 
 /// The configuration of buckets that are not declared.
 pub(crate) fn default_config(placement: Placement) -> BucketConfig {
@@ -86,7 +85,7 @@ impl Registry<BucketRecord> {
     ///
     /// # Errors
     /// A sentence for the client that names the limit.
-    fn check_limits(&self, bucket: &Bucket) -> Result<(), String> {
+    pub(super) fn check_limits(&self, bucket: &Bucket) -> Result<(), String> {
         let known = self.get(bucket);
         let (declared, names) = (self.live(), self.names());
         if known.is_some_and(|known| known.config.is_some()) {
@@ -124,6 +123,8 @@ pub(crate) struct DeclareWork {
     required: usize,
     /// Whether the nodes hold back writes of the bucket.
     is_held: bool,
+    /// The request of which this is a step.
+    declaring: Option<Declaring>,
     stage: Stage,
 }
 
@@ -176,28 +177,32 @@ impl DeclareWork {
 }
 
 impl Requests {
-    /// `regional` is the bucket's placement if the declaration says in which regions its copies live.
+    /// Stores a bucket's declaration, or only checks that it could be stored if [`Declaring::is_trial`]. `regional` is the bucket's placement
+    /// if the declaration says in which regions its copies live.
     pub(crate) fn declare_bucket(
         &mut self,
         core: &mut Core,
-        requester: Requester,
-        bucket: Bucket,
+        mut declaring: Declaring,
         spec: &BucketSpec,
         regional: Option<Placement>,
     ) {
+        let (requester, bucket) = (declaring.requester, declaring.bucket.clone());
         let current = core.bucket_config(&bucket);
         let config = match core.declared_config(spec, regional) {
             Ok(config) => config,
             Err(failure) => return self.reply(core, requester, Err(failure)),
         };
+        // `siblings` and `lww` store the same (ADR 6). But a declaration that forgets `conflicts` must not change what readers get.
+        let fits_keys = spec.conflicts.is_some() && !config.conflicts.is_typed() && !current.conflicts.is_typed();
         let check = if config.placement != current.placement {
             Some(Level::All)
-        } else if config.conflicts != current.conflicts {
+        } else if config.conflicts != current.conflicts && !fits_keys {
             Some(Level::Quorum)
         } else {
             None
         };
-        self.start_declare(core, requester, bucket, Some(config), check);
+        declaring.note_config(core, &config);
+        self.start_declare(core, requester, bucket, Some(config), check, Some(declaring));
     }
 
     pub(crate) fn drop_bucket(&mut self, core: &mut Core, requester: Requester, bucket: Bucket) {
@@ -207,7 +212,7 @@ impl Requests {
             };
             return self.reply(core, requester, Err(failure));
         }
-        self.start_declare(core, requester, bucket, None, Some(Level::All));
+        self.start_declare(core, requester, bucket, None, Some(Level::All), None);
     }
 
     /// Declares or drops a bucket. If the bucket must be empty for this, a listing checks that first. `check` says how many owners of
@@ -222,6 +227,7 @@ impl Requests {
         bucket: Bucket,
         config: Option<BucketConfig>,
         check: Option<Level>,
+        declaring: Option<Declaring>,
     ) {
         if config.is_some()
             && let Err(detail) = core.buckets.check_limits(&bucket)
@@ -244,19 +250,34 @@ impl Requests {
             config,
         });
         let Some(owners) = check else {
-            return self.declare(core, requester, declaration);
+            return match declaring {
+                Some(declaring) if declaring.is_trial() => self.resumed.push_back(declaring),
+                declaring => self.declare_for(core, requester, declaration, declaring),
+            };
         };
         let required = match owners {
             Level::All => core.member_count(),
             _ => core.majority_to_declare(),
         };
-        let (id, task) = self.declare_task(core, requester, declaration, required, owners);
+        let (id, task) = self.declare_task(core, requester, declaration, required, owners, declaring);
         self.check_for_keys(core, id, task, owners);
     }
 
     /// Stores a record on all nodes that can be reached. Succeeds if they are a majority.
     pub(crate) fn declare(&mut self, core: &mut Core, requester: Requester, declaration: Declaration) {
-        let (id, task) = self.declare_task(core, requester, declaration, core.majority_to_declare(), Level::Quorum);
+        self.declare_for(core, requester, declaration, None);
+    }
+
+    /// The same, as a step of a bucket's declaration.
+    pub(super) fn declare_for(
+        &mut self,
+        core: &mut Core,
+        requester: Requester,
+        declaration: Declaration,
+        declaring: Option<Declaring>,
+    ) {
+        let required = core.majority_to_declare();
+        let (id, task) = self.declare_task(core, requester, declaration, required, Level::Quorum, declaring);
         self.replicate(core, id, task);
     }
 
@@ -267,11 +288,13 @@ impl Requests {
         declaration: Declaration,
         required: usize,
         owners: Level,
+        declaring: Option<Declaring>,
     ) -> (TaskId, Task) {
         let work = Box::new(DeclareWork {
             declaration,
             required,
             is_held: false,
+            declaring,
             stage: Stage::CheckingForKeys { owners },
         });
         let now = core.now.monotonic;
@@ -309,11 +332,7 @@ impl Requests {
         };
         let failure = match reply {
             Ok(Answer::Page(page)) if page.keys.is_empty() && page.next.is_none() => {
-                return if core.must_hold_writes(&task.work) {
-                    self.hold_writes(core, id, task)
-                } else {
-                    self.replicate(core, id, task)
-                };
+                return self.on_empty(core, id, task);
             }
             Ok(_) => {
                 let present = core.bucket_config(&record.bucket).placement;
@@ -323,17 +342,20 @@ impl Requests {
                     {
                         "it shares its placement with other buckets; move all of them with one request to /v1/cluster/changes"
                     }
+                    Some(config) if config.placement == present => {
+                        "while it has keys, `conflicts` can change only between `siblings` and `lww`, and only if the request names it; a \
+                         declaration without `conflicts` means `siblings`; PATCH and `annulus bucket set` change only what they name"
+                    }
                     Some(_) if present.is_regional() => {
-                        "its copies live in regions, and the declaration must name `regions` as long as it has keys; `conflicts` can change only \
-                         while it is empty"
+                        "its copies live in regions, and the declaration must name `regions` as long as it has keys"
                     }
                     Some(config) if config.placement.is_regional() => {
-                        "a bucket that has keys cannot get `regions`; declare another bucket with `regions`, and copy the keys with `annulus export` \
-                         and `annulus import`"
+                        "a bucket that has keys cannot get `regions`; declare another bucket with `regions`, and copy the keys with `annulus bucket \
+                         copy`"
                     }
                     Some(_) => {
-                        "n and conflicts can change only while it is empty; delete the keys first, or declare another bucket; \
-                         a declaration without `conflicts` means `siblings`, and one without `n` the cluster's number"
+                        "n can change only while it is empty; delete the keys first, or declare another bucket; a declaration without `n` \
+                         means the cluster's number; PATCH and `annulus bucket set` change only what they name"
                     }
                     None => "only an empty bucket can be deleted; delete its keys first",
                 };
@@ -349,6 +371,20 @@ impl Requests {
             Err(failure) => failure,
         };
         self.refuse_declaration(core, task, failure);
+    }
+
+    /// Goes on with a declaration whose bucket has no keys.
+    fn on_empty(&mut self, core: &mut Core, id: TaskId, mut task: Task) {
+        let Work::Declare(work) = &mut task.work else { return };
+        let starts_over = |declaring: &mut Declaring| declaring.is_trial() || declaring.is_outdated(core);
+        if let Some(declaring) = work.declaring.take_if(starts_over) {
+            core.release_held_writes(&task.work);
+            self.resumed.push_back(declaring);
+        } else if core.must_hold_writes(&task.work) {
+            self.hold_writes(core, id, task);
+        } else {
+            self.replicate(core, id, task);
+        }
     }
 
     /// Asks all nodes to hold back the bucket's writes. Then its keys are looked for again.
@@ -373,15 +409,7 @@ impl Requests {
     }
 
     fn refuse_declaration(&mut self, core: &mut Core, task: Task, failure: Failure) {
-        if let Work::Declare(work) = &task.work
-            && let Declaration::Bucket(BucketRecord { bucket, .. }) = &work.declaration
-            && work.is_held
-        {
-            core.release_writes(bucket);
-            for peer in core.peers_that_hold_writes() {
-                core.send(peer, Message::Release { bucket: bucket.clone() });
-            }
-        }
+        core.release_held_writes(&task.work);
         self.reply(core, task.requester, Err(failure));
     }
 
@@ -439,8 +467,16 @@ impl Requests {
         if !waiting.is_empty() {
             return self.tasks.keep(id, task, deadline);
         }
-        let reply = core.declare_reply(work);
-        self.reply(core, task.requester, reply);
+        self.end_replicating(core, task);
+    }
+
+    fn end_replicating(&mut self, core: &mut Core, task: Task) {
+        let Work::Declare(work) = task.work else { return };
+        let reply = core.declare_reply(&work);
+        match (work.declaring, work.declaration) {
+            (Some(declaring), Declaration::Bucket(record)) => self.on_replicated(core, declaring, &record, reply),
+            _ => self.reply(core, task.requester, reply),
+        }
     }
 
     /// Checks for keys again after a pause. At the deadline, the request ends.
@@ -450,10 +486,7 @@ impl Requests {
             Stage::CheckingForKeys { owners } if core.now.monotonic < task.deadline => {
                 self.check_for_keys(core, id, task, owners);
             }
-            Stage::Replicating { .. } => {
-                let reply = core.declare_reply(work);
-                self.reply(core, task.requester, reply);
-            }
+            Stage::Replicating { .. } => self.end_replicating(core, task),
             Stage::CheckingForKeys { .. } | Stage::HoldingWrites { .. } => {
                 let failure = Failure::TimedOut {
                     required: 1,
@@ -474,6 +507,19 @@ impl Core {
             .unwrap_or_else(|| default_config(self.usual_placement()))
     }
 
+    /// Tells all nodes that they need not hold back writes for this declaration any more.
+    fn release_held_writes(&mut self, work: &Work) {
+        if let Work::Declare(work) = work
+            && let Declaration::Bucket(BucketRecord { bucket, .. }) = &work.declaration
+            && work.is_held
+        {
+            self.release_writes(bucket);
+            for peer in self.peers_that_hold_writes() {
+                self.send(peer, Message::Release { bucket: bucket.clone() });
+            }
+        }
+    }
+
     /// Nodes of protocol 9 cannot.
     fn peers_that_hold_writes(&self) -> BTreeSet<NodeId> {
         let peers = self.reachable_peers().into_iter();
@@ -488,74 +534,6 @@ impl Core {
         let usual = self.usual_placement();
         let next = record.config.as_ref().map_or(usual, |config| config.placement);
         !declare.is_held && next != self.bucket_config(&record.bucket).placement
-    }
-
-    pub(crate) fn declared_config(
-        &self,
-        spec: &BucketSpec,
-        regional: Option<Placement>,
-    ) -> Result<BucketConfig, Failure> {
-        let defaults = default_config(regional.unwrap_or(self.usual_placement()));
-        let invalid = |parameter, detail| Err(Failure::Invalid { parameter, detail });
-        let copies = spec.regions.as_ref().map(Regions::copies);
-        let n = copies.or(spec.n).unwrap_or(self.replicas());
-        if regional.is_none() && !(1..=self.replicas()).contains(&n) {
-            return invalid(
-                "n",
-                format!(
-                    "{n} is not from 1 to {}, the cluster's replication factor",
-                    self.replicas()
-                ),
-            );
-        }
-        for (parameter, level) in [("r", spec.r), ("w", spec.w)] {
-            if let Some(level) = level.filter(|level| level.counted() != Counted::All && regional.is_none()) {
-                return invalid(
-                    parameter,
-                    format!("{level} needs `regions`, which say where the copies live"),
-                );
-            }
-            if level.is_some_and(|level| level.required(n).is_none()) {
-                return invalid(
-                    parameter,
-                    format!("cannot be met: a key of this bucket has {n} owners, so the value must be from 1 to {n}"),
-                );
-            }
-        }
-        let max_siblings = spec.max_siblings.unwrap_or(defaults.max_siblings);
-        if !(1..=MAX_SIBLINGS).contains(&max_siblings) {
-            return invalid(
-                "max_siblings",
-                format!("{max_siblings} is not from 1 to {MAX_SIBLINGS}"),
-            );
-        }
-        if spec.ttl.is_some_and(|ttl| ttl.is_zero()) {
-            return invalid(
-                "ttl",
-                "zero would expire every value immediately; omit it to keep values for ever".into(),
-            );
-        }
-        let conflicts = spec.conflicts.unwrap_or(defaults.conflicts);
-        if spec.ttl.is_some() {
-            match conflicts {
-                ConflictPolicy::Set | ConflictPolicy::Map => {
-                    let why = "sets and maps cannot expire, because their parts would expire one by one; omit it";
-                    return invalid("ttl", why.into());
-                }
-                ConflictPolicy::Counter => self.check_counters_can_expire()?,
-                ConflictPolicy::Siblings | ConflictPolicy::LastWriteWins => {}
-            }
-        }
-        Ok(BucketConfig {
-            placement: regional.unwrap_or_else(|| Placement::anywhere(n)),
-            r: spec.r.unwrap_or(defaults.r),
-            w: spec.w.unwrap_or(defaults.w),
-            mode: spec.mode.unwrap_or(defaults.mode),
-            durability: spec.durability.unwrap_or(defaults.durability),
-            conflicts,
-            ttl: spec.ttl,
-            max_siblings,
-        })
     }
 
     /// Notes whether this node has the same declarations, accounts and links as a member.
@@ -605,6 +583,15 @@ impl Core {
         if let Some(record) = self.buckets.get(bucket).cloned() {
             self.send(to, Message::Buckets(vec![record]));
         }
+    }
+
+    /// A peer asks this node to store a record. If this node knows a later one, the peer gets that before the answer.
+    pub(crate) fn on_declare(&mut self, from: NodeId, record: BucketRecord) {
+        let known = self.buckets.get(&record.bucket);
+        if known.is_some_and(|known| known.version() > record.version()) {
+            self.send_declaration(from, &record.bucket);
+        }
+        self.merge_buckets([record]);
     }
 
     /// Merges the records. If any was new, stores all declarations and tells the other nodes.

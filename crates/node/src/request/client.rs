@@ -18,6 +18,7 @@ use crate::io::ClientId;
 use crate::node::Node;
 use crate::request::Requests;
 use crate::request::change::NewChange;
+use crate::request::declaring::{Asked, Declaring};
 use crate::request::forward::NewForward;
 use crate::request::forwarded::ForwardedWrite;
 use crate::request::merge::NewMerge;
@@ -55,6 +56,7 @@ impl Node {
                 request,
                 Request::List(_)
                     | Request::DeclareBucket(..)
+                    | Request::PatchBucket(..)
                     | Request::DropBucket(_)
                     | Request::PutConsumer(..)
                     | Request::DeleteConsumer(_)
@@ -68,11 +70,13 @@ impl Node {
             Request::InSession { token, request } => return requests.start_in_session(core, id, token, request),
             Request::List(request) => return requests.start_list(core, requester, request),
             Request::Changes(request) => return self.start_changes(requester, request),
-            Request::DeclareBucket(bucket, spec) if spec.regions.is_some() => {
-                return self.ring_changes.declare(core, requests, requester, bucket, spec);
-            }
             Request::DeclareBucket(bucket, spec) => {
-                return requests.declare_bucket(core, requester, bucket, &spec, None);
+                let declaring = Declaring::new(core, requester, bucket, Asked::Whole(spec));
+                return self.ring_changes.declare(core, requests, declaring);
+            }
+            Request::PatchBucket(bucket, patch) => {
+                let declaring = Declaring::new(core, requester, bucket, Asked::Patch(*patch));
+                return self.ring_changes.declare(core, requests, declaring);
             }
             Request::DropBucket(bucket) => return requests.drop_bucket(core, requester, bucket),
             Request::GetBucket(bucket) => core.readiness().and_then(|()| core.read_bucket(bucket)),
@@ -501,8 +505,8 @@ impl Core {
         let timeout: Duration = options.timeout.unwrap_or(self.settings.timeout);
         let deadline = self.now.monotonic + timeout;
         if !config.placement.is_regional() {
-            let members = u8::try_from(self.member_count()).unwrap_or(u8::MAX);
-            let owners = config.placement.number().min(members);
+            let copies = self.topology().map_or(0, |topology| topology.ring().copies());
+            let owners = config.placement.number().min(u8::try_from(copies).unwrap_or(u8::MAX));
             return Terms::new(config, options, self.me, |_| owners, deadline);
         }
         let mode = options.mode.unwrap_or(config.mode);
@@ -588,6 +592,8 @@ fn ring_view(topology: &Topology) -> RingView {
         epoch: topology.epoch(),
         partitions: ring.partitions().count(),
         n: ring.replicas(),
+        members: ring.members().iter().map(|member| member.name.to_string()).collect(),
+        pin: ring.pin().regions().map(str::to_owned).collect(),
         owners: (0..ring.partitions().count()).map(owners).collect(),
     }
 }

@@ -258,7 +258,7 @@ impl Core {
         }
         let is_confirmed = |partition: PartitionId| {
             let is_near_enough = || self.has_caught_up_with(partition, u8::MAX, Counted::Region);
-            self.confirmation.is_confirmed(partition) || partition.placement.is_regional() && is_near_enough()
+            self.confirmation.counts(partition) || partition.placement.is_regional() && is_near_enough()
         };
         let is_complete =
             |partition| !self.is_recovering(partition) && (mode == Mode::Sloppy || is_confirmed(partition));

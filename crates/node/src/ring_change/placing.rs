@@ -4,35 +4,20 @@
 //! copies of one bucket can move to other regions like the data of any changing ring, and no key is stored anew.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use annulus_causality::Instant;
 use annulus_coordinator::{BucketSpec, Failure, RingChangeSpec, RingPlanView};
 use annulus_ring::{Bucket, Member, NodeId, Placement, Regions, Ring, Topology};
 
 use crate::core::Core;
 use crate::request::Requests;
-use crate::request::task::Requester;
+use crate::request::declaring::Declaring;
 use crate::ring_change::plan::moves;
 use crate::ring_change::{RingChanges, Wish, busy};
 
-/// How long a declaration waits for another change of the ring to end.
-const PATIENCE: Duration = Duration::from_secs(4);
-
-/// A declaration that needs another ring first.
-#[derive(Debug)]
-pub(crate) struct Placing {
-    requester: Requester,
-    bucket: Bucket,
-    spec: BucketSpec,
-    /// When to give up.
-    deadline: Instant,
-}
-
 /// What a declaration needs before it can be stored.
 enum Needs {
-    /// Nothing: the ring knows this placement.
-    Nothing(Placement),
+    /// Nothing: the ring knows its placement.
+    Nothing,
     /// This topology.
     Topology(Box<Topology>),
     /// The end of a change of the ring.
@@ -40,48 +25,41 @@ enum Needs {
 }
 
 impl RingChanges {
-    /// Declares a bucket whose copies live in given regions.
-    pub(crate) fn declare(
-        &mut self,
-        core: &mut Core,
-        requests: &mut Requests,
-        requester: Requester,
-        bucket: Bucket,
-        spec: BucketSpec,
-    ) {
-        let deadline = core.now.monotonic + core.settings.timeout.max(PATIENCE);
-        let placing = Placing {
-            requester,
-            bucket,
-            spec,
-            deadline,
-        };
-        self.place(core, requests, placing);
+    /// Takes the next step of a bucket's declaration.
+    pub(crate) fn declare(&mut self, core: &mut Core, requests: &mut Requests, declaring: Declaring) {
+        if let Some(declaring) = requests.advance_declaration(core, declaring) {
+            self.place(core, requests, declaring);
+        }
     }
 
-    pub(crate) fn place(&mut self, core: &mut Core, requests: &mut Requests, placing: Placing) {
-        let needs = core.needs_of(&placing.bucket, &placing.spec);
+    /// Stores a declaration. If its copies need other places, the ring changes first.
+    pub(crate) fn place(&mut self, core: &mut Core, requests: &mut Requests, mut declaring: Declaring) {
+        let spec = match declaring.spec(core) {
+            Ok(spec) => spec,
+            Err(failure) => return requests.reply(core, declaring.requester, Err(failure)),
+        };
+        let Some(regions) = &spec.regions else {
+            return requests.declare_bucket(core, declaring, &spec, None);
+        };
+        let (placement, needs) = match core.needs_of(&declaring.bucket, &spec, regions) {
+            Ok(needs) => needs,
+            Err(failure) => return requests.reply(core, declaring.requester, Err(failure)),
+        };
+        // Without a trial, the ring would change for a declaration that is then refused.
+        if matches!(needs, Needs::Nothing) || declaring.begin_trial() {
+            return requests.declare_bucket(core, declaring, &spec, Some(placement));
+        }
         let failure = match needs {
-            Ok(Needs::Nothing(placement)) => {
-                let Placing {
-                    requester,
-                    bucket,
-                    spec,
-                    ..
-                } = placing;
-                return requests.declare_bucket(core, requester, bucket, &spec, Some(placement));
-            }
-            Ok(Needs::Topology(topology)) if self.is_free() => match core.check_voters() {
-                Ok(()) => return self.propose(core, Wish::Place(Box::new(placing)), &topology),
+            Needs::Topology(topology) if self.is_free() => match core.check_voters() {
+                Ok(()) => return self.propose(core, Wish::Place(Box::new(declaring)), &topology),
                 Err(failure) => failure,
             },
-            Ok(_) if core.now.monotonic < placing.deadline => return self.placing.push(placing),
-            Ok(_) => busy(
+            _ if core.now.monotonic < declaring.deadline => return self.placing.push(declaring),
+            _ => busy(
                 "the bucket's copies get other places only after the change of the ring in progress; `annulus ring changes` shows what it waits for",
             ),
-            Err(failure) => failure,
         };
-        requests.reply(core, placing.requester, Err(failure));
+        requests.reply(core, declaring.requester, Err(failure));
     }
 
     /// Goes on with declarations that wait for the end of a change.
@@ -92,18 +70,10 @@ impl RingChanges {
     }
 }
 
-impl Placing {
-    pub(crate) fn requester(&self) -> Requester {
-        self.requester
-    }
-}
-
 impl Core {
-    fn needs_of(&self, bucket: &Bucket, spec: &BucketSpec) -> Result<Needs, Failure> {
+    /// The placement that a declaration with these regions gets, and what it needs.
+    fn needs_of(&self, bucket: &Bucket, spec: &BucketSpec, regions: &Regions) -> Result<(Placement, Needs), Failure> {
         let topology = &self.cluster()?.topology;
-        let Some(regions) = &spec.regions else {
-            return Err(invalid("no region is named".to_owned()));
-        };
         if spec.n.is_some_and(|n| n != regions.copies()) {
             let (n, copies) = (spec.n.unwrap_or_default(), regions.copies());
             return Err(invalid(format!(
@@ -123,10 +93,18 @@ impl Core {
         if defined.is_some_and(|defined| {
             defined.has_same_places(regions) && (is_in_use || defined.reserved_for() == Some(bucket))
         }) {
-            return Ok(Needs::Nothing(placement));
+            // Nodes may leave a region, or be leaving it, as long as no bucket uses the placement.
+            if !is_in_use {
+                check_regions(
+                    topology.change().map_or(topology.ring(), |change| &change.next),
+                    regions,
+                )?;
+            }
+            return Ok((placement, Needs::Nothing));
         }
         check_regions(topology.ring(), regions)?;
-        self.check_can_place(bucket, spec, placement)?;
+        self.declared_config(spec, Some(placement))?;
+        self.check_can_place(bucket, placement)?;
         let reserved = regions.clone().reserve(bucket.clone());
         let next = topology.ring().with_regions(BTreeMap::from([(placement, reserved)]));
         let next = next.map_err(|error| invalid(error.to_string()))?;
@@ -137,24 +115,15 @@ impl Core {
                 topology.begin(next, BTreeSet::new(), moves)
             }
         };
-        Ok(next.map_or(Needs::EndOfChange, |next| Needs::Topology(Box::new(next))))
+        let needs = next.map_or(Needs::EndOfChange, |next| Needs::Topology(Box::new(next)));
+        Ok((placement, needs))
     }
 
-    /// The ring changes before the declaration is stored. So everything that could refuse the declaration is checked here, or else copies
-    /// would move although the request has failed.
-    fn check_can_place(&self, bucket: &Bucket, spec: &BucketSpec, placement: Placement) -> Result<(), Failure> {
-        let (present, next) = (self.bucket_config(bucket), self.declared_config(spec, Some(placement))?);
-        if present.placement == placement {
-            if present.conflicts == next.conflicts {
-                return Ok(());
-            }
-            return Err(Failure::Invalid {
-                parameter: "conflicts",
-                detail: "it cannot change together with `regions` or `home`; repeat the bucket's present value, because a declaration \
-                         without `conflicts` means `siblings`".to_owned(),
-            });
+    /// A bucket gets another placement only while it is empty, and any member may have its only key.
+    fn check_can_place(&self, bucket: &Bucket, placement: Placement) -> Result<(), Failure> {
+        if self.bucket_config(bucket).placement == placement {
+            return Ok(());
         }
-        // A bucket gets another placement only while it is empty, and any member may have its only key.
         let members = self.topology().map(Topology::members).unwrap_or_default();
         let away = members.iter().filter(|member| !self.is_reachable(**member));
         let names: Vec<String> = away.map(|member| self.name_of(*member)).collect();
@@ -244,10 +213,8 @@ impl Core {
                 let detail = format!(
                     "bucket {bucket} has {copies} copies of each key in region {region}, and only {nodes} nodes would remain there"
                 );
-                let is_lost = before
-                    .values()
-                    .any(|member| member.region == region && lost.contains(&member.id()));
-                if !is_lost {
+                let is_left = |member: &&Member| member.region == region && !lost.contains(&member.id());
+                if nodes < before.values().filter(is_left).count() {
                     let detail = format!("{detail}; add other nodes there first, or change the regions of the bucket");
                     return Err(Failure::Invalid {
                         parameter: "remove",

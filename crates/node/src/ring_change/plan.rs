@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulus_coordinator::{Failure, MemberSettings, MovesView, NodeMovesView, RingChangeSpec, RingPlanView};
 use annulus_membership::Liveness;
 use annulus_ring::{
-    Capacity, MAX_HALVINGS, MAX_NAME_BYTES, MAX_PARTITIONS, Member, Moves, NodeId, NodeName, Partitions, Placement,
-    PlanError, Ring, Topology, plan,
+    Capacity, MAX_HALVINGS, MAX_NAME_BYTES, MAX_PARTITIONS, Member, Moves, NodeId, NodeName, Partitions, Pin,
+    Placement, PlanError, Ring, Topology, plan_with_pin,
 };
 
 use crate::core::Core;
-use crate::ring_change::busy;
+use crate::ring_change::{busy, pin};
 
 /// How fast a cluster copies, in bytes per second. A cautious estimate.
 const COPIED_PER_SECOND: u64 = 20 << 20;
@@ -21,6 +21,7 @@ const STAGES_SECONDS: u64 = 5;
 struct NextMembers {
     members: BTreeMap<String, Member>,
     lost: BTreeSet<NodeId>,
+    pin: Pin,
     warnings: Vec<String>,
 }
 
@@ -36,7 +37,9 @@ impl Core {
             return Err(busy(&detail));
         }
         let Some(change) = topology.change() else {
-            return self.plan_from(topology, spec);
+            let (next, view) = self.plan_from(topology, spec)?;
+            self.check_all_know_pins(topology, &next)?;
+            return Ok((next, view));
         };
         let only_lost = RingChangeSpec {
             lost: spec.lost.clone(),
@@ -75,15 +78,21 @@ impl Core {
         if !spec.regions.is_empty() {
             return self.plan_regions(topology, spec);
         }
+        if let Some(planned) = self.plan_rename(topology, spec)? {
+            return Ok(planned);
+        }
         let partitions = next_partitions(ring.partitions(), spec.partitions)?;
         let NextMembers {
             members,
             lost,
-            warnings,
+            pin,
+            mut warnings,
         } = self.next_members(ring, spec)?;
         let members: Vec<Member> = members.into_values().collect();
         // If only the partitions change, no data needs to move.
-        let halved = ring.halved(partitions).filter(|_| members == ring.members());
+        let halved = ring
+            .halved(partitions)
+            .filter(|_| members == ring.members() && pin == *ring.pin());
         let next = match halved {
             Some(_) if partitions == ring.partitions() => {
                 return Err(invalid(
@@ -92,9 +101,10 @@ impl Core {
                 ));
             }
             Some(halved) => halved,
-            None => next_ring(ring, members, partitions, &spec.replace)
+            None => next_ring(ring, members, partitions, &pin, &spec.replace)
                 .map_err(|error| invalid("add", error.to_string()))?,
         };
+        warnings.extend(pin::warnings(ring, &next, spec.pin.as_deref()));
         let mut view = self.describe(topology, &next, warnings);
         if partitions != ring.partitions() {
             view.warnings.push(format!(
@@ -116,6 +126,7 @@ impl Core {
                 .map(|member| (member.name.as_str().to_owned(), member.clone()))
                 .collect(),
             lost: BTreeSet::new(),
+            pin: Pin::default(),
             warnings: Vec::new(),
         };
         let before = next.members.clone();
@@ -155,16 +166,8 @@ impl Core {
                 "the remaining nodes decide alone; if the lost ones still run, there will be two clusters with different data".to_owned(),
             );
         }
-        // Lost nodes have no copies any more, so removing them makes nothing worse.
-        let required = usize::from(ring.replicas()).min(before.len() - next.lost.len());
-        if next.members.len() < required.max(1) {
-            let detail = format!(
-                "{} nodes would remain, but each key has {required} copies; add other nodes first, or replace a node instead",
-                next.members.len()
-            );
-            return Err(invalid("remove", detail));
-        }
-        next.warnings.extend(fewer_copies(next.members.len(), ring));
+        let members: Vec<Member> = next.members.values().cloned().collect();
+        next.pin = pin::next_pin(ring, spec.pin.as_deref(), &members, &next.lost)?;
         let warnings = self.check_regions_left(&before, &next.members, &next.lost)?;
         next.warnings.extend(warnings);
         Ok(next)
@@ -239,7 +242,13 @@ impl Core {
             .into_iter()
             .filter(|member| next.will_remain(*member))
             .count();
-        if remaining == 0 {
+        // If the whole old ring is lost, the nodes that were being added go on.
+        let remaining = if remaining == 0 {
+            next.members().len()
+        } else {
+            remaining
+        };
+        if remaining == 0 || next.members().is_subset(&lost) {
             return Err(invalid("lost", "no node of the ring would remain".to_owned()));
         }
         let names = spec.lost.join(", ");
@@ -257,6 +266,11 @@ impl Core {
         let mut warnings = vec![effect];
         warnings.extend(fewer_copies(remaining, topology.ring()));
         let ring = next.change().filter(|_| must_cancel).map(|change| &change.next);
+        let is_left = |member: &&Member| !next.is_lost(member.id()) && next.member(member.id()).is_some();
+        let left: Vec<Member> = topology.ring().members().iter().filter(is_left).cloned().collect();
+        if must_cancel && topology.ring().pin().among(&left) != *topology.ring().pin() {
+            warnings.push("the ring is no longer pinned to regions in which no node remains".to_owned());
+        }
         let view = self.describe(topology, ring.unwrap_or(topology.ring()), warnings);
         let next = if must_cancel {
             next.with_moves(moves(&view))
@@ -412,6 +426,7 @@ fn next_ring(
     ring: &Ring,
     members: Vec<Member>,
     partitions: Partitions,
+    pin: &Pin,
     replace: &BTreeMap<String, String>,
 ) -> Result<Ring, PlanError> {
     let member = |name: &String| members.iter().find(|member| member.name.as_str() == name);
@@ -419,17 +434,19 @@ fn next_ring(
         |(old, new): (&String, &String)| Some((NodeId::of(&NodeName::parse(old).ok()?), member(new)?.clone()));
     let successors: BTreeMap<NodeId, Member> = replace.iter().filter_map(successor).collect();
     if successors.is_empty() {
-        return plan(Some(ring), members, partitions, ring.replicas());
+        return plan_with_pin(Some(ring), members, partitions, ring.replicas(), pin);
     }
     let replaced = ring.with_successors(&successors)?;
     let is_alike = |(old, new): (&NodeId, &Member)| {
         let old = ring.member(*old);
         old.is_some_and(|old| (&old.region, &old.zone, old.capacity) == (&new.region, &new.zone, new.capacity))
     };
-    if replaced.members() == members && replaced.partitions() == partitions && successors.iter().all(is_alike) {
+    if (replaced.members(), replaced.partitions(), replaced.pin()) == (&members, partitions, pin)
+        && successors.iter().all(is_alike)
+    {
         Ok(replaced)
     } else {
-        plan(Some(&replaced), members, partitions, ring.replicas())
+        plan_with_pin(Some(&replaced), members, partitions, ring.replicas(), pin)
     }
 }
 
@@ -468,7 +485,7 @@ fn leave_ring(next: &mut NextMembers, parameter: &'static str, name: &str) -> Re
     Ok(member.id())
 }
 
-fn apply(settings: &MemberSettings, member: &mut Member) -> Result<(), Failure> {
+pub(super) fn apply(settings: &MemberSettings, member: &mut Member) -> Result<(), Failure> {
     if let Some(capacity) = settings.capacity {
         member.capacity = Capacity::parse(capacity).map_err(|error| invalid("set", error.to_string()))?;
     }
@@ -486,6 +503,6 @@ fn apply(settings: &MemberSettings, member: &mut Member) -> Result<(), Failure> 
     Ok(())
 }
 
-fn invalid(parameter: &'static str, detail: String) -> Failure {
+pub(super) fn invalid(parameter: &'static str, detail: String) -> Failure {
     Failure::Invalid { parameter, detail }
 }

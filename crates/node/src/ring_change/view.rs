@@ -75,6 +75,10 @@ impl Core {
                 self.name_of(member)
             ));
         }
+        if self.would_lose_writes(member) {
+            let why = "it runs an earlier version, which does not copy the writes of owners that leave; upgrade it, or cancel the change";
+            return Some(why.to_owned());
+        }
         match self.unfinished_at(member) {
             None => Some("it has not stored the current stage yet".to_owned()),
             Some(0) => None,

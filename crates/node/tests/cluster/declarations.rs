@@ -16,6 +16,13 @@ fn lww() -> BucketSpec {
     }
 }
 
+fn counters() -> BucketSpec {
+    BucketSpec {
+        conflicts: Some(ConflictPolicy::Counter),
+        ..BucketSpec::default()
+    }
+}
+
 #[test]
 fn a_declaration_reaches_all_nodes_and_survives_restarts() {
     let mut world = World::formed(3);
@@ -37,11 +44,11 @@ fn a_declaration_reaches_all_nodes_and_survives_restarts() {
 }
 
 #[test]
-fn conflicts_and_n_cannot_change_while_a_bucket_has_keys() {
+fn type_and_n_cannot_change_while_a_bucket_has_keys() {
     let mut world = World::formed(3);
     world.put(id("n1"), "k", "v", None, Options::default()).unwrap();
     assert!(matches!(
-        world.ask(id("n2"), Request::DeclareBucket(bucket(), lww())),
+        world.ask(id("n2"), Request::DeclareBucket(bucket(), counters())),
         Err(Failure::BucketHoldsKeys { .. })
     ));
     let n = BucketSpec {
@@ -89,7 +96,7 @@ fn a_node_that_missed_the_keys_cannot_declare_their_bucket_empty() {
     world.kill(id("n2"));
     world.start(id("n3"));
     world.advance(Duration::from_secs(3));
-    for spec in [one_copy(), lww()] {
+    for spec in [one_copy(), counters()] {
         let refused = world.ask(id("n3"), Request::DeclareBucket(bucket(), spec));
         assert!(
             matches!(
@@ -119,7 +126,11 @@ fn n_changes_only_while_all_owners_can_be_asked() {
             .ask(id("n1"), Request::DeclareBucket(bucket(), one_copy()))
             .is_err()
     );
-    assert!(world.ask(id("n1"), Request::DeclareBucket(bucket(), lww())).is_ok());
+    assert!(
+        world
+            .ask(id("n1"), Request::DeclareBucket(bucket(), counters()))
+            .is_ok()
+    );
     world.start(id("n3"));
     world.advance(Duration::from_secs(5));
     assert!(

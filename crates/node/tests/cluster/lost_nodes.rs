@@ -51,14 +51,14 @@ fn voters_that_lost_their_disks_name_the_voter_they_need() {
     change(&mut world, &recover(&["n4"]));
 }
 
-fn lose(lost: &[&str]) -> RingChangeSpec {
+pub(crate) fn lose(lost: &[&str]) -> RingChangeSpec {
     RingChangeSpec {
         lost: names(lost),
         ..RingChangeSpec::default()
     }
 }
 
-fn recover(lost: &[&str]) -> RingChangeSpec {
+pub(crate) fn recover(lost: &[&str]) -> RingChangeSpec {
     RingChangeSpec {
         recover: true,
         ..lose(lost)

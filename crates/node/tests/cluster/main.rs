@@ -19,6 +19,7 @@ mod identity;
 mod interleavings;
 mod lost_nodes;
 mod options;
+mod patches;
 mod placed;
 mod recovery;
 mod region_lag;

@@ -1,6 +1,10 @@
 //! Buckets whose copies live in given regions.
 
+mod fewer;
 mod moves;
+mod pin;
+mod recover;
+mod rename;
 
 use std::time::Duration;
 
@@ -9,7 +13,7 @@ use annulus_coordinator::{
     RingChangeSpec, Written,
 };
 use annulus_node::Input;
-use annulus_ring::{Bucket, Key, Regions};
+use annulus_ring::{Bucket, Key, Regions, Stage};
 
 use crate::recovery;
 use crate::testbed::{SECOND, World, id, on_key, put, strict, values, write};
@@ -77,6 +81,33 @@ fn level(level: Level) -> Options {
 
 fn messages(world: &World, kind: &str) -> usize {
     world.watch.sent.get(kind).copied().unwrap_or(0)
+}
+
+/// The stage of the change in progress, as a node knows it.
+fn stage(world: &World, node: &str) -> Option<Stage> {
+    Some(world.node(id(node)).topology()?.change()?.stage)
+}
+
+fn await_stage(world: &mut World, node: &str, wanted: Option<Stage>) {
+    for _ in 0..1200 {
+        if stage(world, node) == wanted {
+            return;
+        }
+        world.advance(Duration::from_millis(50));
+    }
+    panic!("the stage is {:?}, not {wanted:?}", stage(world, node));
+}
+
+/// Starts nodes that join the cluster in this region.
+fn join_in(world: &mut World, region: &str, names: &[&str]) {
+    for name in names {
+        let node = world.add(name, |settings| {
+            settings.region = region.to_owned();
+            settings.join = vec!["n1:7".to_owned()];
+        });
+        world.start(node);
+    }
+    world.advance(3 * SECOND);
 }
 
 fn kill_all(world: &mut World, nodes: [&str; 3]) {

@@ -16,7 +16,7 @@ pub(super) fn of_request(request: &Request) -> &'static str {
         Request::WithRights(both) => of_request(&both.1),
         Request::List(_) => "list",
         Request::Changes(_) => "changes",
-        Request::DeclareBucket(..) => "declare bucket",
+        Request::DeclareBucket(..) | Request::PatchBucket(..) => "declare bucket",
         Request::DropBucket(_) => "drop bucket",
         Request::PutConsumer(..) => "put consumer",
         Request::DeleteConsumer(_) => "delete consumer",

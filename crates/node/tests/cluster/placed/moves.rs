@@ -233,10 +233,7 @@ fn view_of(world: &mut World, bucket: &str) -> BucketView {
 fn a_refused_declaration_moves_no_copies() {
     let mut world = with_carts();
     store(&mut world, "n1", "eve", "apple", Options::default()).unwrap();
-    for (w, conflicts) in [
-        (Some(Level::Count(3)), None),
-        (None, Some(ConflictPolicy::LastWriteWins)),
-    ] {
+    for (w, conflicts) in [(Some(Level::Count(3)), None), (None, Some(ConflictPolicy::Counter))] {
         let spec = BucketSpec {
             w,
             conflicts,
@@ -246,6 +243,16 @@ fn a_refused_declaration_moves_no_copies() {
         world.advance(20 * SECOND);
         assert_eq!(view_of(&mut world, "carts").n, 6);
     }
+}
+
+#[test]
+fn a_refused_declaration_starts_no_change_of_the_ring() {
+    let mut world = two_regions();
+    store(&mut world, "n1", "eve", "apple", Options::default()).unwrap();
+    let refused = declare(&mut world, "carts", regions(&[("eu", 3)], None));
+    assert!(matches!(refused, Err(Failure::BucketHoldsKeys { .. })), "{refused:?}");
+    world.advance(5 * SECOND);
+    assert_eq!(world.node(id("n1")).topology().unwrap().epoch(), 1);
 }
 
 #[test]

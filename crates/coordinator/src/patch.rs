@@ -1,0 +1,105 @@
+//! A change of some settings of a bucket, which leaves the others as they are.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use annulus_causality::ConflictPolicy;
+use annulus_ring::{Regions, RegionsError};
+
+use crate::failure::Failure;
+use crate::request::{BucketSpec, BucketView, Durability, Level, Mode};
+
+/// What happens to one setting.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Patch<T> {
+    /// It stays as it is.
+    #[default]
+    Keep,
+    /// It gets the cluster's default.
+    Reset,
+    /// It gets this value.
+    Set(T),
+}
+
+impl<T: Clone> Patch<T> {
+    /// The value to declare. `None` stands for the default.
+    fn over(&self, present: Option<T>) -> Option<T> {
+        match self {
+            Patch::Keep => present,
+            Patch::Reset => None,
+            Patch::Set(value) => Some(value.clone()),
+        }
+    }
+}
+
+/// The body of `PATCH /v1/buckets/{bucket}`. [`BucketSpec`] explains the settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BucketPatch {
+    /// The number of copies of each key.
+    pub n: Patch<u8>,
+    /// The number of copies in each region. Regions that are left out get none.
+    pub regions: Patch<BTreeMap<String, u8>>,
+    /// The region whose owners coordinate writes.
+    pub home: Patch<String>,
+    /// The default of `?r=`.
+    pub r: Patch<Level>,
+    /// The default of `?w=`.
+    pub w: Patch<Level>,
+    /// The default of `?sloppy=`.
+    pub mode: Patch<Mode>,
+    /// The default of `?durability=`.
+    pub durability: Patch<Durability>,
+    /// How concurrent writes are resolved.
+    pub conflicts: Patch<ConflictPolicy>,
+    /// How long values are kept.
+    pub ttl: Patch<Duration>,
+    /// The most siblings of a key.
+    pub max_siblings: Patch<u16>,
+}
+
+impl BucketPatch {
+    /// The whole declaration of a bucket after this change.
+    ///
+    /// # Errors
+    /// [`Failure::Invalid`] if `regions` and `home` are invalid, or do not fit each other.
+    pub fn applied_to(&self, present: &BucketView) -> Result<BucketSpec, Failure> {
+        let config = &present.config;
+        let regions = self.regions_after(present.regions.as_ref())?;
+        // With regions, `n` is only their sum.
+        let has_own_n = regions.is_none() && present.regions.is_none();
+        Ok(BucketSpec {
+            n: self.n.over(has_own_n.then_some(present.n)),
+            regions,
+            r: self.r.over(Some(config.r)),
+            w: self.w.over(Some(config.w)),
+            mode: self.mode.over(Some(config.mode)),
+            durability: self.durability.over(Some(config.durability)),
+            conflicts: Some(self.conflicts.over(Some(config.conflicts)).unwrap_or_default()),
+            ttl: self.ttl.over(config.ttl),
+            max_siblings: self.max_siblings.over(Some(config.max_siblings)),
+        })
+    }
+
+    fn regions_after(&self, present: Option<&Regions>) -> Result<Option<Regions>, Failure> {
+        let copies_of = |regions: &Regions| regions.iter().map(|(name, copies)| (name.to_owned(), copies)).collect();
+        let home = self.home.over(present.and_then(Regions::home).map(str::to_owned));
+        let Some(copies) = self.regions.over(present.map(copies_of)) else {
+            return match self.home {
+                Patch::Set(_) => Err(Failure::Invalid {
+                    parameter: "home",
+                    detail: "it needs `regions`, which say where the copies live".to_owned(),
+                }),
+                Patch::Keep | Patch::Reset => Ok(None),
+            };
+        };
+        let copies = copies.iter().map(|(region, copies)| (region.as_str(), *copies));
+        let regions = Regions::new(copies, home.as_deref()).map_err(|error| Failure::Invalid {
+            parameter: match error {
+                RegionsError::Home { .. } => "home",
+                _ => "regions",
+            },
+            detail: error.to_string(),
+        });
+        regions.map(Some)
+    }
+}

@@ -1,0 +1,139 @@
+//! Patches change only the settings of a bucket that they name, also if they run at the same time.
+
+use std::time::Duration;
+
+use annulus_causality::ConflictPolicy;
+use annulus_coordinator::{
+    Answer, BucketConfig, BucketPatch, BucketSpec, Failure, Level, Options, Outcome, Patch, Reply, Request,
+};
+
+use crate::testbed::{MINUTE, SECOND, World, bucket, id, strict, values};
+
+fn patch(adjust: impl FnOnce(&mut BucketPatch)) -> Request {
+    let mut patch = BucketPatch::default();
+    adjust(&mut patch);
+    Request::PatchBucket(bucket(), Box::new(patch))
+}
+
+fn config_in(reply: Reply) -> BucketConfig {
+    match reply {
+        Ok(Answer::Bucket(view)) => view.config,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn config_at(world: &mut World, node: &str) -> BucketConfig {
+    config_in(world.ask(id(node), Request::GetBucket(bucket())))
+}
+
+#[test]
+fn a_patch_keeps_the_other_settings_of_a_bucket_with_keys() {
+    let mut world = World::formed(3);
+    let spec = BucketSpec {
+        n: Some(2),
+        conflicts: Some(ConflictPolicy::LastWriteWins),
+        ttl: Some(MINUTE),
+        ..BucketSpec::default()
+    };
+    let mut expected = config_in(world.ask(id("n1"), Request::DeclareBucket(bucket(), spec)));
+    world.put(id("n1"), "k", "v", None, Options::default()).unwrap();
+    let patched = world.ask(id("n2"), patch(|patch| patch.w = Patch::Set(Level::All)));
+    expected.w = Level::All;
+    assert_eq!(config_in(patched), expected);
+    world.ask(id("n3"), patch(|patch| patch.ttl = Patch::Reset)).unwrap();
+    expected.ttl = None;
+    for refused in [
+        patch(|patch| patch.n = Patch::Reset),
+        patch(|patch| patch.conflicts = Patch::Set(ConflictPolicy::Counter)),
+    ] {
+        let refused = world.ask(id("n1"), refused);
+        assert!(matches!(refused, Err(Failure::BucketHoldsKeys { .. })), "{refused:?}");
+    }
+    assert_eq!(config_at(&mut world, "n1"), expected);
+}
+
+#[test]
+fn patches_at_the_same_time_all_take_effect() {
+    // They begin up to a few syncs apart, so that they meet in each of their steps.
+    for pause in (0..12).map(|step| Duration::from_micros(500) * step) {
+        let mut world = World::formed(4);
+        world.sync_time = Duration::from_millis(1);
+        let patches = [
+            ("n1", patch(|patch| patch.ttl = Patch::Set(MINUTE))),
+            ("n2", patch(|patch| patch.w = Patch::Set(Level::All))),
+            ("n3", patch(|patch| patch.n = Patch::Set(2))),
+            ("n4", patch(|patch| patch.max_siblings = Patch::Set(5))),
+            ("n3", patch(|patch| patch.max_siblings = Patch::Set(6))),
+        ];
+        world.is_stepwise = true;
+        let clients = patches.map(|(node, patch)| {
+            if !pause.is_zero() {
+                world.advance(pause);
+            }
+            world.send(id(node), patch)
+        });
+        world.is_stepwise = false;
+        world.advance(SECOND);
+        for client in clients {
+            world.reply(client).unwrap().unwrap();
+        }
+        for node in ["n1", "n2", "n3", "n4"] {
+            let config = config_at(&mut world, node);
+            let settings = (config.ttl, config.w, config.placement.number());
+            assert_eq!(settings, (Some(MINUTE), Level::All, 2), "{pause:?}");
+            assert!(matches!(config.max_siblings, 5 | 6), "{pause:?}");
+        }
+    }
+}
+
+#[test]
+fn a_node_that_has_missed_a_declaration_does_not_undo_it() {
+    let mut world = World::formed(3);
+    world.cut(id("n3"), id("n1"));
+    world.cut(id("n3"), id("n2"));
+    world
+        .ask(id("n1"), patch(|patch| patch.ttl = Patch::Set(MINUTE)))
+        .unwrap();
+    let refused = world.ask(id("n3"), patch(|patch| patch.r = Patch::Set(Level::One)));
+    let Err(Failure::QuorumUnreachable { outcome, .. }) = refused else {
+        panic!("{refused:?}")
+    };
+    assert_eq!(outcome, Outcome::None);
+    world.watch.lose.push("Buckets");
+    world.heal();
+    world.advance(3 * SECOND);
+    world.watch.lose.clear();
+    let config = config_in(world.ask(id("n3"), patch(|patch| patch.w = Patch::Set(Level::All))));
+    assert_eq!(
+        (config.ttl, config.r, config.w),
+        (Some(MINUTE), Level::Quorum, Level::All)
+    );
+}
+
+#[test]
+fn conflicts_change_between_siblings_and_lww_if_they_are_named() {
+    let mut world = World::formed(3);
+    let token = world.put(id("n1"), "k", "first", None, strict()).unwrap().token;
+    for value in ["apple", "pear"] {
+        world.advance(SECOND);
+        world.put(id("n1"), "k", value, Some(&token), strict()).unwrap();
+    }
+    let declare = |conflicts| {
+        let spec = BucketSpec {
+            conflicts,
+            ..BucketSpec::default()
+        };
+        Request::DeclareBucket(bucket(), spec)
+    };
+    world
+        .ask(id("n2"), declare(Some(ConflictPolicy::LastWriteWins)))
+        .unwrap();
+    assert_eq!(values(&world.get(id("n3"), "k", strict()).unwrap()), ["pear"]);
+    let forgotten = world.ask(id("n2"), declare(None));
+    assert!(
+        matches!(forgotten, Err(Failure::BucketHoldsKeys { .. })),
+        "{forgotten:?}"
+    );
+    world.ask(id("n2"), declare(Some(ConflictPolicy::Siblings))).unwrap();
+    assert_eq!(world.get(id("n3"), "k", strict()).unwrap().versions.len(), 2);
+}

@@ -1,0 +1,151 @@
+//! Buckets lose copies while the owners that stay are behind, and no acknowledged write is lost.
+
+use super::*;
+use crate::ring_changes::{begin, cancel, latest, names, remove};
+
+const KEYS: usize = 40;
+/// Without these messages, a node neither catches up nor gets hints.
+const CATCHING_UP: [&str; 3] = ["CaughtUp", "HintsWait", "Hint"];
+
+/// These nodes miss all keys, and cannot fetch them until `world.watch.deaf` is cleared.
+fn write_without(world: &mut World, behind: &[&str], near: &str) {
+    world.advance(5 * SECOND);
+    for node in behind {
+        let kinds = CATCHING_UP.into_iter().chain(["Write", "Relay", "Relayed", "Forward"]);
+        world.watch.deaf.extend(kinds.map(|kind| (id(node), kind)));
+    }
+    for number in 0..KEYS {
+        store(world, near, &format!("k{number}"), "apple", Options::default()).unwrap();
+    }
+    world.watch.deaf.retain(|(_, kind)| CATCHING_UP.contains(kind));
+}
+
+fn assert_all_keys(world: &mut World, node: &str) {
+    for number in 0..KEYS {
+        let found = read(world, node, &format!("k{number}"), strict()).unwrap();
+        assert_eq!(values(&found), ["apple"], "k{number}");
+    }
+}
+
+/// The change waits until the nodes can catch up. `meanwhile` runs while it does.
+fn change_to(world: &mut World, copies: &[(&str, u8)], meanwhile: impl FnOnce(&mut World)) {
+    declare(world, "carts", regions(copies, None)).unwrap();
+    world.advance(15 * SECOND);
+    meanwhile(world);
+    assert_eq!(stage(world, "n1"), Some(Stage::WritingBoth));
+    world.watch.deaf.clear();
+    await_stage(world, "n1", None);
+    world.advance(5 * SECOND);
+}
+
+fn three_copies() -> World {
+    let mut world = World::formed(3);
+    declare(&mut world, "carts", regions(&[("default", 3)], None)).unwrap();
+    write_without(&mut world, &["n3"], "n1");
+    world
+}
+
+#[test]
+fn the_only_owner_that_stays_gets_what_a_majority_has() {
+    let mut world = three_copies();
+    change_to(&mut world, &[("default", 1)], |world| {
+        let listing = Request::List(ListRequest {
+            bucket: Bucket::parse("carts").unwrap(),
+            prefix: Default::default(),
+            start: Default::default(),
+            limit: 100,
+            options: Options {
+                r: Some(Level::All),
+                ..strict()
+            },
+        });
+        world.ask(id("n1"), listing).expect("owners that catch up still count");
+    });
+    assert_all_keys(&mut world, "n3");
+}
+
+#[test]
+fn an_owner_that_restarts_during_the_change_still_catches_up() {
+    let mut world = three_copies();
+    change_to(&mut world, &[("default", 1)], |world| {
+        world.kill(id("n3"));
+        world.start(id("n3"));
+        world.advance(15 * SECOND);
+    });
+    assert_all_keys(&mut world, "n3");
+}
+
+#[test]
+fn a_change_that_waits_can_be_cancelled() {
+    let mut world = three_copies();
+    declare(&mut world, "carts", regions(&[("default", 1)], None)).unwrap();
+    world.advance(15 * SECOND);
+    cancel(&mut world);
+    world.watch.deaf.clear();
+    await_stage(&mut world, "n1", None);
+    assert_eq!(read(&mut world, "n1", "k0", strict()).unwrap().n, 3);
+    assert_all_keys(&mut world, "n3");
+}
+
+#[test]
+fn a_region_is_dropped_only_when_the_other_one_has_its_writes() {
+    let mut world = with_carts();
+    write_without(&mut world, &EU, "n2");
+    change_to(&mut world, &[("eu", 3)], |_| {});
+    assert_all_keys(&mut world, "n1");
+}
+
+#[test]
+fn more_copies_elsewhere_do_not_make_up_for_fewer_in_a_region() {
+    let mut world = two_regions();
+    declare(&mut world, "carts", regions(&[("eu", 3), ("us", 1)], None)).unwrap();
+    write_without(&mut world, &["n5"], "n1");
+    change_to(&mut world, &[("eu", 1), ("us", 3)], |_| {});
+    assert_all_keys(&mut world, "n5");
+}
+
+#[test]
+fn the_change_waits_for_the_upgrade_of_an_owner_that_would_not_catch_up() {
+    let mut world = World::with(3, |settings| {
+        if settings.name.as_str() == "n3" {
+            settings.newest_protocol = 10;
+        }
+    });
+    declare(&mut world, "carts", regions(&[("default", 3)], None)).unwrap();
+    world.advance(5 * SECOND);
+    change_to(&mut world, &[("default", 1)], |world| {
+        let waiting = latest(world).waiting_for;
+        let why = &waiting.iter().find(|waiting| waiting.node == "n3").unwrap().why;
+        assert!(why.contains("upgrade it"), "{why}");
+        world.kill(id("n3"));
+        world.settings(id("n3")).newest_protocol = 11;
+        world.start(id("n3"));
+    });
+}
+
+#[test]
+fn a_lost_node_does_not_let_the_others_of_its_region_leave() {
+    let mut world = two_regions();
+    declare(&mut world, "carts", regions(&[("us", 3)], None)).unwrap();
+    await_stage(&mut world, "n1", None);
+    world.kill(id("n6"));
+    world.advance(15 * SECOND);
+    let spec = RingChangeSpec {
+        lost: names(&["n6"]),
+        ..remove(&["n2", "n4"])
+    };
+    let refused = begin(&mut world, &spec);
+    assert!(matches!(refused, Err(Failure::Invalid { .. })), "{refused:?}");
+}
+
+#[test]
+fn a_bucket_cannot_return_to_a_region_whose_nodes_are_leaving() {
+    let mut world = two_regions();
+    declare(&mut world, "carts", regions(&[("us", 3)], None)).unwrap();
+    await_stage(&mut world, "n1", None);
+    let dropped = Request::DropBucket(Bucket::parse("carts").unwrap());
+    world.ask(id("n1"), dropped).unwrap();
+    begin(&mut world, &remove(&US)).unwrap();
+    let refused = declare(&mut world, "carts", regions(&[("us", 3)], None));
+    assert!(matches!(refused, Err(Failure::Invalid { .. })), "{refused:?}");
+}

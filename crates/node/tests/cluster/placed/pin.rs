@@ -1,0 +1,133 @@
+//! A pin keeps the buckets without regions in the regions that it names.
+
+use super::*;
+use crate::lost_nodes::lose;
+use crate::ring_changes::{KEYS, add, begin, change, names, read_all, remove, write_all};
+
+const OLD: [&str; 3] = ["n1", "n2", "n3"];
+const NEW: [&str; 3] = ["n4", "n5", "n6"];
+
+fn pinned(regions: &[&str], spec: RingChangeSpec) -> RingChangeSpec {
+    RingChangeSpec {
+        pin: Some(names(regions)),
+        ..spec
+    }
+}
+
+/// Three nodes in `eu` with data, and three in `us` that are not in the ring yet.
+fn before_the_second_region() -> World {
+    let mut world = World::with(3, |settings| settings.region = "eu".to_owned());
+    write_all(&mut world, id("n1"), "v");
+    join_in(&mut world, "us", &NEW);
+    world
+}
+
+/// Whether all owners and fallbacks are in `eu`.
+fn stays_at_home(world: &mut World) -> bool {
+    (0..KEYS).all(|key| {
+        let (owners, fallbacks) = world.preference(&format!("k{key}"));
+        owners.iter().chain(&fallbacks).all(|node| OLD.map(id).contains(node))
+    })
+}
+
+fn refusal(world: &mut World, spec: RingChangeSpec) -> String {
+    match world.ask(id("n1"), Request::PlanRing(spec)) {
+        Err(Failure::Invalid { parameter, detail }) => format!("{parameter}: {detail}"),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn pinned_buckets_need_nothing_of_a_new_region() {
+    let mut world = before_the_second_region();
+    let plan = change(&mut world, &pinned(&["eu"], add(&NEW)));
+    assert_eq!(plan.moves.copies, 0);
+    assert!(plan.warnings.iter().all(|warning| !warning.contains("--pin")));
+    assert!(stays_at_home(&mut world));
+    read_all(&mut world, "v");
+    kill_all(&mut world, NEW);
+    world.kill(id("n2"));
+    world.start(id("n2"));
+    world.advance(5 * SECOND);
+    write_all(&mut world, id("n2"), "w");
+    read_all(&mut world, "w");
+    for node in OLD.map(id) {
+        assert!(world.ready(node));
+        assert!(world.get(node, "missing", strict()).unwrap().versions.is_empty());
+        assert_eq!(world.list(node, "", 100).unwrap().keys.len(), KEYS);
+    }
+    let voters = world.node(id("n1")).topology().unwrap().voters();
+    assert!(voters.len() == 5 && OLD.iter().all(|node| voters.contains(&id(node))));
+}
+
+#[test]
+fn a_later_pin_brings_the_copies_home_and_its_end_spreads_them() {
+    let mut world = before_the_second_region();
+    let plan = change(&mut world, &add(&NEW));
+    assert!(plan.warnings.iter().any(|warning| warning.contains("`--pin eu`")));
+    for (regions, is_home, value) in [(&["eu"][..], true, "w"), (&[], false, "x")] {
+        write_all(&mut world, id("n4"), value);
+        let plan = change(&mut world, &pinned(regions, RingChangeSpec::default()));
+        assert!(plan.moves.copies > 0);
+        assert_eq!(stays_at_home(&mut world), is_home);
+        read_all(&mut world, value);
+    }
+}
+
+#[test]
+fn a_pin_keeps_enough_nodes_for_all_copies() {
+    let mut world = before_the_second_region();
+    assert_eq!(
+        refusal(&mut world, pinned(&["us"], add(&["n4"]))),
+        "pin: each key has 3 copies, but us would have room for only 1; add nodes there first, or name more regions"
+    );
+    assert_eq!(
+        refusal(&mut world, pinned(&["eu", "ue"], add(&["n4"]))),
+        "pin: no node of the ring would be in region \"ue\"; the regions are eu, us"
+    );
+    change(&mut world, &pinned(&["eu"], add(&["n4", "n5"])));
+    assert!(refusal(&mut world, remove(&["n3"])).starts_with("remove: the ring is pinned to eu"));
+    let replace = RingChangeSpec {
+        replace: [("n3".to_owned(), "n6".to_owned())].into(),
+        ..RingChangeSpec::default()
+    };
+    assert!(refusal(&mut world, replace).starts_with("remove: the ring is pinned to eu"));
+    assert_eq!(change(&mut world, &remove(&["n5"])).moves.copies, 0);
+    world.kill(id("n3"));
+    world.advance(15 * SECOND);
+    let plan = change(&mut world, &lose(&["n3"]));
+    assert!(
+        plan.warnings
+            .iter()
+            .any(|warning| warning.contains("only 2 of 3 copies"))
+    );
+    let found = world.get(id("n4"), "k0", level(Level::All)).unwrap();
+    assert_eq!((values(&found), found.n), (names(&["v"]), 2));
+}
+
+#[test]
+fn a_pin_needs_this_version_on_all_nodes() {
+    let mut world = before_the_second_region();
+    let restart = |world: &mut World, node: &str, protocol| {
+        world.kill(id(node));
+        world.settings(id(node)).newest_protocol = protocol;
+        world.start(id(node));
+        world.advance(5 * SECOND);
+    };
+    let assert_refused = |world: &mut World, spec: &RingChangeSpec, node: &str| {
+        let refused = begin(world, spec);
+        assert!(
+            matches!(&refused, Err(Failure::NotReady { reason }) if reason.contains(node)),
+            "{refused:?}"
+        );
+    };
+    let spec = pinned(&["eu"], add(&["n4"]));
+    for node in ["n2", "n5"] {
+        restart(&mut world, node, 10);
+        assert_refused(&mut world, &spec, node);
+        restart(&mut world, node, 11);
+    }
+    change(&mut world, &spec);
+    restart(&mut world, "n5", 10);
+    assert_refused(&mut world, &add(&["n5"]), "n5");
+}

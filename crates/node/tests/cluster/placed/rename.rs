@@ -1,0 +1,88 @@
+//! A region gets another name, and nothing moves.
+
+use annulus_coordinator::MemberSettings;
+
+use super::*;
+use crate::ring_changes::{begin, change, names};
+
+fn set_region(nodes: &[&str], region: &str) -> RingChangeSpec {
+    let settings = MemberSettings {
+        region: Some(region.to_owned()),
+        ..MemberSettings::default()
+    };
+    RingChangeSpec {
+        set: names(nodes).into_iter().map(|node| (node, settings.clone())).collect(),
+        ..RingChangeSpec::default()
+    }
+}
+
+#[test]
+fn a_region_is_renamed_in_declarations_homes_and_the_pin() {
+    let mut world = two_regions();
+    declare(&mut world, "carts", regions(&[("eu", 2), ("us", 3)], Some("eu"))).unwrap();
+    await_stage(&mut world, "n1", None);
+    let pin = RingChangeSpec {
+        pin: Some(names(&["eu"])),
+        ..RingChangeSpec::default()
+    };
+    change(&mut world, &pin);
+    store(&mut world, "n1", "eve", "apple", level(Level::EachQuorum)).unwrap();
+    let plan = begin(&mut world, &set_region(&EU, "west")).unwrap();
+    assert_eq!((plan.moves.copies, plan.nodes.len()), (0, 0));
+    let cancelled = world.ask(id("n1"), Request::CancelRingChange(plan.id.unwrap()));
+    assert!(matches!(cancelled, Err(Failure::RingConflict { .. })), "{cancelled:?}");
+    for _ in 0..30 {
+        let written = store(&mut world, "n2", "bob", "pear", level(Level::EachQuorum)).unwrap();
+        assert_eq!(written.region.as_deref(), Some("us, west"));
+        let found = read(&mut world, "n3", "eve", strict()).unwrap();
+        assert_eq!(
+            (values(&found), found.region.as_deref()),
+            (names(&["apple"]), Some("west"))
+        );
+        world.advance(Duration::from_millis(200));
+    }
+    let Ok(Answer::Ring(ring)) = world.ask(id("n2"), Request::Ring) else {
+        panic!("no ring")
+    };
+    assert_eq!(ring.pin, ["west"]);
+    declare(&mut world, "carts", regions(&[("west", 2), ("us", 3)], Some("west"))).unwrap();
+    assert_eq!(
+        (stage(&world, "n1"), world.node(id("n1")).topology().unwrap().epoch()),
+        (None, ring.epoch)
+    );
+}
+
+#[test]
+fn only_all_nodes_and_a_new_name_rename_a_region() {
+    let mut world = with_carts();
+    await_stage(&mut world, "n1", None);
+    let with_more = RingChangeSpec {
+        partitions: Some(128),
+        ..set_region(&EU, "west")
+    };
+    for spec in [
+        set_region(&EU[..2], "west"),
+        set_region(&EU, "us"),
+        set_region(&EU, ""),
+        with_more,
+    ] {
+        let refused = begin(&mut world, &spec);
+        assert!(matches!(refused, Err(Failure::Invalid { .. })), "{refused:?}");
+    }
+}
+
+#[test]
+fn earlier_versions_allow_only_the_renaming_of_a_region_that_no_bucket_names() {
+    let mut world = World::with(3, |settings| {
+        if settings.name.as_str() == "n3" {
+            settings.newest_protocol = 10;
+        }
+    });
+    let all = ["n1", "n2", "n3"];
+    assert_eq!(change(&mut world, &set_region(&all, "eu")).moves.copies, 0);
+    assert!(!world.node(id("n1")).topology().unwrap().was_pinned_or_renamed());
+    declare(&mut world, "carts", regions(&[("eu", 3)], None)).unwrap();
+    await_stage(&mut world, "n1", None);
+    let refused = begin(&mut world, &set_region(&all, "west"));
+    assert!(matches!(refused, Err(Failure::NotReady { .. })), "{refused:?}");
+}
