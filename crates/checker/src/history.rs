@@ -41,6 +41,8 @@ pub enum Conflicts {
     Siblings,
     /// Only the value with the latest timestamp.
     Lww,
+    /// Sometimes all values and sometimes the latest one, because the bucket changes between the two.
+    Either,
 }
 
 /// One request of one client. Times are in microseconds since the start of the history.

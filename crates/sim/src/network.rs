@@ -209,7 +209,7 @@ impl World {
         }
         let is_afar = |owner| {
             self.index(owner)
-                .is_some_and(|owner| self.region_of(owner) != self.region_of(to))
+                .is_some_and(|owner| self.region_in_ring(owner, from) != self.region_in_ring(to, from))
         };
         if let Some(owner) = hints::asked_for(&message).filter(|owner| is_afar(*owner)) {
             let detail = format!("n{} asks n{} to keep a hint for {owner}", from + 1, to + 1);

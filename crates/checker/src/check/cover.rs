@@ -126,7 +126,7 @@ fn by_informed_coordinator<'a>(key: &KeyHistory<'a>, asked: Asked<'a>, covers: &
         Asked::Owners(..) => key.skew_us,
     };
     let mut writes: Vec<(u64, Cover<'a>)> = places(key)
-        .filter(|(_, write)| Asked::by(write) == asked && key.replaces_unseen(write) && is_informed(write))
+        .filter(|(_, write)| Asked::by(write) == asked && key.replaces_known(write) && is_informed(write))
         .filter_map(|(place, write)| {
             let cover = Cover {
                 place,

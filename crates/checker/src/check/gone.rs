@@ -35,7 +35,7 @@ impl Unseen {
     fn new(key: &KeyHistory<'_>) -> Unseen {
         // An earlier write can win over a later one if its coordinator's clock was ahead.
         let skew = match key.conflicts {
-            Conflicts::Lww => key.skew_us,
+            Conflicts::Lww | Conflicts::Either => key.skew_us,
             Conflicts::Siblings => 0,
         };
         let mut writes: Vec<(u64, (u64, usize))> = key

@@ -113,6 +113,11 @@ impl<'a> KeyHistory<'a> {
 
     /// Whether a write can replace values that its context does not contain.
     pub(super) fn replaces_unseen(&self, write: &Write<'_>) -> bool {
+        self.conflicts != Conflicts::Siblings || *write.replaces == Replaces::Known
+    }
+
+    /// Whether a write replaces all values that its coordinator knows.
+    pub(super) fn replaces_known(&self, write: &Write<'_>) -> bool {
         self.conflicts == Conflicts::Lww || *write.replaces == Replaces::Known
     }
 

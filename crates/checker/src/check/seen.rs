@@ -97,7 +97,7 @@ fn check_value(found: &Found<'_>, read: &Read<'_>, place: usize) -> Option<(Prom
 /// object contains both.
 fn check_together(found: &mut Found<'_>, read: &Read<'_>, place: usize, first: &mut impl FnMut(Promise, u64) -> bool) {
     let key = found.key;
-    if read.values.len() < 2 || key.conflicts == Conflicts::Lww {
+    if read.values.len() < 2 || key.conflicts != Conflicts::Siblings {
         return;
     }
     let write = &key.writes[place];

@@ -14,7 +14,7 @@ use super::{Found, Promise};
 /// Skips `lww` buckets and buckets with a `ttl`: there a value may disappear or come back because of timestamps.
 pub(super) fn check(found: &mut Found<'_>) {
     let key = found.key;
-    if key.sessions.is_empty() || key.conflicts == Conflicts::Lww || key.ttl_us.is_some() {
+    if key.sessions.is_empty() || key.conflicts != Conflicts::Siblings || key.ttl_us.is_some() {
         return;
     }
     let gone = gone_from(key);

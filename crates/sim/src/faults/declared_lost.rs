@@ -4,10 +4,11 @@
 //! decide alone, and no other node runs where they cannot reach it. Nodes that were declared lost stay down until all faults have ended.
 //! Then they start one after the other, because they must reach the others.
 
-use annulus_coordinator::{Request, RingChangeSpec};
+use annulus_coordinator::{MemberSettings, Request, RingChangeSpec};
 use annulus_ring::Topology;
 
 use super::{Dice, Fault, Weakens, put_down, put_up};
+use crate::plan::regions;
 use crate::queue::{Nanos, SECOND};
 use crate::world::{Death, World};
 
@@ -113,18 +114,25 @@ pub(crate) fn add_lost_regions(world: &mut World) -> bool {
     let needed: Vec<&str> = needed
         .flat_map(|regions| regions.iter().map(|(region, _)| region))
         .collect();
-    let is_lost =
-        |region: &str| needed.contains(&region) && ring.members().iter().all(|member| member.region != region);
-    let lost = (0..world.count()).filter(|&node| is_lost(&world.processes[node].settings.region));
-    let add: Vec<String> = lost.map(|node| world.name_of(node)).collect();
-    if add.is_empty() {
+    let is_lost = |region: &&str| ring.members().iter().all(|member| member.region != *region);
+    let mut spec = RingChangeSpec::default();
+    for region in needed.into_iter().filter(is_lost) {
+        // The region may have been renamed, or its nodes may have been moved to other ones.
+        for node in (0..world.count()).filter(|&node| regions::named(region) == Some(world.region_of(node))) {
+            let settings = MemberSettings {
+                region: Some(region.to_owned()),
+                ..MemberSettings::default()
+            };
+            let is_new = spec.set.insert(world.name_of(node), settings).is_none();
+            if is_new && ring.member(world.processes[node].id).is_none() {
+                spec.add.push(world.name_of(node));
+            }
+        }
+    }
+    if spec.add.is_empty() {
         return true;
     }
     if topology.change().is_none() {
-        let spec = RingChangeSpec {
-            add,
-            ..RingChangeSpec::default()
-        };
         world.operate(asked, Request::ChangeRing(spec));
     }
     false

@@ -2,12 +2,14 @@
 
 mod administrators;
 mod astray;
+mod behind;
 mod bit_rot;
 mod blackout;
 mod bridge;
 mod clock_jump;
 mod clock_years;
 mod clog;
+mod conflicts;
 mod corrupt;
 mod crash;
 mod crash_in_recovery;
@@ -30,6 +32,7 @@ mod questions;
 mod read_error;
 mod region_away;
 mod reset;
+mod reshaped;
 mod ring_change;
 mod slow_disk;
 mod slow_link;
@@ -46,6 +49,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
+pub(crate) use self::conflicts::CHANGING;
 pub(crate) use self::declared_lost::{add_lost_regions, return_lost_nodes};
 use crate::queue::Nanos;
 use crate::world::World;
@@ -110,7 +114,7 @@ pub(crate) trait Fault: Sync {
     fn end(&self, _world: &mut World, _dice: Dice) {}
 }
 
-pub(crate) const ALL: [&dyn Fault; 45] = [
+pub(crate) const ALL: [&dyn Fault; 50] = [
     &administrators::Administrators,
     &astray::Astray,
     &bit_rot::BitRot,
@@ -119,12 +123,14 @@ pub(crate) const ALL: [&dyn Fault; 45] = [
     &clock_jump::ClockJump,
     &clock_years::ClockYears,
     &clog::Clog,
+    &conflicts::Conflicts,
     &corrupt::Corrupt,
     &crash::Crash,
     &crash_in_recovery::CrashInRecovery,
     &crossed::Crossed,
     &declared_lost::DeclaredLost,
     &disk_full::DiskFull,
+    &reshaped::FEWER_COPIES,
     &ring_change::Halving,
     &isolate::ISOLATE,
     &lone_hints::LoneHints,
@@ -132,6 +138,7 @@ pub(crate) const ALL: [&dyn Fault; 45] = [
     &lost_answer::LostAnswer,
     &lost_record::LostRecord,
     &moved_copies::MovedCopies,
+    &reshaped::MOVED_NODE,
     &throughout::NO_CATCH_UP,
     &throughout::NO_HANDOFF,
     &old_copy_alone::OldCopyAlone,
@@ -139,10 +146,12 @@ pub(crate) const ALL: [&dyn Fault; 45] = [
     &other_options::OTHER_OPTIONS,
     &partition::PARTITION,
     &pause::Pause,
+    &reshaped::PIN,
     &power_loss::PowerLoss,
     &questions::Questions,
     &read_error::ReadError,
     &region_away::RegionAway,
+    &reshaped::RENAMED_REGION,
     &other_options::REPLACEMENT,
     &reset::Reset,
     &ring_change::RingChange,

@@ -1,11 +1,9 @@
 //! An operator declares other regions for the copies of a bucket that is in use.
 
 use annulus_coordinator::Request;
-use annulus_ring::Bucket;
 
 use super::{Dice, Fault};
 use crate::plan::regions::PlacedBucket;
-use crate::workloads;
 use crate::world::World;
 
 pub(super) struct MovedCopies;
@@ -39,7 +37,7 @@ impl Fault for MovedCopies {
             moved.copies.clone_from(&before.copies);
             moved.home = moved.home.filter(|home| moved.copies[*home] > 0);
         }
-        let bucket = Bucket::parse(workloads::ALL[moved.workload].name()).expect("a workload's name is a bucket's");
-        world.operate(asked, Request::DeclareBucket(bucket, moved.spec()));
+        let spec = moved.spec_with(&world.region_names(asked));
+        world.operate(asked, Request::DeclareBucket(moved.bucket(), spec));
     }
 }

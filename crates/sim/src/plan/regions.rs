@@ -3,7 +3,7 @@
 //! All of this is drawn from random numbers of its own, so that the other choices of a seed do not depend on it.
 
 use annulus_coordinator::BucketSpec;
-use annulus_ring::Regions;
+use annulus_ring::{Bucket, Regions};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -45,6 +45,16 @@ pub(crate) fn name(region: usize) -> String {
     format!("r{region}")
 }
 
+/// The other name that a region can get. Sorted by name, the regions then have another order.
+pub(crate) fn new_name(region: usize) -> String {
+    format!("new-r{region}")
+}
+
+/// The region that has this [`name`] or [`new_name`].
+pub(crate) fn named(name: &str) -> Option<usize> {
+    name.rsplit_once('r')?.1.parse().ok()
+}
+
 impl PlannedRegions {
     pub(crate) fn region_of(&self, node: usize) -> usize {
         node % self.count
@@ -64,7 +74,9 @@ impl PlannedRegions {
     }
 
     pub(super) fn is_sound(&self, nodes: usize) -> bool {
-        let is_sound = |bucket: &PlacedBucket| bucket.copies.len() == self.count && bucket.regions().is_some();
+        let is_sound = |bucket: &PlacedBucket| {
+            bucket.copies.len() == self.count && bucket.regions(&bucket.first_names()).is_some()
+        };
         (2..=3).contains(&self.count) && self.least_nodes() <= nodes && self.buckets.iter().all(is_sound)
     }
 }
@@ -91,8 +103,16 @@ impl PlacedBucket {
         }
     }
 
-    fn regions(&self) -> Option<Regions> {
-        let names: Vec<String> = (0..self.copies.len()).map(name).collect();
+    fn first_names(&self) -> Vec<String> {
+        (0..self.copies.len()).map(name).collect()
+    }
+
+    pub(crate) fn bucket(&self) -> Bucket {
+        Bucket::parse(workloads::ALL[self.workload].name()).expect("a workload's name is a bucket's")
+    }
+
+    /// `names` are those of all regions.
+    pub(crate) fn regions(&self, names: &[String]) -> Option<Regions> {
         let copies = names.iter().map(String::as_str).zip(self.copies.iter().copied());
         let home = self.home.and_then(|home| names.get(home)).map(String::as_str);
         Regions::new(copies.filter(|(_, copies)| *copies > 0), home).ok()
@@ -100,8 +120,13 @@ impl PlacedBucket {
 
     /// The declaration of the bucket.
     pub(crate) fn spec(&self) -> BucketSpec {
+        self.spec_with(&self.first_names())
+    }
+
+    /// The same, if the regions have these names.
+    pub(crate) fn spec_with(&self, names: &[String]) -> BucketSpec {
         BucketSpec {
-            regions: self.regions(),
+            regions: self.regions(names),
             ..workloads::ALL[self.workload].bucket().unwrap_or_default()
         }
     }
@@ -155,6 +180,10 @@ impl Plan {
         add("thin-link", 0.3, 30 * SECOND);
         add("moved-copies", 0.3, SECOND);
         add("moved-copies", 0.3, SECOND);
+        add("fewer-copies", 0.35, 40 * SECOND);
+        add("pin", 0.3, 40 * SECOND);
+        add("renamed-region", 0.2, 30 * SECOND);
+        add("moved-node", 0.15, 30 * SECOND);
         if rng.random_bool(0.15) {
             let outages: Vec<PlannedFault> = self.faults.iter().copied().filter(is_outage).collect();
             if !outages.is_empty() {
@@ -179,7 +208,14 @@ impl Plan {
     /// Whether copies may move to other regions, because an operator wants it, or because a region has lost all nodes.
     pub(crate) fn moves_copies(&self) -> bool {
         let mut names = self.faults.iter().map(|fault| faults::ALL[fault.fault].name());
-        names.any(|name| matches!(name, "moved-copies" | "declared-lost"))
+        names.any(|name| matches!(name, "moved-copies" | "fewer-copies" | "moved-node" | "declared-lost"))
+    }
+
+    /// Whether buckets may change between `siblings` and `lww`.
+    pub(crate) fn changes_conflicts(&self) -> bool {
+        self.faults
+            .iter()
+            .any(|fault| faults::ALL[fault.fault].name() == "conflicts")
     }
 
     /// Whether nothing goes wrong, and nothing is so slow that nodes would try again.

@@ -7,7 +7,7 @@ use annulus_checker::{Conflicts, History, Operation, Outcome, Promise, Promises,
 
 use super::Run;
 use crate::excused::{forget, forget_contexts, forget_sessions};
-use crate::faults::Weakens;
+use crate::faults::{CHANGING, Weakens};
 use crate::losses::Left;
 use crate::oracles::typed;
 use crate::queue::MICROSECOND;
@@ -17,8 +17,10 @@ impl Run<'_> {
     pub(super) fn check_history(&mut self) {
         let mut history = History::default();
         for workload in workloads::ALL {
-            if let Some(spec) = workload.bucket() {
+            let changes = self.plan.changes_conflicts() && CHANGING.iter().any(|(name, _)| *name == workload.name());
+            if let Some(spec) = workload.bucket().or(changes.then(Default::default)) {
                 let conflicts = match spec.conflicts.unwrap_or_default() {
+                    _ if changes => Conflicts::Either,
                     ConflictPolicy::LastWriteWins => Conflicts::Lww,
                     _ => Conflicts::Siblings,
                 };
