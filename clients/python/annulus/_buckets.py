@@ -38,7 +38,16 @@ from ._errors import (
 from ._http import Response
 from ._inspect import Explanation, Overview, explanation_of, overview_of
 from ._methods import method
-from ._options import Duration, PutOptions, ReadOptions, Settings, UpdateOptions, WriteOptions, json_members
+from ._options import (
+    Duration,
+    PutOptions,
+    ReadOptions,
+    Settings,
+    SettingsPatch,
+    UpdateOptions,
+    WriteOptions,
+    json_members,
+)
 from ._progress import Progress
 from ._tracing import Trace
 from ._values import META, Entry, Key, Merge, Version, encode, time_text
@@ -108,6 +117,24 @@ class BaseClient:
         `round_trip_ms` says how far away the region is from that node.
         """
         return self._list("regions", "/v1/regions")
+
+    @method
+    def pinned_regions(self) -> Plan[list[str]]:
+        """Returns the regions that store the buckets without `regions`. The list is empty if all do."""
+        response = yield from self._cluster.send(Request("read the ring", "GET", "/v1/ring"), self._cluster.end())
+        regions: list[str] = response.json().get("pin", [])
+        return regions
+
+    @method
+    def pin(self, regions: Iterable[str]) -> Plan[str]:
+        """Keeps the buckets without `regions` in these regions. An empty list allows all. Only for administrators.
+
+        Returns the ID of the change of the ring. The copies move in the background.
+        """
+        content = json.dumps({"pin": [regions] if isinstance(regions, str) else list(regions)}).encode()
+        request = Request("pin the ring", "POST", "/v1/cluster/changes", is_write=True, content=content)
+        response = yield from self._cluster.send(request, self._cluster.end())
+        return str(response.json()["id"])
 
     @method
     def overview(self) -> Plan[Overview]:
@@ -182,8 +209,18 @@ class BaseBucket:
 
         Counters, sets and maps must be declared before their use.
         """
-        document = json_members({"conflicts": self._conflicts, **settings})
+        # If `siblings` were named, a forgotten `conflicts` would change an `lww` bucket that has keys.
+        kind = None if self._conflicts == "siblings" else self._conflicts
+        document = json_members({"conflicts": kind, **settings})
         return self._configure("declare", "PUT", json.dumps(document).encode())
+
+    @method
+    def configure(self, **settings: Unpack[SettingsPatch]) -> Plan[None]:
+        """Changes these settings of the bucket, and keeps the others. `None` gives a setting its default."""
+        document = dict.fromkeys(settings) | json_members(settings)
+        if self._conflicts != "siblings":
+            document.setdefault("conflicts", self._conflicts)
+        return self._configure("configure", "PATCH", json.dumps(document).encode())
 
     @method
     def undeclare(self) -> Plan[None]:

@@ -66,6 +66,21 @@ class Settings(TypedDict, total=False):
     max_siblings: int
 
 
+class SettingsPatch(TypedDict, total=False):
+    """As `Settings`. `None` gives a setting its default."""
+
+    conflicts: Literal["siblings", "lww"] | None
+    n: int | None
+    regions: dict[str, int] | None
+    home: str | None
+    r: Quorum | None
+    w: Quorum | None
+    sloppy: bool | None
+    durability: Literal["disk", "memory"] | None
+    ttl: Duration | None
+    max_siblings: int | None
+
+
 UNITS = {
     name: length
     for names, length in {

@@ -17,9 +17,9 @@ from urllib.parse import quote
 from urllib.request import urlopen
 
 import pytest
-from conftest import LocalCluster
+from conftest import LocalCluster, program
 
-from annulus import AnnulusError, AsyncClient, Client, ConditionFailedError, OutcomeUnknownError, SiblingsError
+from annulus import AnnulusError, AsyncClient, Client, ConditionFailedError, OutcomeUnknownError, SiblingsError, testing
 
 FOLDER = Path(__file__).parents[1]
 
@@ -65,6 +65,35 @@ def test_regions_are_not_behind_without_writes(client: Client) -> None:
     assert region["nodes"] == [node["name"] for node in client.nodes()]
     assert (region["region"], region["state"], region["behind_seconds"]) == ("default", "reachable", 0)
     assert region["round_trip_ms"] == 0
+
+
+def test_configure_changes_only_what_it_names(client: Client) -> None:
+    bucket = client.bucket("configured")
+
+    def settings() -> list[Any]:
+        (found,) = (found for found in client.buckets() if found["bucket"] == "configured")
+        return [found[name] for name in ("conflicts", "ttl", "w")]
+
+    bucket.declare(ttl="1h")
+    bucket.put("k", "v")
+    bucket.configure(w="all", conflicts="lww")
+    assert settings() == ["lww", "1h", "all"]
+    bucket.configure(ttl=None)
+    with pytest.raises(AnnulusError) as refused:
+        bucket.declare(w="one")
+    assert (refused.value.status, settings()) == (409, ["lww", None, "all"])
+
+
+def test_the_ring_is_pinned() -> None:
+    with testing.node(program()) as url, Client(url) as client:
+        assert client.pinned_regions() == []
+        with pytest.raises(AnnulusError, match="region"):
+            client.pin(["elsewhere"])
+        assert client.pin(["default"]).isdigit()
+        end = time.monotonic() + 60
+        while client.pinned_regions() != ["default"]:
+            assert time.monotonic() < end
+            time.sleep(0.1)
 
 
 def test_concurrent_writes_are_kept_and_merged(client: Client) -> None:

@@ -122,6 +122,11 @@ export type Settings = Partial<Omit<Declaration, "bucket" | "conflicts" | "decla
   ttl?: Duration | null;
 };
 
+/** Some settings of a bucket. `null` gives one its default. */
+export type SettingsPatch = { [Name in keyof Settings]?: Settings[Name] | null } & {
+  conflicts?: "siblings" | "lww" | null;
+};
+
 /** Options of a read and a write. */
 type UpdateOptions = ReadOptions & TtlOptions & { idempotent?: boolean };
 
@@ -216,10 +221,20 @@ abstract class Keys {
    *
    * Counters, sets and maps must be declared before their use.
    */
-  async declare({ maxSiblings, ttl, ...settings }: Settings = {}, options: CallOptions = {}): Promise<void> {
+  async declare(settings: Settings = {}, options: CallOptions = {}): Promise<void> {
+    await this.#configure("declare", "PUT", options, this.#declaration(settings));
+  }
+
+  /** Changes these settings of the bucket, and keeps the others. `null` gives a setting its default. */
+  async configure(settings: SettingsPatch, options: CallOptions = {}): Promise<void> {
+    await this.#configure("configure", "PATCH", options, this.#declaration(settings));
+  }
+
+  #declaration({ maxSiblings, ttl, ...settings }: SettingsPatch): Uint8Array {
     const lifetime = typeof ttl === "number" ? durationText(ttl) : ttl;
-    const declaration = { conflicts: this.conflicts, max_siblings: maxSiblings, ttl: lifetime, ...settings };
-    await this.#configure("declare", "PUT", options, toBytes(JSON.stringify(declaration)));
+    // If `siblings` were named, a forgotten `conflicts` would change an `lww` bucket that has keys.
+    const conflicts = this.conflicts === "siblings" ? undefined : this.conflicts;
+    return toBytes(JSON.stringify({ conflicts, max_siblings: maxSiblings, ttl: lifetime, ...settings }));
   }
 
   /** Removes the bucket's declaration. This fails while the bucket holds keys. */

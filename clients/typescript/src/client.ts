@@ -11,7 +11,7 @@ import { Links } from "./links.js";
 import type { Node, Region } from "./nodes.js";
 import { type Duration, warnOfNames } from "./options.js";
 import type { Trace } from "./tracing.js";
-import { type Key, type Merge, textOrBytes, toText } from "./values.js";
+import { type Key, type Merge, textOrBytes, toBytes, toText } from "./values.js";
 
 export interface ClientOptions extends CredentialOptions {
   /**
@@ -177,6 +177,22 @@ export class Client extends Buckets {
     return consumers.map(({ behind_bytes: behindBytes, prefix, updated, ...members }: StoredConsumer) => {
       return { ...members, prefix: textOrBytes(prefix), updated: new Date(updated), behindBytes };
     });
+  }
+
+  /** Returns the regions that store the buckets without `regions`. The list is empty if all do. */
+  async pinnedRegions(options: CallOptions = {}): Promise<string[]> {
+    return (await this.#read("pinned regions", "/v1/ring", options)).pin ?? [];
+  }
+
+  /**
+   * Keeps the buckets without `regions` in these regions. An empty list allows all. Only for administrators.
+   *
+   * Returns the ID of the change of the ring. The copies move in the background.
+   */
+  async pin(regions: readonly string[], options: CallOptions = {}): Promise<string> {
+    const body = toBytes(JSON.stringify({ pin: regions }));
+    const request = { operation: "pin the ring", method: "POST", path: "/v1/cluster/changes", isWrite: true, body };
+    return JSON.parse(toText((await this.cluster.send(request, this.cluster.begin(options))).body)).id;
   }
 
   /** Deletes a consumer of changes with its position, if it exists. The nodes no longer keep changes for it. */

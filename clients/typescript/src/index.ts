@@ -20,6 +20,7 @@ export type {
   ReadOptions,
   SetBucket,
   Settings,
+  SettingsPatch,
   TouchOptions,
   TtlOptions,
   WriteOptions,

@@ -9,7 +9,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { AnnulusError, Client, ConditionFailedError, type Key, OutcomeUnknownError, SiblingsError } from "annulus";
-import { cluster, urls } from "./local-cluster.js";
+import { startNode } from "annulus/testing";
+import { cluster, program, urls } from "./local-cluster.js";
 
 const client = new Client(urls[0]);
 
@@ -215,6 +216,32 @@ test("a client sees the regions, and how far they are behind", async () => {
   const nodes = (await client.nodes()).map((node) => node.name);
   const healthy = { state: "reachable", awaySince: undefined, behindSeconds: 0, behindBytes: 0, roundTripMs: 0 };
   assert.deepEqual(await client.regions(), [{ region: "default", nodes, ...healthy }]);
+});
+
+test("configure changes only what it names", async () => {
+  const bucket = client.bucket("configured");
+  const settings = async () => {
+    const found = (await client.buckets()).find((found) => found.bucket === "configured");
+    return [found?.conflicts, found?.ttl ?? null, found?.w];
+  };
+  await bucket.declare({ ttl: "1h" });
+  await bucket.put("k", "v");
+  await bucket.configure({ w: "all", conflicts: "lww" });
+  assert.deepEqual(await settings(), ["lww", "1h", "all"]);
+  await bucket.configure({ ttl: null });
+  await assert.rejects(bucket.declare({ w: "one" }), { status: 409 });
+  assert.deepEqual(await settings(), ["lww", null, "all"]);
+});
+
+test("the ring is pinned", { timeout: 60_000 }, async (t) => {
+  const node = await startNode({ program: await program() });
+  t.after(() => node.stop());
+  const alone = new Client(node.url);
+  assert.deepEqual(await alone.pinnedRegions(), []);
+  await assert.rejects(alone.pin(["elsewhere"]), { status: 400 });
+  assert.match(await alone.pin(["default"]), /^\d+$/);
+  while ((await alone.pinnedRegions()).length === 0) await sleep(100);
+  assert.deepEqual(await alone.pinnedRegions(), ["default"]);
 });
 
 test("a write goes to the node that coordinates its key", async () => {
