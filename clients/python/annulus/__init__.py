@@ -45,7 +45,7 @@ from ._inspect import (
     Storage,
     StoredVersion,
 )
-from ._links import Link
+from ._links import Link, Verification
 from ._tracing import Step, Timing, explaining
 from ._values import Entry, Version
 from ._warnings import UsageWarning
@@ -95,6 +95,7 @@ __all__ = [
     "TokenTooOldError",
     "UnauthenticatedError",
     "UsageWarning",
+    "Verification",
     "Version",
     "explaining",
 ]

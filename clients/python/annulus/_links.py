@@ -12,7 +12,20 @@ from ._buckets import BaseClient, check_name
 from ._cluster import Plan, Request
 from ._credentials import File, certificates, certificates_in
 from ._methods import method
-from ._values import parse_time
+from ._values import parse_time, time_of
+
+
+@dataclass(frozen=True)
+class Verification:
+    """What a comparison of a bucket with its source has found."""
+
+    at: datetime
+    compared: int
+    """How many keys were compared."""
+    different: int
+    """How many of them differ."""
+    keys: list[str]
+    """Up to 20 of the keys that differ."""
 
 
 @dataclass(frozen=True)
@@ -46,6 +59,12 @@ class Link:
     """How many of them changed something here."""
     concurrent: int
     """How many of them met a concurrent write."""
+    differs: bool = False
+    """Whether the link has stopped because the bucket has data that its source lacks. See `repair_link`."""
+    checking: Literal["verify", "keep-source", "keep-both"] | None = None
+    """The verification or repair that was asked for, until it has ended."""
+    verified: Verification | None = None
+    """The result of the latest verification or repair that has ended."""
 
 
 class Links(BaseClient):
@@ -103,6 +122,27 @@ class Links(BaseClient):
         return self._link(request)
 
     @method
+    def verify_link(self, name: str) -> Plan[Link]:
+        """Starts to compare all keys with the source, and to fetch missing ones. Does not wait for the end.
+
+        When `checking` of the link is `None` again, `verified` has the result.
+        """
+        request = Request(f"verify link {name}", "POST", path_of(name), True, {"op": "verify"}, is_idempotent=True)
+        return self._link(request)
+
+    @method
+    def repair_link(self, name: str, keep: Literal["source", "both"]) -> Plan[Link]:
+        """Starts to repair a link that `differs`. Does not wait for the end, like `verify_link`.
+
+        `keep="source"` permanently drops the data that only this bucket has. `keep="both"` keeps it, but does not copy
+        it to the source. If the node refuses the repair, the error has the status 409.
+        """
+        if keep not in ("source", "both"):
+            raise ValueError(f"keep must be 'source' or 'both', not {keep!r}. Nothing was changed")
+        # Not idempotent: a second repair could drop what was written after the first one.
+        return self._link(Request(f"repair link {name}", "POST", path_of(name), True, {"op": "repair", "keep": keep}))
+
+    @method
     def delete_link(self, name: str) -> Plan[None]:
         """Removes a link. The data stays. If there is none, the error has the status 404."""
         yield from self._cluster.send(
@@ -142,4 +182,12 @@ def link_of(members: Mapping[str, Any]) -> Link:
         received=members["received"],
         applied=members["applied"],
         concurrent=members["concurrent"],
+        # Earlier nodes lack these.
+        differs=members.get("differs", False),
+        checking=members.get("checking"),
+        verified=verification_of(members["verified"]) if members.get("verified") else None,
     )
+
+
+def verification_of(members: Mapping[str, Any]) -> Verification:
+    return Verification(time_of(members["at"]), members["compared"], members["different"], members["keys"])

@@ -69,9 +69,13 @@ def decode(data: bytes, content_type: str) -> Any:
     return data
 
 
-def parse_time(text: str | None) -> datetime | None:
+def time_of(text: str) -> datetime:
     # Before Python 3.11, fromisoformat() does not know the suffix Z.
-    return datetime.fromisoformat(text.replace("Z", "+00:00")) if text else None
+    return datetime.fromisoformat(text.replace("Z", "+00:00"))
+
+
+def parse_time(text: str | None) -> datetime | None:
+    return time_of(text) if text else None
 
 
 def time_text(time: datetime) -> str:

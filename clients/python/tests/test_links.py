@@ -12,10 +12,24 @@ from typing import Any
 
 import pytest
 from conftest import LocalCluster, program
+from test_buckets import broken, client_of, failure, params, respond
 from test_security import free_addresses, start
 
-from annulus import AnnulusError, AsyncClient, BatchError, Client, ForbiddenError, Link, Right, StandbyError
+from annulus import (
+    AnnulusError,
+    AsyncClient,
+    BatchError,
+    Client,
+    ForbiddenError,
+    Link,
+    OutcomeUnknownError,
+    Right,
+    StandbyError,
+    Verification,
+)
+from annulus._cluster import Attempt
 from annulus._errors import error_for
+from annulus._http import Response
 from annulus._links import pem_of
 from annulus.testing import empty, node
 
@@ -200,3 +214,67 @@ def test_store_with_a_standby_can_be_emptied(source: Client, source_url: str) ->
         wait_until(lambda: client.bucket("link-emptied").get("k") == 1)
         empty(client)
         assert client.links() == [] and client.buckets() == []
+
+
+EARLIER: dict[str, Any] = {
+    **{"link": "dr", "bucket": "b", "from": [], "source_bucket": "b", "standby": True, "state": "following"},
+    **dict.fromkeys(["error", "warning", "node", "source_cluster", "current_at"]),
+    **dict.fromkeys(["behind_seconds", "received", "applied", "concurrent"], 0),
+}
+"""A link as nodes show it that cannot verify."""
+
+
+def test_link_says_what_differs() -> None:
+    verified = {"at": "2027-01-31T18:00:00.000Z", "compared": 60, "different": 1, "keys": ["k"]}
+    present = {**EARLIER, "differs": True, "checking": "keep-both", "verified": verified}
+    earlier, link = client_of(lambda _: respond(200, {"links": [EARLIER, present]})).links()
+    assert (earlier.differs, earlier.checking, earlier.verified) == (False, None, None)
+    assert (link.differs, link.checking) == (True, "keep-both")
+    assert link.verified == Verification(datetime(2027, 1, 31, 18, tzinfo=timezone.utc), 60, 1, ["k"])
+
+
+def test_verification_is_repeated_but_a_repair_is_not() -> None:
+    seen: list[dict[str, str]] = []
+
+    def accept(step: Attempt) -> Response:
+        assert step.method == "POST" and step.path.startswith("/v1/links/dr?")
+        seen.append(params(step))
+        return respond(202, EARLIER)
+
+    assert client_of(broken, accept).verify_link("dr").name == "dr"
+    client_of(accept).repair_link("dr", keep="source")
+    client_of(accept).repair_link("dr", keep="both")
+    assert seen == [{"op": "verify"}, {"op": "repair", "keep": "source"}, {"op": "repair", "keep": "both"}]
+    with pytest.raises(OutcomeUnknownError):
+        client_of(broken, accept).repair_link("dr", keep="source")
+    with pytest.raises(AnnulusError, match="status 409"):
+        client_of(failure(409)).repair_link("dr", keep="source")
+    with pytest.raises(ValueError, match="keep must be"):
+        client_of().repair_link("dr", keep="mine")  # type: ignore[arg-type]
+
+
+def test_verification_finds_a_write_of_the_standby_and_a_repair_drops_it(
+    source: Client, source_url: str, follower: Client
+) -> None:
+    def result_of(link: Link) -> Verification:
+        wait_until(lambda: follower.link(link.name).checking is None)
+        verified = follower.link(link.name).verified
+        assert verified
+        return verified
+
+    ours = follower.bucket("link-verified")
+    source.bucket(ours.name).put("theirs", 1)
+    assert follower.put_link("dr", ours.name, source_url).verified is None
+    wait_until(lambda: ours.get("theirs") == 1)
+    equal = result_of(follower.verify_link("dr"))
+    assert (equal.compared, equal.different, equal.keys) == (1, 0, [])
+
+    ours.put("drill", 2)
+    follower.put_link("dr", ours.name, source_url, standby=True)
+    found = result_of(follower.verify_link("dr"))
+    assert (found.different, found.keys) == (1, ["drill"])
+    assert wait_for_state(follower, "dr", "failing").differs
+
+    result_of(follower.repair_link("dr", keep="source"))
+    assert not wait_for_state(follower, "dr", "following").differs
+    assert ours.get_many(["theirs", "drill"]) == {"theirs": 1}

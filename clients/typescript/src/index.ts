@@ -51,7 +51,7 @@ export type {
   OwnerCopy,
   StoredVersion,
 } from "./inspect.js";
-export type { Link, LinkSettings, Links } from "./links.js";
+export type { Link, LinkSettings, Links, RepairOptions, Verification } from "./links.js";
 export type { Node, Region } from "./nodes.js";
 export type { Duration } from "./options.js";
 export type { Step, Timing, Trace } from "./tracing.js";

@@ -25,6 +25,25 @@ export interface LinkSettings {
   ca?: Pem | undefined;
 }
 
+/** What a comparison of a bucket with its source has found. */
+export interface Verification {
+  at: Date;
+  /** How many keys were compared. */
+  compared: number;
+  /** How many of them differ. */
+  different: number;
+  /** Up to 20 of the keys that differ. */
+  keys: string[];
+}
+
+export interface RepairOptions extends CallOptions {
+  /**
+   * `"source"` permanently drops the data that only this bucket has. `"both"` keeps it, but does not copy it to the
+   * source.
+   */
+  keep: "source" | "both";
+}
+
 /** A link, as a node has returned it. No node shows its token or its authority. */
 export interface Link {
   name: string;
@@ -54,6 +73,12 @@ export interface Link {
   applied: number;
   /** How many of them met a concurrent write. */
   concurrent: number;
+  /** Whether the link has stopped because the bucket has data that its source lacks. Earlier nodes do not say. */
+  differs?: boolean | undefined;
+  /** The verification or repair that was asked for, until it has ended. */
+  checking?: "verify" | "keep-source" | "keep-both" | undefined;
+  /** The result of the latest verification or repair that has ended. */
+  verified?: Verification | undefined;
 }
 
 /** A link in JSON. */
@@ -66,6 +91,9 @@ type StoredLink = Pick<Link, "bucket" | "from" | "standby" | "state" | "received
   node: string | null;
   source_cluster: string | null;
   current_at: string | null;
+  differs?: boolean;
+  checking?: Link["checking"];
+  verified?: Omit<Verification, "at"> & { at: string };
 };
 
 /** The members of a `Link` that are no settings. `put` ignores them, so that it takes what `get` returns. */
@@ -81,6 +109,9 @@ const REPORTED: readonly Exclude<keyof Link, keyof LinkSettings>[] = [
   "received",
   "applied",
   "concurrent",
+  "differs",
+  "checking",
+  "verified",
 ];
 
 /** The links of a cluster. A call about a link that does not exist throws an error with the status 404. */
@@ -128,6 +159,28 @@ export class Links {
     return linkOf(await this.#json(request, options));
   }
 
+  /**
+   * Starts to compare all keys with the source, and to fetch missing ones. Does not wait for the end. When `checking` of
+   * the link is `undefined` again, `verified` has the result.
+   */
+  async verify(name: string, options: CallOptions = {}): Promise<Link> {
+    const request = { ...about(name, "verify", "POST"), params: { op: "verify" }, isIdempotent: true };
+    return linkOf(await this.#json(request, options));
+  }
+
+  /**
+   * Starts to repair a link that `differs`. Does not wait for the end, like `verify`. If the node refuses the repair, the
+   * error has the status 409.
+   */
+  async repair(name: string, options: RepairOptions): Promise<Link> {
+    const { keep, ...others } = options ?? {};
+    if (keep !== "source" && keep !== "both") {
+      throw new TypeError('the option "keep" must be "source" or "both". Nothing was changed');
+    }
+    // Not idempotent: a second repair could drop what was written after the first one.
+    return linkOf(await this.#json({ ...about(name, "repair", "POST"), params: { op: "repair", keep } }, others));
+  }
+
   /** Removes a link. The data stays. */
   async delete(name: string, options: CallOptions = {}): Promise<void> {
     await this.#cluster.send(about(name, "delete", "DELETE"), this.#cluster.begin(options));
@@ -144,7 +197,19 @@ function about(name: string, operation: string, method: string): Request {
 }
 
 function linkOf(stored: StoredLink): Link {
-  const { link: name, bucket, from, standby, state, received, applied, concurrent } = stored;
+  const {
+    link: name,
+    bucket,
+    from,
+    standby,
+    state,
+    received,
+    applied,
+    concurrent,
+    differs,
+    checking,
+    verified,
+  } = stored;
   return {
     name,
     bucket,
@@ -161,5 +226,8 @@ function linkOf(stored: StoredLink): Link {
     received,
     applied,
     concurrent,
+    differs,
+    checking,
+    verified: verified && { ...verified, at: new Date(verified.at) },
   };
 }

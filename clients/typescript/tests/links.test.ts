@@ -207,3 +207,58 @@ test("secrets are used, and never shown", async (t) => {
   await assert.rejects(client.links.put("dr", { ...settings, ca: file("admin.pem") }), { status: 400 });
   assert.ok(sent.includes("BEGIN CERTIFICATE") && !sent.includes("PRIVATE KEY"));
 });
+
+/** A link as nodes show it that cannot verify. */
+const EARLIER = { link: "dr", bucket: "b", from: [], state: "following", current_at: null };
+
+test("a link says what differs", async () => {
+  const verified = { at: "2027-01-31T18:00:00.000Z", compared: 60, different: 1, keys: ["k"] };
+  const present = { ...EARLIER, differs: true, checking: "keep-both", verified };
+  const found = await clientOf(() => Response.json({ links: [EARLIER, present] })).links.list();
+  assert.deepEqual(
+    found.map(({ differs, checking, verified }) => [differs, checking, verified]),
+    [
+      [undefined, undefined, undefined],
+      [true, "keep-both", { ...verified, at: new Date(verified.at) }],
+    ],
+  );
+});
+
+test("after an unknown outcome, a verification is repeated, but a repair is not", async () => {
+  const seen: string[] = [];
+  const accept = ({ method, url }: Request) => {
+    seen.push(`${method} ${url.replace("http://node/v1/links/", "")}`);
+    return Response.json(EARLIER, { status: 202 });
+  };
+  assert.equal((await clientOf(broken, accept).links.verify("dr")).name, "dr");
+  await clientOf(accept).links.repair("dr", { keep: "source" });
+  await clientOf(accept).links.repair("dr", { keep: "both", timeout: "5s" });
+  assert.deepEqual(seen, ["POST dr?op=verify", "POST dr?op=repair&keep=source", "POST dr?op=repair&keep=both"]);
+  await assert.rejects(clientOf(broken, accept).links.repair("dr", { keep: "source" }), OutcomeUnknownError);
+  await assert.rejects(clientOf(failure(409)).links.repair("dr", { keep: "source" }), { status: 409 });
+  for (const options of [undefined, {}, { keep: "mine" }]) {
+    await assert.rejects(clientOf().links.repair("dr", options as never), /"keep" must be/);
+  }
+});
+
+test("a verification finds a write of the standby, and a repair drops it", async () => {
+  const result = async () => (await linkWhere(({ checking }) => !checking)).verified;
+  const ours = follower.bucket("verified");
+  await source.bucket("verified").put("theirs", 1);
+  assert.equal((await links.put("dr", { bucket: "verified", from })).verified, undefined);
+  await arrives("verified", "theirs", 1);
+  await links.verify("dr");
+  const equal = await result();
+  assert.deepEqual(equal, { at: equal?.at, compared: 1, different: 0, keys: [] });
+
+  await ours.put("drill", 2);
+  await links.put("dr", { ...(await links.get("dr")), standby: true });
+  await links.verify("dr");
+  assert.deepEqual((await result())?.keys, ["drill"]);
+  assert.equal((await linkWhere(({ state }) => state === "failing")).differs, true);
+
+  await links.repair("dr", { keep: "source" });
+  await result();
+  assert.equal((await linkWhere(({ state }) => state === "following")).differs, false);
+  assert.deepEqual(await ours.getMany(["theirs", "drill"]), new Map([["theirs", 1]]));
+});
