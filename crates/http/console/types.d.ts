@@ -142,6 +142,12 @@ interface Link {
   received: number;
   applied: number;
   concurrent: number;
+  /** The link has stopped because the bucket has data that its source lacks. Missing if the node cannot verify. */
+  differs?: boolean;
+  /** The verification or repair that was asked for, until it has ended. */
+  checking?: "verify" | "keep-source" | "keep-both";
+  /** The result of the latest one, with up to 20 of the keys that differ. */
+  verified?: { at: string; compared: number; different: number; keys: string[] };
 }
 
 interface Bucket {

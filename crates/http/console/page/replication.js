@@ -5,7 +5,7 @@ import { label, toBytes } from "./bytes.js";
 import { byName } from "./cluster.js";
 import { count, date, duration, millis, size } from "./format.js";
 import { html, useState } from "./lib.js";
-import { useLoad } from "./load.js";
+import { useAction, useLoad } from "./load.js";
 import { button, Confirm, card, facts, failure, loaded, needsMonitor, note, prose, status, table } from "./ui.js";
 
 const MATRIX_SIDE = 10;
@@ -82,13 +82,20 @@ const TONES = { copying: "note", following: "good", failing: "critical" };
 
 /** @param {{link: Link}} props */
 function LinkView({ link }) {
-  const { link: name, bucket, state, standby, error, warning } = link;
-  const [asking, setAsking] = useState(false);
-  const promote = () => json(`links/${name}?op=promote`, { method: "POST" });
-  // The dialog repeats these, because they say what a promoted bucket would lack.
+  const { link: name, bucket, state, standby, error, warning, differs, checking, verified } = link;
+  const [asking, ask] = useState("");
+  const close = () => ask("");
+  const start = (/** @type {string} */ op) => () => json(`links/${name}?op=${op}`, { method: "POST" });
+  const verify = useAction();
+  // The dialogs repeat these, because they say what would be lost.
   const progress = {
     State: status(TONES[state], state),
     Behind: link.current_at ? duration(link.behind_seconds) : "no full copy yet",
+    Differs: differs && "has data that its source lacks",
+    Checking: checking,
+    Verified:
+      verified && `${date(verified.at)}: ${count(verified.different)} of ${count(verified.compared)} keys differ`,
+    "Keys that differ": verified?.keys.join(", "),
   };
   const settings = {
     Bucket: bucket,
@@ -97,15 +104,25 @@ function LinkView({ link }) {
     Source: link.from.join(", "),
   };
   return html`<article class="box" aria-label=${name}>
-    <div class="row title"><h2>${name}</h2>${standby && button("Promote…", () => setAsking(true))}</div>
+    <div class="row title"><h2>${name}</h2><div class="row">
+      ${differs != null && !checking && button("Verify", () => verify.run(start("verify")))}
+      ${(differs || !!verified?.different) && button("Repair…", () => ask("repair"))}
+      ${standby && button("Promote…", () => ask("promote"))}</div></div>
+    ${failure(verify.error)}
     ${facts({ ...progress, ...settings })}
     ${error && html`<p class="box critical">${prose(error)}</p>`}
     ${warning && html`<p class="box warning">${prose(warning)}</p>`}
     ${
-      asking &&
-      html`<${Confirm} title="Promote ${name}" verb="Promote the standby" action=${promote} close=${() => setAsking(false)}>
+      asking === "promote" &&
+      html`<${Confirm} title="Promote ${name}" verb="Promote the standby" action=${start("promote")} close=${close}>
         <p>Bucket <b>${bucket}</b> will take writes from clients. The link goes on following, and the source is not stopped.</p>
         ${facts(progress)}${note(prose(`For a planned switch without loss, use \`annulus link switch ${name}\`.`))}<//>`
+    }
+    ${
+      asking === "repair" &&
+      html`<${Confirm} title="Repair ${name}" verb="Drop the data" action=${start("repair&keep=source")} close=${close}>
+        <p>This permanently drops all data of bucket <b>${bucket}</b> that its source lacks, also what the source has lost.</p>
+        ${facts(progress)}${note(prose(`To keep it, use \`annulus link repair ${name} --keep both\`.`))}<//>`
     }
   </article>`;
 }

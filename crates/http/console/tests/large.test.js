@@ -69,6 +69,51 @@ test("a link shows all of its addresses, its error and its warning as text, also
     await see(page.getByRole("dialog").getByRole("alert"), "No majority");
   }));
 
+test("a link shows what differs, and is repaired only after a confirmation", () =>
+  visit(browser, `${mock.url}#/replication`, { ...PHONE, refusals: /409/ }, async (page) => {
+    const link = page.getByRole("article", { name: "dr" });
+    const dialog = page.getByRole("dialog", { name: "Repair dr" });
+    const shown = mock.links.at(-1) ?? assert.fail();
+    /** @type {string[]} */
+    const sent = [];
+    let status = 409;
+    await page.route(/links\/dr\?/, (route) => {
+      sent.push(`${route.request().method()} ${new URL(route.request().url()).search}`);
+      return route.fulfill({ status, json: status === 202 ? shown : { title: "The source is away" } });
+    });
+    // Earlier nodes can neither verify nor repair.
+    await see(link, "90 min");
+    assert.deepEqual(await link.getByRole("button").allInnerTexts(), ["Promote…"]);
+
+    shown.differs = false;
+    await press(page, "Verify");
+    await see(link.getByRole("alert"), "The source is away");
+    assert.equal(await link.getByRole("button", { name: "Repair…" }).count(), 0);
+    status = 202;
+    await press(page, "Verify");
+    shown.checking = "verify";
+    await see(link, "Checking");
+    assert.equal(await link.getByRole("button", { name: "Verify" }).count(), 0);
+
+    const keys = ["<img src=x>", "long".repeat(60)];
+    const verified = { at: "2027-01-31T18:00:00Z", compared: 60_000, different: 2, keys };
+    Object.assign(shown, { differs: true, checking: undefined, verified });
+    await see(link, "2 of 60,000 keys differ");
+    await see(link, "has data that its source lacks");
+    await keep(page, "links-phone-differs");
+
+    await press(page, "Repair…");
+    await see(dialog, /permanently drops all data of bucket bucket-1 that its source lacks/);
+    await see(dialog, keys.join(", "));
+    await keep(page, "links-phone-repair");
+    await press(page, "Go back");
+    await dialog.waitFor({ state: "detached" });
+    await press(page, "Repair…");
+    await press(page, "Drop the data");
+    await dialog.waitFor({ state: "detached" });
+    assert.deepEqual(sent, ["POST ?op=verify", "POST ?op=verify", "POST ?op=repair&keep=source"]);
+  }));
+
 test("polls never overlap, pause in a hidden tab, and report a failed disk", () =>
   visit(browser, mock.url, { refusals: /503/ }, async (page) => {
     /** @param {boolean} value */

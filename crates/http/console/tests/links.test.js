@@ -75,7 +75,7 @@ test("a standby follows, refuses a merge, loses its source, and is promoted", ()
     await press(page, "Promote the standby");
     await dialog.waitFor({ state: "detached" });
     assert.equal((await current()).standby, false);
-    await link.getByRole("button").waitFor({ state: "detached" });
+    await link.getByRole("button", { name: "Promote…" }).waitFor({ state: "detached" });
     assert.equal(await fact("Standby"), "no");
     await merge();
     await see(page, "The merged value was written");
@@ -84,4 +84,24 @@ test("a standby follows, refuses a merge, loses its source, and is promoted", ()
     await card.waitFor();
     await nodes.send("DELETE", "links/dr");
     await card.waitFor({ state: "detached" });
+  }));
+
+test("a standby with a write of its own is verified and repaired", () =>
+  visit(browser, nodes.url(), {}, async (page) => {
+    const link = page.getByRole("article", { name: "dr" });
+    await source.up();
+    await source.send("PUT", "kv/orders/theirs", "bread");
+    await nodes.send("PUT", "kv/orders/drill", "milk");
+    await nodes.send("PUT", "links/dr", JSON.stringify({ from: [source.url()], bucket: "orders", standby: true }));
+    await go(page, "Replication");
+    await press(page, "Verify");
+    await see(link, /1 of \d+ keys differ/);
+    await see(link, "drill");
+    await see(link, "has data that its source lacks");
+    await keep(page, "link-differs");
+
+    await press(page, "Repair…");
+    await press(page, "Drop the data");
+    await see(link, "following");
+    assert.deepEqual((await (await nodes.send("GET", "kv/orders")).json()).keys, ["theirs"]);
   }));
