@@ -26,6 +26,7 @@ tests:
       - {series: 'annulus_region_behind_seconds{job="shop", instance="a", region="us"}', values: 2x90}
       - {series: 'annulus_link_state{job="shop", instance="a", link="dr", bucket="carts", state="failing"}', values: 0x90}
       - {series: 'annulus_link_behind_seconds{job="shop", instance="a", link="dr", bucket="carts"}', values: 2x90}
+      - {series: 'annulus_link_differs{job="shop", instance="a", link="dr"}', values: 0x90}
       - {series: 'annulus_hints_lost_total{job="shop", instance="a"}', values: 0x90}
       - {series: 'annulus_damaged_records_total{job="shop", instance="a"}', values: 3x90}
       - {series: 'annulus_engine_set_aside{job="shop", instance="a"}', values: 0x90}
@@ -309,6 +310,25 @@ tests:
       - {expr: *firing, eval_time: 32m, exp_samples: []}
       - {expr: *firing, eval_time: 50m, exp_samples: []}
 
+  - name: a link differs, causes one alert, and is repaired
+    interval: 1m
+    input_series:
+      - {series: 'annulus_ready{job="shop", instance="a"}', values: 1x40}
+      - {series: 'annulus_link_differs{job="shop", instance="a", link="dr"}', values: 0 1x29 0x9}
+      - {series: 'annulus_link_state{job="shop", instance="a", link="dr", bucket="carts", state="failing"}', values: 0 1x29 0x9}
+      - {series: 'annulus_link_behind_seconds{job="shop", instance="a", link="dr", bucket="carts"}', values: 0+60x30 1x9}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 1m, exp_samples: []}
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="AnnulusLinkDiffers", job="shop", link="dr"}', value: 1}
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="AnnulusLinkDiffers", job="shop", link="dr"}', value: 1}
+      - {expr: *firing, eval_time: 32m, exp_samples: []}
+
   - name: a link is slow, and another fails now and then
     interval: 1m
     input_series:
@@ -352,6 +372,7 @@ tests:
       - {series: 'annulus_link_state{job="shop", instance="a", link="dr", bucket="carts", state="failing"}', values: 0x30}
       - {series: 'annulus_link_behind_seconds{job="shop", instance="a", link="dr", bucket="carts"}', values: 1x30}
       - {series: 'annulus_link_state{job="shop", instance="b", link="dr", bucket="carts", state="failing"}', values: 1x30}
+      - {series: 'annulus_link_differs{job="shop", instance="b", link="dr"}', values: 1x30}
       - {series: 'annulus_link_behind_seconds{job="shop", instance="b", link="dr", bucket="carts"}', values: 0+60x30}
     promql_expr_test:
       - expr: *firing

@@ -178,9 +178,23 @@ groups:
       # --- links from other clusters ---------------------------------------------------------------------------------
 
       # Every node reports every link. Only ready nodes count, because one that is cut off has old news.
+      - alert: AnnulusLinkDiffers
+        expr: |
+          max by (job, link) (annulus_link_differs and on (job, instance) annulus_ready == 1) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Link {{ $labels.link }} of {{ $labels.job }} has stopped, because its bucket has data that the source lacks."
+          description: >-
+            The source may have lost data, or the standby was written to. The link waits for your decision.
+            `annulus link verify {{ $labels.link }}` names the keys, and `annulus link repair` keeps or drops them.
+            See docs/links.md#when-a-link-fails.
+
+      # A link that differs is failing too, but needs other advice.
       - alert: AnnulusLinkFailing
         expr: |
           max by (job, link, bucket) (annulus_link_state{state="failing"} and on (job, instance) annulus_ready == 1) == 1
+          unless on (job, link) (annulus_link_differs == 1 and on (job, instance) annulus_ready == 1)
         for: 5m
         labels: {severity: warning}
         annotations:
