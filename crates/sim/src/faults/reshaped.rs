@@ -125,6 +125,8 @@ fn topology(world: &World, node: usize) -> Option<&Topology> {
 /// One bucket is patched, or all move in one change of the ring.
 fn fewer_copies(world: &World, asked: usize, dice: &mut Dice, way: Way) -> Option<Request> {
     let (planned, names) = (world.regions.as_ref()?, world.region_names(asked));
+    // A new owner waits for all old ones, and so the whole change does.
+    let also_adds = dice.chance(20);
     let copies_of = |bucket: &PlacedBucket| -> BTreeMap<String, u8> {
         let mut fewer = bucket.copies.clone();
         if way == Way::There {
@@ -132,11 +134,12 @@ fn fewer_copies(world: &World, asked: usize, dice: &mut Dice, way: Way) -> Optio
                 .iter_mut()
                 .for_each(|copies| *copies = dice.below(u64::from(*copies)) as u8);
             let region = dice.below(planned.count as u64) as usize;
-            if dice.chance(25) || fewer.iter().all(|copies| *copies == 0) {
-                let room = (0..world.founders)
-                    .filter(|node| planned.region_of(*node) == region)
-                    .count();
-                fewer[region] = 1 + dice.below(room.min(3) as u64) as u8;
+            if also_adds {
+                let room = (0..world.founders).filter(|node| planned.region_of(*node) == region);
+                fewer[region] = 1 + dice.below(room.count().min(3) as u64) as u8;
+            } else if fewer.iter().all(|copies| *copies == 0) {
+                let mut regions = (0..planned.count).map(|step| (region + step) % planned.count);
+                fewer[regions.find(|region| bucket.copies[*region] > 0).unwrap_or(region)] = 1;
             }
         }
         names

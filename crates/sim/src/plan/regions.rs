@@ -159,7 +159,7 @@ impl Plan {
         // The previous version does not know these buckets.
         self.faults.retain(|fault| faults::ALL[fault.fault].name() != "upgrade");
         if !scope.faults.is_empty() {
-            return;
+            return self.lose_copies_last(&mut rng);
         }
         if rng.random_bool(0.1) {
             return self.be_quiet();
@@ -184,12 +184,24 @@ impl Plan {
         add("pin", 0.3, 40 * SECOND);
         add("renamed-region", 0.2, 30 * SECOND);
         add("moved-node", 0.15, 30 * SECOND);
+        self.lose_copies_last(&mut rng);
         if rng.random_bool(0.15) {
             let outages: Vec<PlannedFault> = self.faults.iter().copied().filter(is_outage).collect();
             if !outages.is_empty() {
                 self.be_quiet();
                 self.faults = outages;
             }
+        }
+    }
+
+    /// Usually lets the last clients' requests be those that some owners miss before a bucket loses copies. Later writes would replace the lost
+    /// ones, and later reads would repair them.
+    fn lose_copies_last(&mut self, rng: &mut StdRng) {
+        let mut planned = self.faults.iter_mut();
+        let last = planned.rfind(|fault| faults::ALL[fault.fault].name() == "fewer-copies");
+        if let Some(fault) = last.filter(|_| rng.random_bool(0.8)) {
+            // The owners are cut off for the first quarter.
+            fault.at = self.length.saturating_sub(fault.lasts / 5);
         }
     }
 
