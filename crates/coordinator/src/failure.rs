@@ -57,7 +57,7 @@ pub enum Failure {
     FeedRestored,
     /// `503`: enough owners answered, but until the deadline none of them knew all that the session has seen.
     #[error(
-        "{answered} of {n} owners answered, but they lack {missing} of the writes that this session has seen in partition {partition}"
+        "{answered} of {n} owners answered, but they lack {missing} of the writes that this session or context has seen in partition {partition}"
     )]
     SessionBehind {
         /// The key's partition, as numbered in `/v1/ring`.

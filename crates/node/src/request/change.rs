@@ -85,10 +85,15 @@ impl Requests {
         if change.found.is_none() && must_read {
             // Fewer answers might miss what the client has seen. Then the operation would replace nothing.
             let quorum = u8::try_from(plan.who.owners.len() / 2 + 1).unwrap_or(u8::MAX);
+            let mut seen = change.seen.clone();
+            if let (Change::Remove(_) | Change::Unset(_), Some(context)) = (&change.change, &change.context) {
+                // Even a majority may lack it, because a read also shows what only one owner has. So the read goes on until it has that.
+                seen.get_or_insert_default().union(context);
+            }
             let read = NewRead {
                 address,
                 terms: terms.reading_as_written(terms.r.max(quorum)),
-                seen: change.seen.clone(),
+                seen,
                 then: Then::Change(Some(Box::new(change))),
             };
             self.start_read(core, requester, read);

@@ -311,6 +311,34 @@ fn a_removal_covers_additions_that_only_the_client_has_seen() {
 }
 
 #[test]
+fn a_removal_covers_an_addition_that_only_one_owner_has() {
+    for place in 1..3 {
+        let mut world = typed(3, ConflictPolicy::Set);
+        let (owners, _) = world.preference("k");
+        for owner in &owners {
+            world
+                .watch
+                .deaf
+                .extend(["Write", "CaughtUp"].map(|kind| (*owner, kind)));
+        }
+        let one = Options {
+            r: Some(Level::One),
+            w: Some(Level::One),
+            ..Options::default()
+        };
+        world.ask(owners[place], post("k", add("e"), None, one)).unwrap();
+        let found = world.get(owners[place], "k", one).unwrap();
+        assert_eq!(text(&found).as_deref(), Some(r#"["e"]"#));
+        world
+            .ask(owners[0], post("k", remove("e"), Some(&found.token), one))
+            .unwrap();
+        world.watch.deaf.clear();
+        world.advance(10 * SECOND);
+        assert_eq!(text(&world.get(owners[0], "k", from_all()).unwrap()), None);
+    }
+}
+
+#[test]
 fn a_removal_with_a_token_keeps_later_additions() {
     let mut world = typed(3, ConflictPolicy::Set);
     change(&mut world, id("n1"), add("e")).unwrap();
