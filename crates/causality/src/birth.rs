@@ -10,6 +10,11 @@ use crate::dot::Dot;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Origin(pub u64);
 
+impl Origin {
+    /// No bucket has this origin. So an export for it has the values of all versions.
+    pub const NOBODY: Origin = Origin(u64::MAX);
+}
+
 /// Where a version was written, and its dot there. It stays the same on every hop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Birth {
@@ -20,6 +25,14 @@ pub struct Birth {
 }
 
 impl Birth {
+    /// The birth of the copy that replaces a version which its origin has lost. The origin takes the copy for a foreign version, and every
+    /// cluster makes the same one. So it counts once, however often it is made.
+    pub(crate) fn of_copy(self) -> Birth {
+        const DISTANCE: u64 = 1 << 62;
+        let origin = Origin(self.origin.0.wrapping_add(DISTANCE));
+        Birth { origin, ..self }
+    }
+
     /// Appends the encoding.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.origin.0);
@@ -49,8 +62,31 @@ impl Births {
         }
     }
 
+    pub(crate) fn insert(&mut self, birth: Birth) {
+        self.0.entry(birth.origin).or_default().insert(birth.dot);
+    }
+
+    /// Whether a closed span covers the birth, apart from the dots that were left out of it.
+    pub(crate) fn is_closed(&self, birth: Birth) -> bool {
+        let dots = self.0.get(&birth.origin);
+        dots.is_some_and(|dots| dots.max_counter(birth.dot.actor) == u64::MAX)
+    }
+
+    pub(crate) fn origins(&self) -> impl Iterator<Item = Origin> {
+        self.0.keys().copied()
+    }
+
     fn union(&mut self, other: &Self) {
         other.0.iter().for_each(|(origin, dots)| self.add(*origin, dots));
+    }
+
+    pub(crate) fn remove(&mut self, other: &Self) {
+        self.0.retain(|origin, mine| {
+            if let Some(theirs) = other.0.get(origin) {
+                *mine = mine.difference(theirs);
+            }
+            !mine.is_empty()
+        });
     }
 
     fn intersection(&self, other: &Self) -> Self {
@@ -93,6 +129,8 @@ impl Births {
 pub struct Replaced {
     /// These are dead. Most of the dots belong to other keys, because they come from the clocks of partitions. That does no harm, and makes
     /// the set compact.
+    ///
+    /// The entry of [`Origin::NOBODY`] is different. It has this cluster's dots of the versions that a repair has [revived](Replaced::revive).
     pub(crate) births: Births,
     /// Covers the births that were replaced outside their origin. It has whole ranges, to stay small, so intersect it with `births`.
     abroad: Births,
@@ -101,7 +139,7 @@ pub struct Replaced {
 impl Replaced {
     /// The origins of the versions that were replaced in another cluster. These origins may still have them.
     pub fn origins_abroad(&self) -> impl Iterator<Item = Origin> {
-        self.abroad.0.keys().copied()
+        self.abroad.origins()
     }
 
     /// The dead births that their origin may not know of. A cluster must pass them on even if it never had the versions. All other deaths
@@ -112,14 +150,36 @@ impl Replaced {
 
     /// Notes that this cluster has replaced a version of another one.
     pub(crate) fn replace_here(&mut self, birth: Birth) {
-        if self.births.contains(birth) {
-            return;
+        if !self.births.contains(birth) {
+            self.pass_on(birth);
         }
+    }
+
+    /// Notes that a version is dead, and that its origin may not know that.
+    pub(crate) fn pass_on(&mut self, birth: Birth) {
         let Birth { origin, dot } = birth;
         let mut up_to = CausalContext::closed_below(dot.actor.node, dot.actor.incarnation);
         up_to.insert_range(dot.actor, 1..=dot.counter);
         self.abroad.add(origin, &up_to);
-        self.births.add(origin, &CausalContext::from_iter([dot]));
+        self.births.insert(birth);
+    }
+
+    /// Whether the version was replaced outside its origin.
+    pub(crate) fn is_abroad(&self, birth: Birth) -> bool {
+        self.births.contains(birth) && self.abroad.contains(birth)
+    }
+
+    /// Lets the version with this dot live, although its birth is dead here. The dead births cannot shrink: any older copy of the key would
+    /// bring them back.
+    pub(crate) fn revive(&mut self, dot: Dot, birth: Birth) {
+        self.pass_on(birth);
+        let origin = Origin::NOBODY;
+        self.births.insert(Birth { origin, dot });
+    }
+
+    pub(crate) fn is_revived(&self, dot: Dot) -> bool {
+        let origin = Origin::NOBODY;
+        self.births.contains(Birth { origin, dot })
     }
 
     pub(crate) fn union(&mut self, other: &Self) {
@@ -127,10 +187,11 @@ impl Replaced {
         self.abroad.union(&other.abroad);
     }
 
-    /// Removes what it says about one origin, and returns the dead dots of that origin.
+    /// Removes what it says about one origin, and returns the dots of that origin that were replaced abroad.
     pub(crate) fn take(&mut self, origin: Origin) -> CausalContext {
-        self.abroad.0.remove(&origin);
-        self.births.0.remove(&origin).unwrap_or_default()
+        let abroad = self.abroad.0.remove(&origin).unwrap_or_default();
+        let dead = self.births.0.remove(&origin).unwrap_or_default();
+        dead.difference(&dead.difference(&abroad))
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -17,6 +17,7 @@
 mod birth;
 mod codec;
 mod context;
+mod difference;
 mod dot;
 mod expiry;
 mod linked;
@@ -30,8 +31,9 @@ mod version;
 pub use birth::{Birth, Origin, Replaced};
 pub use codec::{DecodeError, DecodeErrorKind, Reader, put_bytes, put_u8, put_varint};
 pub use context::CausalContext;
+pub use difference::{Caution, Demand, Difference, Doubt, Keep, Reach, Receiver};
 pub use dot::{Actor, Dot};
-pub use linked::{Export, Merge, MergeEffect};
+pub use linked::{Admitted, Export, Merge, MergeEffect};
 pub use object::{ConflictPolicy, Object, etag};
 pub use run::Span;
 pub use time::{HybridClock, Instant, MAX_SKEW, SkewError, Timestamp};

@@ -7,8 +7,9 @@
 use std::collections::BTreeSet;
 
 use annulus_mutants::{Mutant, planted};
+use xxhash_rust::xxh3::Xxh3;
 
-use crate::birth::{Birth, Origin, Replaced};
+use crate::birth::{Birth, Births, Origin, Replaced};
 use crate::codec::{DecodeError, Reader, put_varint};
 use crate::context::CausalContext;
 use crate::dot::{Actor, Dot};
@@ -19,10 +20,29 @@ use crate::version::Version;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Export {
     /// The live versions, ascending by birth, except those that were born at the receiver.
-    versions: Vec<(Birth, Version)>,
+    pub(crate) versions: Vec<(Birth, Version)>,
     /// The dots of the live versions that were born at the receiver. It needs no values of them.
     echoed: CausalContext,
-    replaced: Replaced,
+    pub(crate) replaced: Replaced,
+}
+
+/// An export that may be merged, with what an operator has decided about its differences. See [`Object::admit`].
+#[derive(Clone, Debug, Default)]
+pub struct Admitted {
+    pub(crate) export: Export,
+    /// The dots of versions here that must go.
+    pub(crate) dropped: CausalContext,
+    /// The versions of the export that must be added, although they are dead here or were born here.
+    pub(crate) revived: BTreeSet<Birth>,
+}
+
+impl From<Export> for Admitted {
+    fn from(export: Export) -> Admitted {
+        Admitted {
+            export,
+            ..Admitted::default()
+        }
+    }
 }
 
 /// What an export has changed.
@@ -58,6 +78,14 @@ impl Object {
         let mut replaced = replaced.map(|replaced| *replaced).unwrap_or_default();
         let live = versions.iter().map(|(dot, _)| *dot).collect();
         replaced.births.add(own, &context.difference(&live));
+        let mut revived = Births::default();
+        for (dot, version) in &versions {
+            if let Some(birth) = version.birth().filter(|_| replaced.is_revived(*dot)) {
+                revived.insert(birth);
+            }
+        }
+        replaced.births.remove(&revived);
+        replaced.take(Origin::NOBODY);
         let born = |(dot, mut version): (Dot, Version)| {
             let birth = version.birth.take().map_or(Birth { origin: own, dot }, |birth| *birth);
             (birth, version)
@@ -80,13 +108,13 @@ impl Object {
     ///
     /// There is a write even if the export changes nothing here. Another owner may have a version that it removes, or lack one that an earlier
     /// attempt has stored only here.
-    pub fn merge(&self, own: Origin, export: Export, mut next_dot: impl FnMut() -> Dot) -> Merge {
-        let Export {
-            versions, mut replaced, ..
-        } = export;
-        let mut dead = Object::new(Vec::new(), replaced.take(own));
-        dead.replaced = (!replaced.is_empty()).then(|| Box::new(replaced));
-        let mut object = self.clone().join(dead);
+    pub fn merge(&self, own: Origin, export: impl Into<Admitted>, mut next_dot: impl FnMut() -> Dot) -> Merge {
+        let Admitted {
+            export,
+            dropped,
+            revived,
+        } = export.into();
+        let mut object = self.clone().join(self.removals(own, &export).covering(&dropped));
         let staying = object.versions.len();
         let held: BTreeSet<Birth> = object
             .versions
@@ -94,14 +122,20 @@ impl Object {
             .filter_map(|(_, version)| version.birth())
             .collect();
         let mut dots = CausalContext::new();
-        for (birth, mut version) in versions {
+        for (birth, mut version) in export.versions {
             // Only this cluster's clocks say which of its own versions exist.
             let is_own = birth.origin == own && !planted(Mutant::EchoApplied);
-            if !is_own && !held.contains(&birth) && (!object.has_replaced(birth) || planted(Mutant::ReplacedReturns)) {
+            let is_known =
+                |birth| held.contains(&birth) || (object.has_replaced(birth) && !planted(Mutant::ReplacedReturns));
+            let is_revived = revived.contains(&birth);
+            if is_revived || !(is_own || is_known(birth) || is_known(birth.of_copy())) {
                 version.birth = Some(Box::new(birth));
                 let dot = next_dot();
                 dots.insert(dot);
                 object.versions.push((dot, version));
+                if is_revived {
+                    object.replaced.get_or_insert_default().revive(dot, birth);
+                }
             }
         }
         object.versions.sort_by_key(|(dot, _)| *dot);
@@ -117,12 +151,54 @@ impl Object {
         Merge { object, dots, effect }
     }
 
+    /// The delta that removes what is dead in an export.
+    ///
+    /// A version that was born here goes only if it was replaced abroad. Whatever else the export says about it is an echo of this cluster's
+    /// clock. If that differs from the key here, this cluster has lost the write that replaced the version, and nothing would be left.
+    fn removals(&self, own: Origin, export: &Export) -> Object {
+        let mut replaced = export.replaced.clone();
+        replaced.take(Origin::NOBODY);
+        let mut dots = replaced.take(own);
+        for (dot, birth, version) in self.born(own) {
+            let is_revived = self.replaced().is_some_and(|replaced| replaced.is_revived(dot));
+            if export.has_copy_of(birth) || (is_revived && export.has_dead(own, birth)) {
+                dots.insert(dot);
+                version
+                    .birth()
+                    .into_iter()
+                    .for_each(|birth| replaced.births.insert(birth));
+            }
+        }
+        let mut delta = Object::new(Vec::new(), dots);
+        delta.replaced = (!replaced.is_empty()).then(|| Box::new(replaced));
+        delta
+    }
+
+    /// The live versions with their dots and births, if the key is in the bucket `own`.
+    pub(crate) fn born(&self, own: Origin) -> impl Iterator<Item = (Dot, Birth, &Version)> {
+        let versions = self.versions.iter();
+        versions.map(move |&(dot, ref version)| (dot, version.birth().unwrap_or(Birth { origin: own, dot }), version))
+    }
+
+    /// A hash of the births of the versions that have not expired. It is the same in all clusters that have these versions. `None` if there
+    /// are none.
+    pub fn digest_of_births(&self, own: Origin, wall_ms: u64) -> Option<u64> {
+        let live = self.born(own).filter(|(_, _, version)| !version.is_expired(wall_ms));
+        let births: BTreeSet<Birth> = live.map(|(_, birth, _)| birth).collect();
+        let mut hash = Xxh3::new();
+        for Birth { origin, dot } in &births {
+            let words = [origin.0, dot.actor.node, dot.actor.incarnation, dot.counter];
+            hash.update(words.map(u64::to_be_bytes).as_flattened());
+        }
+        (!births.is_empty()).then(|| hash.digest())
+    }
+
     /// The size of the values after a [merge](Object::merge), if that is above the limit and larger than both sides are now.
-    pub fn size_if_merge_exceeds(&self, own: Origin, export: &Export, limit: usize) -> Option<usize> {
+    pub fn size_if_merge_exceeds(&self, own: Origin, admitted: &Admitted, limit: usize) -> Option<usize> {
         fn size<T>(versions: &[(T, Version)]) -> usize {
             versions.iter().map(|(_, version)| version.value.len()).sum()
         }
-        let (here, there) = (size(&self.versions), size(&export.versions));
+        let (here, there) = (size(&self.versions), size(&admitted.export.versions));
         let limit = limit.max(here).max(there);
         if here + there <= limit {
             return None;
@@ -139,7 +215,7 @@ impl Object {
                 counter,
             )
         };
-        Some(size(&self.merge(own, export.clone(), any_dot).object.versions)).filter(|merged| *merged > limit)
+        Some(size(&self.merge(own, admitted.clone(), any_dot).object.versions)).filter(|merged| *merged > limit)
     }
 
     /// Whether linked clusters that have merged `other` would learn nothing from this object that they need.
@@ -158,7 +234,7 @@ impl Object {
         Object { replaced: None, ..self }
     }
 
-    fn has_replaced(&self, birth: Birth) -> bool {
+    pub(crate) fn has_replaced(&self, birth: Birth) -> bool {
         self.replaced().is_some_and(|replaced| replaced.births.contains(birth))
     }
 
@@ -169,6 +245,9 @@ impl Object {
     #[cold]
     pub(crate) fn settle_births(&mut self, removed: Vec<(Dot, Birth)>, is_closed: impl Fn(Dot) -> bool) {
         let mut replaced = self.replaced.take().unwrap_or_default();
+        // A revived version goes only with another revived copy of it.
+        let revived = removed.iter().filter(|(dot, _)| replaced.is_revived(*dot));
+        let dead_again: BTreeSet<Birth> = revived.map(|(_, birth)| *birth).collect();
         if !removed.is_empty() {
             let held: BTreeSet<Birth> = self
                 .versions
@@ -180,9 +259,12 @@ impl Object {
                 .filter(|(dot, birth)| !(held.contains(birth) && is_closed(*dot)));
             dead.for_each(|(_, birth)| replaced.replace_here(birth));
         }
-        let is_dead = |birth| replaced.births.contains(birth) && !planted(Mutant::ReplacedReturns);
+        let is_dead = |dot, birth| {
+            let is_spared = replaced.is_revived(dot) && !dead_again.contains(&birth);
+            replaced.births.contains(birth) && !is_spared && !planted(Mutant::ReplacedReturns)
+        };
         self.versions
-            .retain(|(_, version)| !version.birth().is_some_and(is_dead));
+            .retain(|(dot, version)| !version.birth().is_some_and(|birth| is_dead(*dot, birth)));
         self.replaced = (!replaced.is_empty()).then_some(replaced);
     }
 }
@@ -196,6 +278,46 @@ impl Export {
     /// The dots of the live versions that were born at the receiver.
     pub fn echoed(&self) -> &CausalContext {
         &self.echoed
+    }
+
+    /// The origins of all births that it names.
+    pub fn origins(&self) -> impl Iterator<Item = Origin> {
+        let live = self.versions.iter().map(|(birth, _)| birth.origin);
+        live.chain(self.replaced.births.origins())
+    }
+
+    /// What two owners of the key know together.
+    pub fn join(mut self, other: Export) -> Export {
+        self.replaced.union(&other.replaced);
+        self.echoed.union(&other.echoed);
+        self.versions.extend(other.versions);
+        self.versions
+            .retain(|(birth, _)| !self.replaced.births.contains(*birth));
+        self.versions.sort_by_key(|(birth, _)| *birth);
+        self.versions.dedup_by_key(|(birth, _)| *birth);
+        self
+    }
+
+    pub(crate) fn has_live(&self, receiver: Origin, birth: Birth) -> bool {
+        self.has_value(birth) || (birth.origin == receiver && self.echoed.contains(birth.dot))
+    }
+
+    /// Whether a merge would remove this version at the receiver.
+    pub(crate) fn has_dead(&self, receiver: Origin, birth: Birth) -> bool {
+        if birth.origin == receiver {
+            self.replaced.is_abroad(birth)
+        } else {
+            self.replaced.births.contains(birth)
+        }
+    }
+
+    /// Whether a repair has replaced this version by a [copy](Birth::of_copy).
+    pub(crate) fn has_copy_of(&self, birth: Birth) -> bool {
+        self.has_value(birth.of_copy()) || self.replaced.births.contains(birth.of_copy())
+    }
+
+    fn has_value(&self, birth: Birth) -> bool {
+        self.versions.binary_search_by_key(&birth, |(live, _)| *live).is_ok()
     }
 
     /// Appends the encoding.

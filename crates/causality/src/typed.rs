@@ -26,6 +26,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 
+use crate::birth::Replaced;
 use crate::context::CausalContext;
 use crate::dot::{Actor, Dot};
 use crate::object::{ConflictPolicy, Object};
@@ -198,14 +199,25 @@ pub enum ChangeError {
 pub struct Contribution {
     version: Option<Version>,
     context: CausalContext,
+    /// The births of the replaced versions that came from other clusters. An owner that never had such a version must know them. Otherwise
+    /// it would add the version again when a link repeats it.
+    replaced: Option<Box<Replaced>>,
 }
 
 impl Contribution {
     /// The delta, to be stored here and sent to the other owners. `dot` must be a new dot of the coordinator.
     pub fn under(self, dot: Dot) -> Object {
-        let Contribution { version, mut context } = self;
+        let Contribution {
+            version,
+            mut context,
+            replaced,
+        } = self;
         context.insert(dot);
-        Object::new(version.into_iter().map(|version| (dot, version)).collect(), context)
+        Object {
+            versions: version.into_iter().map(|version| (dot, version)).collect(),
+            context,
+            replaced,
+        }
     }
 }
 
@@ -296,7 +308,15 @@ impl Object {
             self.check_growth(&replaced, version)?;
         }
         let context = replaced.iter().map(|(dot, _)| *dot).collect();
-        Ok(Contribution { version, context })
+        let mut births: Option<Box<Replaced>> = None;
+        for birth in replaced.iter().filter_map(|(_, version)| version.birth()) {
+            births.get_or_insert_default().pass_on(birth);
+        }
+        Ok(Contribution {
+            version,
+            context,
+            replaced: births,
+        })
     }
 
     fn increment(
@@ -326,6 +346,7 @@ impl Object {
         Ok(Contribution {
             version: Some(Version::new(value, None, Vec::new(), modified, expires)),
             context,
+            replaced: None,
         })
     }
 
@@ -357,6 +378,7 @@ impl Object {
         Ok(Contribution {
             version: Some(Version::new(total.to_bytes(), None, meta, modified, expires)),
             context: replaced.iter().map(|(dot, _)| *dot).collect(),
+            replaced: None,
         })
     }
 

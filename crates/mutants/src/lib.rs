@@ -143,11 +143,23 @@ pub enum Mutant {
     HeldKeysNotAsked,
     /// A standby takes clients' writes.
     StandbyTakesWrites,
+    /// A link takes a closed span of its source for proof of a delete, even after a restore.
+    ClosedSpanBelieved,
+    /// After a loss, a source closes incarnations at once, and does not tell its followers.
+    LossNotAnnounced,
+    /// A bucket that becomes a standby is not compared with its source.
+    StandbyNotCompared,
+    /// A repair keeps a lost total of a counter beside one that includes a part of it.
+    LostTotalCountsTwice,
+    /// A switch does not wait for writes that only some nodes of the source have.
+    DrainedEarly,
+    /// A bucket goes on following its former standby, although that has removed its link.
+    UnlinkedStandbyFollowed,
 }
 
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Mutant; 68] = [
+    pub const ALL: [Mutant; 74] = [
         Mutant::AcknowledgeBeforeSync,
         Mutant::FailedSyncIgnored,
         Mutant::HintCountsForRead,
@@ -216,6 +228,12 @@ impl Mutant {
         Mutant::ForeignTotalAddedTo,
         Mutant::HeldKeysNotAsked,
         Mutant::StandbyTakesWrites,
+        Mutant::ClosedSpanBelieved,
+        Mutant::LossNotAnnounced,
+        Mutant::StandbyNotCompared,
+        Mutant::LostTotalCountsTwice,
+        Mutant::DrainedEarly,
+        Mutant::UnlinkedStandbyFollowed,
     ];
 }
 

@@ -197,3 +197,25 @@ fn writes_of_the_same_millisecond_have_one_winner_everywhere() {
     };
     assert_eq!(winner(&one, 0, &other).value, winner(&other, 1, &one).value);
 }
+
+#[test]
+fn an_owner_that_has_only_the_removal_of_an_element_keeps_it_out() {
+    let element = annulus_causality::Element::parse("v".into()).unwrap();
+    let there = crate::object([(dot(1, 1), version("v", 1))]).export(origin(0), origin(1));
+    let first = Object::default().merge(origin(1), there.clone(), || dot(5, 1)).object;
+    let (coordinator, when) = (
+        (dot(5, 2).actor, Standing::Owner { after: 0 }),
+        (Timestamp::default(), Lifetime::Endless),
+    );
+    let removal = first
+        .change(&Change::Remove(element), coordinator, when, None)
+        .unwrap()
+        .under(dot(5, 2));
+    assert!(
+        removal
+            .merge(origin(1), there, || dot(6, 1))
+            .object
+            .versions()
+            .is_empty()
+    );
+}

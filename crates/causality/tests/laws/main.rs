@@ -3,6 +3,7 @@
 
 mod codec;
 mod context;
+mod difference;
 mod expiry;
 mod linked;
 mod object;

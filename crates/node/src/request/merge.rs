@@ -83,7 +83,7 @@ impl Requests {
 
 /// Each cluster keeps a key within the limit, but the siblings of several clusters may not fit into a message any more.
 fn check_size(address: &Address, known: &Object, own: Origin, export: &Export) -> Result<(), Failure> {
-    match known.size_if_merge_exceeds(own, export, MAX_SIBLINGS_BYTES) {
+    match known.size_if_merge_exceeds(own, &export.clone().into(), MAX_SIBLINGS_BYTES) {
         None => Ok(()),
         Some(bytes) => Err(Failure::LimitReached {
             detail: format!(

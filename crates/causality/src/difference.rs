@@ -1,0 +1,351 @@
+//! Decides whether an [`Export`] may be merged: what a source has lost must not be taken for deleted.
+//!
+//! An open range of the source's clock proves that it has had a version, and so does a birth that was replaced abroad. A closed span proves
+//! nothing by itself, because it also covers writes that were lost before it was closed. The link knows when it can believe closed spans,
+//! and says so in a [`Caution`]. ADR 37 has the reasons.
+
+use std::collections::BTreeSet;
+
+use annulus_mutants::{Mutant, planted};
+
+use crate::birth::{Birth, Origin};
+use crate::dot::Dot;
+use crate::linked::{Admitted, Export};
+use crate::object::{ConflictPolicy, Object};
+use crate::version::Version;
+
+/// What a link requires of a key before it merges it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Caution {
+    /// The origin of the source's own writes, if it is known.
+    pub source: Option<Origin>,
+    /// How much the two sides must have in common.
+    pub demand: Demand,
+    /// Whose closed spans prove nothing.
+    pub doubt: Doubt,
+    /// The source has had these versions, and may have forgotten their deletes.
+    pub past_there: Reach,
+    /// The same for this bucket.
+    pub past_here: Reach,
+    /// What to do with a difference. `None` to refuse the key.
+    pub keep: Option<Keep>,
+}
+
+/// How much a bucket and its source must have in common. Each demand includes those before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Demand {
+    /// Nothing. The export may come from an owner that is behind.
+    #[default]
+    Nothing,
+    /// The source has not lost any of its writes that this bucket has.
+    SourceIntact,
+    /// This bucket has not lost any of its writes that the source has.
+    BothIntact,
+    /// Neither side has anything that the other one will not get.
+    Equal,
+}
+
+/// The origins whose closed spans may cover lost writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Doubt {
+    /// These. Usually there are none.
+    About(Vec<Origin>),
+    /// All.
+    All,
+}
+
+impl Default for Doubt {
+    fn default() -> Doubt {
+        Doubt::About(Vec::new())
+    }
+}
+
+/// For some origins, a time by their own clocks, in milliseconds since the Unix epoch. It stands for the versions that were written before.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reach(pub Vec<(Origin, u64)>);
+
+/// How an operator resolves differences.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keep {
+    /// The key becomes what the source has.
+    Source,
+    /// The key keeps what either side has written, in a form that the source can take.
+    Both,
+}
+
+/// Why a key may not be merged. If there are several reasons, the least one counts, because it is the most certain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Difference {
+    /// A client has written the key here, and the source will not learn of that.
+    WrittenHere,
+    /// The source neither has a write that is here, nor knows it as replaced.
+    LostThere,
+    /// The source has a version that this bucket has lost, or may have deleted long ago.
+    LostHere,
+    /// A counter has a total that the source has lost, and another total there may include a part of it.
+    Uncountable,
+    /// Only a closed span says that the source has replaced a version that is here.
+    Unproven,
+}
+
+/// Where and when a key is merged.
+#[derive(Clone, Copy, Debug)]
+pub struct Receiver {
+    /// The bucket.
+    pub origin: Origin,
+    /// Its `conflicts`.
+    pub policy: ConflictPolicy,
+    /// The time, in milliseconds since the Unix epoch. Expired versions make no difference.
+    pub wall_ms: u64,
+}
+
+impl Caution {
+    /// Whether the coordinator must first ask other owners. They may have a version that it lacks, and that the merge would remove.
+    pub fn needs_other_owners(&self) -> bool {
+        self.doubt != Doubt::default() || self.keep.is_some()
+    }
+}
+
+impl Doubt {
+    fn concerns(&self, origin: Origin) -> bool {
+        match self {
+            Doubt::About(origins) => origins.contains(&origin),
+            Doubt::All => true,
+        }
+    }
+}
+
+impl Reach {
+    /// The time of an origin.
+    pub fn of(&self, origin: Origin) -> Option<u64> {
+        self.0.iter().find(|(of, _)| *of == origin).map(|(_, until)| *until)
+    }
+
+    fn includes(&self, birth: Birth, version: &Version) -> bool {
+        self.of(birth.origin)
+            .is_some_and(|until| version.modified.millis <= until)
+    }
+}
+
+/// A version that only one side has.
+#[derive(Clone, Copy)]
+struct Stray<V> {
+    birth: Birth,
+    version: V,
+    why: Difference,
+}
+
+/// A key here, and its export from a source.
+struct Sides<'a> {
+    here: &'a Object,
+    there: &'a Export,
+    caution: &'a Caution,
+    receiver: Receiver,
+}
+
+impl Object {
+    /// Checks an export before it is [merged](Object::merge). `self` is all that the coordinator knows of the key, filled.
+    ///
+    /// # Errors
+    /// If the two sides differ in a way that `caution` neither allows nor resolves.
+    pub fn admit(&self, export: Export, caution: &Caution, receiver: Receiver) -> Result<Admitted, Difference> {
+        let sides = Sides {
+            here: self,
+            there: &export,
+            caution,
+            receiver,
+        };
+        let (only_here, only_there) = (sides.only_here(), sides.only_there());
+        let reasons = only_here.iter().map(|stray| stray.why);
+        let mut decided = Admitted::default();
+        match (
+            reasons.chain(only_there.iter().map(|stray| stray.why)).min(),
+            caution.keep,
+        ) {
+            (None, _) => return Ok(export.into()),
+            (Some(why), None) => return Err(why),
+            (_, Some(Keep::Source)) => sides.keep_source(&only_here, &only_there, &mut decided),
+            (_, Some(Keep::Both)) => sides.keep_both(&only_here, &only_there, &mut decided)?,
+        }
+        Ok(Admitted {
+            export: export.join(decided.export),
+            ..decided
+        })
+    }
+}
+
+impl<'a> Sides<'a> {
+    /// The live versions here that the source should know, or that it would remove without proof.
+    fn only_here(&self) -> Vec<Stray<(Dot, &'a Version)>> {
+        let Sides {
+            there,
+            caution,
+            receiver,
+            ..
+        } = *self;
+        let own = receiver.origin;
+        let expired = self.here.expired(receiver.wall_ms, receiver.policy);
+        let gone_back = self.origins_gone_back();
+        let why = |birth: Birth, version: &Version| {
+            if there.has_dead(own, birth) {
+                let is_proven = there.replaced.is_abroad(birth) || !there.replaced.births.is_closed(birth);
+                let is_doubted = caution.doubt.concerns(birth.origin) || gone_back.contains(&birth.origin);
+                return (is_doubted && !is_proven && !planted(Mutant::ClosedSpanBelieved))
+                    .then_some(Difference::Unproven);
+            }
+            let is_expected = caution.demand == Demand::Equal
+                || (caution.demand > Demand::Nothing && caution.source == Some(birth.origin))
+                || caution.past_there.includes(birth, version);
+            is_expected.then_some(if birth.origin == own {
+                Difference::WrittenHere
+            } else {
+                Difference::LostThere
+            })
+        };
+        let strays = self.here.born(own).filter_map(|(dot, birth, version)| {
+            let is_settled = expired.contains(dot) || there.has_live(own, birth) || there.has_copy_of(birth);
+            let why = if is_settled { None } else { why(birth, version) }?;
+            let version = (dot, version);
+            Some(Stray { birth, version, why })
+        });
+        strays.collect()
+    }
+
+    /// The live versions of the source that a merge would not add, although it should, or that it must not add.
+    fn only_there(&self) -> Vec<Stray<()>> {
+        let Sides { here, caution, .. } = *self;
+        let own = self.receiver.origin;
+        let held: BTreeSet<Birth> = here.born(own).map(|(_, birth, _)| birth).collect();
+        let must_equal = caution.demand == Demand::Equal;
+        let why_own = |birth: Birth| {
+            if here.context().contains(birth.dot) || here.has_replaced(birth) {
+                must_equal.then_some(Difference::WrittenHere)
+            } else {
+                (caution.demand >= Demand::BothIntact).then_some(Difference::LostHere)
+            }
+        };
+        let why = |birth: Birth, version: &Version| {
+            if birth.origin == own {
+                why_own(birth)
+            } else if here.replaced().is_some_and(|replaced| replaced.is_abroad(birth)) {
+                must_equal.then_some(Difference::WrittenHere)
+            } else if here.has_replaced(birth) {
+                let is_of_source = caution.source == Some(birth.origin);
+                // No owner that is merely behind sends this. The source was restored, and uses an incarnation that it had closed.
+                let is_reopened = here.replaced().is_some_and(|replaced| replaced.births.is_closed(birth))
+                    && !self.there.replaced.births.is_closed(birth);
+                let is_checked = caution.demand > Demand::Nothing || is_reopened;
+                (must_equal || (is_of_source && is_checked)).then_some(Difference::LostThere)
+            } else {
+                caution
+                    .past_here
+                    .includes(birth, version)
+                    .then_some(Difference::LostHere)
+            }
+        };
+        let with_values = self.live_there().filter(|(birth, _)| !held.contains(birth));
+        let with_values = with_values.map(|(birth, version)| (birth, why(birth, version)));
+        // An echo can name any number of dots. The first one that is not held stands for all: a repair gets the values.
+        let held_own = held.iter().filter(|birth| birth.origin == own);
+        let unheld = self
+            .there
+            .echoed()
+            .difference(&held_own.map(|birth| birth.dot).collect());
+        let echoes = [unheld.difference(here.context()), unheld];
+        let echoes = echoes.iter().filter_map(|dots| dots.spans().next()).map(|span| {
+            let (origin, dot) = (own, *span.dots().start());
+            (Birth { origin, dot }, why_own(Birth { origin, dot }))
+        });
+        let strays = with_values.chain(echoes).filter_map(|(birth, why)| {
+            let (version, why) = ((), why?);
+            Some(Stray { birth, version, why })
+        });
+        strays.collect()
+    }
+
+    /// The versions of the source that have not expired, and are not hidden by one that has.
+    fn live_there(&self) -> impl Iterator<Item = (Birth, &'a Version)> + use<'a> {
+        let (versions, wall_ms) = (&self.there.versions, self.receiver.wall_ms);
+        let winner = || {
+            versions
+                .iter()
+                .max_by_key(|(birth, version)| (version.modified, birth.dot))
+        };
+        let is_over = self.receiver.policy == ConflictPolicy::LastWriteWins
+            && winner().is_some_and(|(_, winner)| winner.is_expired(wall_ms));
+        let live = versions.iter().map(|(birth, version)| (*birth, version));
+        live.filter(move |(_, version)| !is_over && !version.is_expired(wall_ms))
+    }
+
+    /// The origins that have once said of a version that it was replaced, although the source has it now. They may have lost what replaced it.
+    fn origins_gone_back(&self) -> BTreeSet<Origin> {
+        let Some(replaced) = self.here.replaced() else {
+            return BTreeSet::new();
+        };
+        let live = self.live_there().map(|(birth, _)| birth);
+        live.filter(|birth| replaced.births.contains(*birth) && !replaced.is_abroad(*birth))
+            .map(|birth| birth.origin)
+            .collect()
+    }
+
+    fn keep_source(&self, only_here: &[Stray<(Dot, &Version)>], only_there: &[Stray<()>], decided: &mut Admitted) {
+        for Stray {
+            version: (dot, version),
+            ..
+        } in only_here
+        {
+            decided.dropped.insert(*dot);
+            // Not abroad: if the origin finds the version again, it keeps it.
+            let dead = &mut decided.export.replaced.births;
+            version.birth().into_iter().for_each(|birth| dead.insert(birth));
+        }
+        let births = only_there.iter().map(|stray| stray.birth);
+        decided.revived = births
+            .filter(|birth| birth.origin == self.receiver.origin || self.here.has_replaced(*birth))
+            .collect();
+    }
+
+    /// Versions of this bucket and of third ones stay as they are, because the source can take them.
+    fn keep_both(
+        &self,
+        only_here: &[Stray<(Dot, &Version)>],
+        only_there: &[Stray<()>],
+        decided: &mut Admitted,
+    ) -> Result<(), Difference> {
+        let is_lost =
+            |stray: &&Stray<_>| stray.why == Difference::Unproven || self.caution.source == Some(stray.birth.origin);
+        for &Stray {
+            birth,
+            version: (dot, version),
+            why,
+        } in only_here.iter().filter(is_lost)
+        {
+            if self.receiver.policy == ConflictPolicy::Counter && self.may_overlap(birth, why) {
+                return Err(Difference::Uncountable);
+            }
+            let mut copy = version.clone();
+            copy.birth = None;
+            decided.export.versions.push((birth.of_copy(), copy));
+            decided.export.replaced.pass_on(birth);
+            decided.dropped.insert(dot);
+        }
+        for &Stray { birth, why, .. } in only_there {
+            match why {
+                Difference::LostThere => decided.export.replaced.pass_on(birth),
+                Difference::LostHere if birth.origin == self.receiver.origin => _ = decided.revived.insert(birth),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a total of the source may include increments of a lost one. A node adds only to its own totals, and to those of its earlier
+    /// incarnations only once they are closed.
+    fn may_overlap(&self, lost: Birth, why: Difference) -> bool {
+        let mut of_node = self
+            .live_there()
+            .filter(|(birth, _)| birth.origin == lost.origin && birth.dot.actor.node == lost.dot.actor.node);
+        of_node.any(|(birth, _)| why == Difference::Unproven || self.here.has_replaced(birth))
+            && !planted(Mutant::LostTotalCountsTwice)
+    }
+}

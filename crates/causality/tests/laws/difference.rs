@@ -1,0 +1,171 @@
+//! A follower of a source that goes back to old copies of itself, compared with a twin that knows what clients have replaced.
+
+use std::collections::BTreeSet;
+
+use annulus_causality::{
+    Actor, CausalContext, Caution, ConflictPolicy, Demand, Difference, Dot, Doubt, Keep, Object, Origin, Receiver,
+};
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use crate::version;
+
+const SOURCE: Origin = Origin(1);
+const FOLLOWER: Origin = Origin(2);
+
+/// One key on one node. Each value is its own timestamp.
+#[derive(Clone, Debug)]
+struct Side {
+    origin: Origin,
+    object: Object,
+    last: Dot,
+}
+
+impl Side {
+    fn new(origin: Origin) -> Side {
+        let (object, last) = (Object::default(), crate::dot(origin.0, 0));
+        Side { origin, object, last }
+    }
+
+    fn next_dot(&mut self) -> Dot {
+        self.last.counter += 1;
+        self.last
+    }
+
+    fn values(&self) -> BTreeSet<u64> {
+        self.object
+            .versions()
+            .iter()
+            .map(|(_, version)| version.modified.millis)
+            .collect()
+    }
+
+    /// Replaces the versions that the bits of `choice` name, and returns their values.
+    fn write(&mut self, number: u64, choice: u8) -> Vec<u64> {
+        let chosen = self
+            .object
+            .versions()
+            .iter()
+            .zip(0..8)
+            .filter(|(_, bit)| choice & (1 << bit) > 0);
+        let (replaced, values): (CausalContext, _) = chosen
+            .map(|((dot, version), _)| (*dot, version.modified.millis))
+            .unzip();
+        let (dot, value) = (self.next_dot(), (choice % 3 > 0).then(|| version("v", number)));
+        self.object = self.object.write(dot, value, Some(&replaced), ConflictPolicy::Siblings);
+        values
+    }
+
+    /// Starts again with this object, and closes all earlier incarnations.
+    fn restart(&mut self, object: Object) {
+        let (node, incarnation) = (self.last.actor.node, self.last.actor.incarnation + 1);
+        self.last = Dot::new(Actor { node, incarnation }, 0);
+        self.object = object.covering(&CausalContext::closed_below(node, incarnation));
+    }
+
+    fn follow(&mut self, source: &Side, demand: Demand, keep: Option<Keep>) -> Result<(), Difference> {
+        let caution = Caution {
+            source: Some(source.origin),
+            demand,
+            doubt: Doubt::All,
+            keep,
+            ..Caution::default()
+        };
+        let receiver = Receiver {
+            origin: self.origin,
+            policy: ConflictPolicy::Siblings,
+            wall_ms: 0,
+        };
+        let export = source
+            .object
+            .clone()
+            .export(source.origin, keep.map_or(self.origin, |_| Origin::NOBODY));
+        let admitted = self.object.admit(export, &caution, receiver)?;
+        let before = self.object.clone();
+        let merged = before.merge(receiver.origin, admitted, || self.next_dot());
+        self.object = before.join(merged.object);
+        Ok(())
+    }
+}
+
+/// The two sides after some writes, restores and pages.
+struct History {
+    source: Side,
+    follower: Side,
+    /// Each state that the follower has had.
+    states: Vec<Object>,
+    /// The values that clients have replaced.
+    replaced: BTreeSet<u64>,
+}
+
+fn history(steps: Vec<(u8, u8)>) -> Result<History, TestCaseError> {
+    let (mut source, mut follower) = (Side::new(SOURCE), Side::new(FOLLOWER));
+    let (mut backups, mut states, mut replaced) = (vec![Object::default()], Vec::new(), BTreeSet::new());
+    for (number, (kind, choice)) in (1..).zip(steps) {
+        let before = follower.values();
+        match kind {
+            0..=2 => replaced.extend(source.write(number, choice)),
+            3 => replaced.extend(follower.write(number, choice)),
+            4 => source.restart(backups[usize::from(choice) % backups.len()].clone()),
+            _ => _ = follower.follow(&source, Demand::Nothing, None),
+        }
+        prop_assert!(
+            (&before - &follower.values()).is_subset(&replaced),
+            "only proof deletes"
+        );
+        backups.push(source.object.clone());
+        states.push(follower.object.clone());
+    }
+    Ok(History {
+        source,
+        follower,
+        states,
+        replaced,
+    })
+}
+
+proptest! {
+    #[test]
+    fn a_standby_differs_exactly_if_a_merge_would_not_make_it_equal(steps in vec((0..8u8, any::<u8>()), 0..40)) {
+        let History { source, mut follower, .. } = history(steps)?;
+        if follower.follow(&source, Demand::Equal, None).is_ok() {
+            prop_assert_eq!(follower.values(), source.values());
+        } else {
+            prop_assert_ne!(follower.values(), source.values());
+        }
+    }
+
+    #[test]
+    fn keeping_the_source_holds_against_older_owners_and_ends_with_a_delete(steps in vec((0..8u8, any::<u8>()), 0..40)) {
+        let History { mut source, mut follower, states, .. } = history(steps)?;
+        prop_assert_eq!(follower.follow(&source, Demand::Equal, Some(Keep::Source)), Ok(()));
+        for state in states {
+            follower.object = state.join(follower.object);
+        }
+        prop_assert_eq!(follower.values(), source.values());
+        let digest = |side: &Side| side.object.digest_of_births(side.origin, 0);
+        prop_assert_eq!(digest(&follower), digest(&source));
+        // The follower's deletes must not come home after a switch.
+        let values = source.values();
+        prop_assert_eq!(source.follow(&follower, Demand::Equal, None), Ok(()));
+        prop_assert_eq!(source.values(), values);
+        while !follower.values().is_empty() {
+            follower.write(0, u8::MAX);
+        }
+        prop_assert_eq!(source.follow(&follower, Demand::Nothing, None), Ok(()));
+        prop_assert!(source.values().is_empty());
+    }
+
+    #[test]
+    fn keeping_both_brings_each_value_home_once(steps in vec((0..8u8, any::<u8>()), 0..40)) {
+        let History { mut source, mut follower, replaced, .. } = history(steps)?;
+        let before = follower.values();
+        for _ in 0..2 {
+            prop_assert_eq!(follower.follow(&source, Demand::Equal, Some(Keep::Both)), Ok(()));
+            prop_assert_eq!(source.follow(&follower, Demand::Nothing, None), Ok(()));
+            prop_assert_eq!(source.values(), follower.values());
+            prop_assert_eq!(source.values().len(), source.object.versions().len());
+        }
+        prop_assert!((&before - &source.values()).is_subset(&replaced));
+    }
+}
