@@ -1,17 +1,21 @@
 //! Calls the clusters that this one's links follow. Each call ends in exactly one input, and has one attempt: the node decides what to retry.
 
+use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use annulus_client::{Cause, Client, Consumer, Error};
-use annulus_coordinator::{FOLLOW_MEDIA_TYPE, Followed, SourceCredentials, SourceRequest};
+use annulus_coordinator::{FOLLOW_MEDIA_TYPE, FollowRequest, Followed, SourceCredentials, SourceRequest};
 use annulus_node::{Call, Input};
+use bytes::Bytes;
 use tokio::task::JoinSet;
 
 use super::inbox::Inbox;
 
 /// A source that sends nothing for this long is taken for dead. It may hold a request for a heartbeat, and then needs up to its own timeout.
 const SILENCE: Duration = Duration::from_secs(8);
+/// A source that has refused the latest version of a request is asked in that version again after this time.
+const UPGRADE_CHECK: Duration = Duration::from_secs(10);
 /// Clients that are kept with their connections. A link uses one at a time.
 const MAX_CLIENTS: usize = 256;
 /// At most so much of what another cluster says is repeated to operators.
@@ -19,11 +23,18 @@ const SHOWN_CHARACTERS: usize = 400;
 
 const NO_ANNULUS: &str = "this is not the HTTP port of an annulus node";
 
+/// One node of another cluster.
+struct Source {
+    client: Client,
+    /// When it has refused the latest version of a request.
+    refused_at: Cell<Option<Instant>>,
+}
+
 /// The calls in progress. They end when this is dropped.
 pub(crate) struct Sources {
     inbox: Rc<Inbox>,
     /// The one that was used last is last.
-    clients: Vec<(String, SourceCredentials, Client)>,
+    clients: Vec<(String, SourceCredentials, Rc<Source>)>,
     calls: JoinSet<()>,
 }
 
@@ -44,47 +55,64 @@ impl Sources {
             credentials,
             request,
         } = call;
-        let (client, inbox) = (self.client(address, credentials), Rc::clone(&self.inbox));
+        let (source, inbox) = (self.source(address, credentials), Rc::clone(&self.inbox));
         self.calls.spawn_local(async move {
-            let result = match client {
-                Ok(client) => send(&client, request).await,
+            let result = match source {
+                Ok(source) => send(&source, request).await,
                 Err(error) => Err(reason(&error)),
             };
             inbox.push(Input::Called { number, result });
         });
     }
 
-    fn client(&mut self, address: String, credentials: SourceCredentials) -> Result<Client, Error> {
+    fn source(&mut self, address: String, credentials: SourceCredentials) -> Result<Rc<Source>, Error> {
         let clients = &mut self.clients;
         let known = clients
             .iter()
             .position(|known| known.0 == address && known.1 == credentials);
-        let client = match known {
+        let source = match known {
             Some(index) => clients.remove(index).2,
             None => {
                 let builder = Client::builder().attempts(1).attempt_limit(SILENCE);
                 let builder = builder.only_credentials(credentials.token.as_deref(), credentials.authority.as_deref());
-                builder.build([&address])?
+                Rc::new(Source {
+                    client: builder.build([&address])?,
+                    refused_at: Cell::new(None),
+                })
             }
         };
         if clients.len() == MAX_CLIENTS {
             clients.remove(0);
         }
-        clients.push((address, credentials, client.clone()));
-        Ok(client)
+        clients.push((address, credentials, Rc::clone(&source)));
+        Ok(source)
     }
 }
 
-async fn send(client: &Client, request: SourceRequest) -> Result<Option<Box<Followed>>, String> {
+impl Source {
+    /// Asks in the latest version that the source understands.
+    async fn page(&self, request: FollowRequest) -> Result<Bytes, Error> {
+        let ask = async |request: &FollowRequest| {
+            let (bucket, body) = (request.bucket.as_str(), request.encode().into());
+            self.client
+                .follow_as_link(bucket, FOLLOW_MEDIA_TYPE, body, SILENCE)
+                .await
+        };
+        if self.refused_at.get().is_none_or(|at| at.elapsed() >= UPGRADE_CHECK) {
+            match ask(&request).await {
+                Err(error) if error.status() == Some(400) => self.refused_at.set(Some(Instant::now())),
+                answer => return answer,
+            }
+        }
+        ask(&request.in_first_version()).await
+    }
+}
+
+async fn send(source: &Source, request: SourceRequest) -> Result<Option<Box<Followed>>, String> {
+    let client = &source.client;
     let done = match request {
         SourceRequest::Page(request) => {
-            let body = client.follow_as_link(
-                request.bucket.as_str(),
-                FOLLOW_MEDIA_TYPE,
-                request.encode().into(),
-                SILENCE,
-            );
-            let followed = Followed::decode(body.await.map_err(|error| reason(&error))?);
+            let followed = Followed::decode(source.page(*request).await.map_err(|error| reason(&error))?);
             let followed = followed.map_err(|error| format!("this version cannot read its answer ({error})"))?;
             return Ok(Some(Box::new(followed)));
         }

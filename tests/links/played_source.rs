@@ -85,6 +85,7 @@ fn one_key(request: &FollowRequest, wall_ms: u64, expires: Option<u64>) -> Follo
         is_behind: false,
         witnessed: None,
         page: Ok(page),
+        facts: None,
     }
 }
 
@@ -121,4 +122,20 @@ fn a_value_is_not_deleted_before_it_has_expired_at_the_source() {
     assert!(dropped() < 1.0);
     behind_ms.store(0, Ordering::Relaxed);
     eventually("the value to be deleted", || dropped() >= 1.0);
+}
+
+#[test]
+fn a_promoted_bucket_deletes_expired_values_without_its_source() {
+    let follower = Cluster::start(1);
+    let expires = now_ms() - 30 * MINUTE_MS;
+    follow_played(&follower, move |request| {
+        Some(one_key(request, now_ms() - 60 * MINUTE_MS, Some(expires)))
+    });
+    follower.await_following("l");
+    let from = follower.link("l")["from"].clone();
+    follower.follow("l", "b", &follower, json!({"from": from, "standby": true}));
+    follower.command("link promote l");
+    eventually("the value to be deleted", || {
+        follower.metric(0, "annulus_expired_versions_dropped_total") >= 1.0
+    });
 }

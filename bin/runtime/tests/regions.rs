@@ -71,6 +71,7 @@ fn gossip(sequence: u64) -> Message {
         regions: None,
         access_fingerprint: 0,
         links_fingerprint: 0,
+        losses: Default::default(),
     }
 }
 

@@ -54,7 +54,30 @@ pub enum Values {
         receiver: Origin,
         /// A page of the present state has events for these keys even if they do not exist.
         held: HeldKeys,
+        /// `None` if the link speaks only the first version.
+        follower: Option<Follower>,
     },
+    /// Each event is a [`KeyState::Digest`], for a link of this cluster. Only for [`Since::Beginning`].
+    Digests {
+        /// The page begins with this key.
+        from: Bytes,
+    },
+}
+
+impl Values {
+    /// Whether all owners of a key must answer, instead of one.
+    pub fn needs_all_owners(&self) -> bool {
+        matches!(self, Values::Exported { held, .. } if matches!(held.asked, Asked::Named | Asked::Ends))
+    }
+}
+
+/// What a link tells its source about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Follower {
+    /// The link has compared all keys since this [loss](crate::Losses::last) of the source.
+    pub checked_loss: u64,
+    /// The token of [`Asked::Ends`], if the link waits until it has read so far.
+    pub barrier: Option<String>,
 }
 
 /// The keys that a linked cluster has, from the beginning of a page on.
@@ -64,6 +87,22 @@ pub struct HeldKeys {
     pub keys: Vec<Key>,
     /// It may have further ones from here on, so the page must end before. `None` if it has no others.
     pub until: Option<Bytes>,
+    /// Which keys the page has.
+    pub asked: Asked,
+}
+
+/// Which keys a link wants in a page of the present state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Asked {
+    /// All that either side has.
+    #[default]
+    All,
+    /// Those that differ. With the digest of each held key; see [`KeyState::Digest`].
+    Differing(Vec<u64>),
+    /// Only the held ones, as all of their owners together know them, and with all values.
+    Named,
+    /// None. The token says where the log of each node ends.
+    Ends,
 }
 
 /// One of several equal parts of a feed, numbered from 1. Each key belongs to one part.
@@ -139,6 +178,8 @@ pub struct ChangesPage {
     pub next_key: Option<Bytes>,
     /// Whether the next page can follow at once. This may be true even if this page has no events.
     pub has_more: bool,
+    /// If [all owners were asked](Values::needs_all_owners): whether all have answered, and no node has hints for them.
+    pub is_unanimous: bool,
     /// The events as JSON lines.
     pub lines: Rendered,
     /// The events as server-sent events.
@@ -205,6 +246,8 @@ pub enum KeyState {
     },
     /// All that is known of it. See [`Values::Exported`].
     Exported(Box<Export>),
+    /// Which versions it has. See [`annulus_causality::Object::digest_of_births`].
+    Digest(u64),
 }
 
 /// Why a key has no value any more.

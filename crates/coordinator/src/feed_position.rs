@@ -42,6 +42,8 @@ pub struct FeedPosition {
     pub gaps_end: BTreeMap<NodeId, u64>,
     /// Where each node could take over all keys.
     pub covered: BTreeMap<NodeId, Place>,
+    /// If the reader is a link: see [`Follower::checked_loss`](crate::Follower::checked_loss).
+    pub checked_loss: Option<u64>,
 }
 
 impl FeedPosition {
@@ -83,6 +85,7 @@ impl FeedPosition {
                 put_varint(out, u64::from(place.entry));
             }
         }
+        self.checked_loss.into_iter().for_each(|loss| put_varint(out, loss));
         key.seal_bytes(&scope(bucket), &content)
     }
 
@@ -142,6 +145,7 @@ fn read(reader: &mut Reader) -> Result<FeedPosition, DecodeError> {
             _ => {}
         }
     }
+    let checked_loss = (!reader.is_empty()).then(|| reader.varint(WHAT)).transpose()?;
     reader.finish(WHAT)?;
     Ok(FeedPosition {
         ring,
@@ -152,6 +156,7 @@ fn read(reader: &mut Reader) -> Result<FeedPosition, DecodeError> {
         sources,
         gaps_end,
         covered,
+        checked_loss,
     })
 }
 
@@ -185,6 +190,7 @@ mod tests {
                 (NodeId(2), place(90_000)),
             ]
             .into(),
+            checked_loss: None,
         };
         let token = position.seal(&key, &bucket);
         assert_eq!(FeedPosition::open(&key, &bucket, &token), Ok(position.clone()));
@@ -192,6 +198,7 @@ mod tests {
         position.snapshot = Some(Bytes::from_static(b"a/b"));
         position.covered.insert(NodeId(u64::MAX), place(5));
         position.gaps_end.insert(NodeId(u64::MAX), 60_000);
+        position.checked_loss = Some(0);
         let token = position.seal(&key, &bucket);
         assert_eq!(FeedPosition::open(&key, &bucket, &token), Ok(position));
         let other = Bucket::parse("other").unwrap();

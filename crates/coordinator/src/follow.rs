@@ -4,19 +4,22 @@
 
 use std::time::Duration;
 
-use annulus_causality::{ConflictPolicy, DecodeError, Export, Origin, Reader, put_bytes, put_u8, put_varint};
+use annulus_causality::{ConflictPolicy, DecodeError, Export, Origin, Reach, Reader, put_bytes, put_u8, put_varint};
 use annulus_ring::{Bucket, Key};
 use bytes::Bytes;
 
-use crate::changes::{HeldKeys, MAX_CHANGES};
+use crate::changes::{Asked, Follower, HeldKeys, MAX_CHANGES};
 use crate::consumer::{ConsumerName, ConsumerSpec};
 use crate::request::Request;
 
 /// The media type of both bodies.
 pub const FOLLOW_MEDIA_TYPE: &str = "application/vnd.annulus.follow";
 
-/// The name and the version of the encoding.
-const HEADER: &[u8] = b"annulus-follow-1";
+/// The name of the encoding. A digit follows, which is its version.
+const HEADER: &[u8] = b"annulus-follow-";
+
+/// Limit of the origins and of the links that an answer names.
+const MAX_FACTS: usize = 1024;
 
 const POLICIES: [ConflictPolicy; 5] = [
     ConflictPolicy::Siblings,
@@ -84,6 +87,8 @@ pub struct FollowRequest {
     pub limit: usize,
     /// If there is no change yet, wait this long for the first one.
     pub wait: Duration,
+    /// `None` in the first version, which knows only [`Asked::All`].
+    pub follower: Option<Follower>,
 }
 
 /// A source's answer to a [`FollowRequest`].
@@ -103,6 +108,51 @@ pub struct Followed {
     pub witnessed: Option<String>,
     /// The page, or why there is none.
     pub page: Result<FollowedPage, NoPage>,
+    /// `None` in the first version.
+    pub facts: Option<SourceFacts>,
+}
+
+/// What a link must know of its source to tell a delete from a loss, and which side takes writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SourceFacts {
+    /// The origin of its bucket's own writes.
+    pub origin: Origin,
+    /// When its nodes have lost data.
+    pub losses: Losses,
+    /// Whether its bucket is declared.
+    pub is_declared: bool,
+    /// The links of its bucket.
+    pub links: Vec<SourceLink>,
+    /// How far its bucket has got the writes of other origins.
+    pub reach: Reach,
+    /// Whether it is sure that it has not been restored since the request's token, although it cannot continue there.
+    pub knows_token: bool,
+    /// See [`ChangesPage::is_unanimous`](crate::ChangesPage::is_unanimous).
+    pub is_unanimous: bool,
+    /// Whether the page's token is beyond [`Follower::barrier`].
+    pub is_past_barrier: bool,
+}
+
+/// A link of a source's bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SourceLink {
+    /// Identifies it. A link that is removed and added again is another one.
+    pub created: u64,
+    /// Whether it makes the bucket refuse writes.
+    pub is_standby: bool,
+    /// Whether it follows the bucket that has asked.
+    pub leads_back: bool,
+}
+
+/// When nodes of a cluster have lost data. Each loss gets a greater number than those before it, and 0 means none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Losses {
+    /// The last loss. It may have taken the only copy of some writes. A start of the whole cluster counts too, because all disks may be old.
+    pub last: u64,
+    /// The last loss that is certain.
+    pub certain: u64,
+    /// The last certain loss after which incarnations were closed. Their closed spans cover what it has taken, as if that had been deleted.
+    pub hidden: u64,
 }
 
 /// Why a source cannot continue after a token.
@@ -130,43 +180,97 @@ pub struct FollowedPage {
 }
 
 impl FollowRequest {
+    /// The nearest request that a source of the first version understands. Its page has all keys of a range, from one owner.
+    pub fn in_first_version(mut self) -> FollowRequest {
+        if std::mem::take(&mut self.held.asked) == Asked::Named {
+            self.receiver = Origin::NOBODY;
+        }
+        FollowRequest { follower: None, ..self }
+    }
+
     /// The body. The bucket is in the path.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = HEADER.to_vec();
-        put_varint(&mut out, self.receiver.0);
-        put_optional(&mut out, self.since.as_ref());
-        put_varint(&mut out, self.held.keys.len() as u64);
-        self.held
-            .keys
-            .iter()
-            .for_each(|key| put_bytes(&mut out, key.as_bytes()));
-        put_optional(&mut out, self.held.until.as_ref());
-        put_varint(&mut out, self.limit as u64);
-        put_duration(&mut out, self.wait);
-        out
+        let mut body = header(self.follower.is_some());
+        let out = &mut body;
+        put_varint(out, self.receiver.0);
+        put_optional(out, self.since.as_ref());
+        put_varint(out, self.held.keys.len() as u64);
+        let mut previous: &[u8] = &[];
+        for key in self.held.keys.iter().map(Key::as_bytes) {
+            let mut shared = 0;
+            if self.follower.is_some() {
+                // The keys are sorted, so most begin like the one before.
+                shared = key.iter().zip(previous).take_while(|(one, other)| one == other).count();
+                put_varint(out, shared as u64);
+            }
+            put_bytes(out, &key[shared..]);
+            previous = key;
+        }
+        put_optional(out, self.held.until.as_ref());
+        put_varint(out, self.limit as u64);
+        put_duration(out, self.wait);
+        if let Some(follower) = &self.follower {
+            put_varint(out, follower.checked_loss);
+            put_optional(out, follower.barrier.as_ref());
+            match &self.held.asked {
+                Asked::All => put_u8(out, 0),
+                Asked::Differing(digests) => {
+                    put_u8(out, 1);
+                    out.extend(digests.iter().flat_map(|digest| digest.to_be_bytes()));
+                }
+                Asked::Named => put_u8(out, 2),
+                Asked::Ends => put_u8(out, 3),
+            }
+        }
+        body
     }
 
     /// Reads a body.
     pub fn decode(bucket: Bucket, body: Bytes) -> Result<FollowRequest, DecodeError> {
-        let reader = &mut after_header(body)?;
+        let (reader, is_second_version) = &mut after_header(body)?;
         let receiver = Origin(reader.varint("origin")?);
         let since = optional(reader, Reader::string)?;
         let count = reader.count(2, "held keys")?;
         if count > MAX_CHANGES {
             return Err(reader.malformed("held keys"));
         }
-        let keys = (0..count).map(|_| key(reader)).collect::<Result<_, _>>()?;
+        let mut keys: Vec<Key> = Vec::with_capacity(count);
+        for _ in 0..count {
+            keys.push(if *is_second_version {
+                key_after(reader, keys.last())?
+            } else {
+                key(reader)?
+            });
+        }
         let until = optional(reader, Reader::bytes)?;
         let limit = reader.varint("limit")?.clamp(1, MAX_CHANGES as u64) as usize;
         let wait = Duration::from_millis(reader.varint("wait")?).min(LONGEST_WAIT);
+        let (mut follower, mut asked) = (None, Asked::All);
+        if *is_second_version {
+            follower = Some(Follower {
+                checked_loss: reader.varint("loss")?,
+                barrier: optional(reader, Reader::string)?,
+            });
+            asked = match reader.u8("asked")? {
+                0 => Asked::All,
+                1 => {
+                    let bytes = reader.take(8 * count, "digests")?;
+                    Asked::Differing(bytes.as_chunks().0.iter().copied().map(u64::from_be_bytes).collect())
+                }
+                2 => Asked::Named,
+                3 => Asked::Ends,
+                _ => return Err(reader.malformed("asked")),
+            };
+        }
         reader.finish("request")?;
         Ok(FollowRequest {
             bucket,
             receiver,
             since,
-            held: HeldKeys { keys, until },
+            held: HeldKeys { keys, until, asked },
             limit,
             wait,
+            follower,
         })
     }
 }
@@ -174,7 +278,7 @@ impl FollowRequest {
 impl Followed {
     /// The body.
     pub fn encode(&self) -> Vec<u8> {
-        let mut body = HEADER.to_vec();
+        let mut body = header(self.facts.is_some());
         let out = &mut body;
         put_bytes(out, self.cluster.as_bytes());
         put_varint(out, self.wall_ms);
@@ -191,12 +295,13 @@ impl Followed {
             Err(NoPage::CopyAgain) => put_u8(out, 1),
             Err(NoPage::Restored) => put_u8(out, 2),
         }
+        self.facts.iter().for_each(|facts| facts.encode(out));
         body
     }
 
     /// Reads a body. Keys and values are slices of it.
     pub fn decode(body: Bytes) -> Result<Followed, DecodeError> {
-        let reader = &mut after_header(body)?;
+        let (reader, is_second_version) = &mut after_header(body)?;
         let followed = Followed {
             cluster: Some(reader.string("cluster")?)
                 .filter(|id| id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
@@ -214,6 +319,7 @@ impl Followed {
                 2 => Err(NoPage::Restored),
                 _ => return Err(reader.malformed("page")),
             },
+            facts: is_second_version.then(|| SourceFacts::decode(reader)).transpose()?,
         };
         reader.finish("answer")?;
         Ok(followed)
@@ -253,11 +359,75 @@ impl FollowedPage {
     }
 }
 
-fn after_header(body: Bytes) -> Result<Reader, DecodeError> {
+impl SourceFacts {
+    fn encode(&self, out: &mut Vec<u8>) {
+        for number in [self.origin.0, self.losses.last, self.losses.certain, self.losses.hidden] {
+            put_varint(out, number);
+        }
+        let flags = [
+            self.is_declared,
+            self.knows_token,
+            self.is_unanimous,
+            self.is_past_barrier,
+        ];
+        out.extend(flags.map(u8::from));
+        put_varint(out, self.links.len().min(MAX_FACTS) as u64);
+        for link in self.links.iter().take(MAX_FACTS) {
+            put_varint(out, link.created);
+            out.extend([link.is_standby, link.leads_back].map(u8::from));
+        }
+        put_varint(out, self.reach.0.len().min(MAX_FACTS) as u64);
+        for (origin, until_ms) in self.reach.0.iter().take(MAX_FACTS) {
+            put_varint(out, origin.0);
+            put_varint(out, *until_ms);
+        }
+    }
+
+    fn decode(reader: &mut Reader) -> Result<SourceFacts, DecodeError> {
+        Ok(SourceFacts {
+            origin: Origin(reader.varint("origin")?),
+            losses: Losses {
+                last: reader.varint("loss")?,
+                certain: reader.varint("loss")?,
+                hidden: reader.varint("loss")?,
+            },
+            is_declared: flag(reader)?,
+            knows_token: flag(reader)?,
+            is_unanimous: flag(reader)?,
+            is_past_barrier: flag(reader)?,
+            links: facts(reader, |reader| {
+                Ok(SourceLink {
+                    created: reader.varint("link")?,
+                    is_standby: flag(reader)?,
+                    leads_back: flag(reader)?,
+                })
+            })?,
+            reach: Reach(facts(reader, |reader| {
+                Ok((Origin(reader.varint("origin")?), reader.varint("time")?))
+            })?),
+        })
+    }
+}
+
+/// Reads a list that every node of the follower may have to store.
+fn facts<T>(reader: &mut Reader, read: fn(&mut Reader) -> Result<T, DecodeError>) -> Result<Vec<T>, DecodeError> {
+    match reader.count(2, "facts")? {
+        count @ 0..=MAX_FACTS => (0..count).map(|_| read(reader)).collect(),
+        _ => Err(reader.malformed("facts")),
+    }
+}
+
+fn header(is_second_version: bool) -> Vec<u8> {
+    [HEADER, if is_second_version { b"2" } else { b"1" }].concat()
+}
+
+/// Also returns whether the body has the second version.
+fn after_header(body: Bytes) -> Result<(Reader, bool), DecodeError> {
     let mut reader = Reader::new(body);
     let error = reader.malformed("header");
-    match reader.take(HEADER.len(), "header") {
-        Ok(header) if header == HEADER => Ok(reader),
+    match reader.take(HEADER.len() + 1, "header") {
+        Ok(found) if found == header(false) => Ok((reader, false)),
+        Ok(found) if found == header(true) => Ok((reader, true)),
         _ => Err(error),
     }
 }
@@ -290,4 +460,12 @@ fn flag(reader: &mut Reader) -> Result<bool, DecodeError> {
 
 fn key(reader: &mut Reader) -> Result<Key, DecodeError> {
     Key::parse(reader.bytes("key")?).map_err(|_| reader.malformed("key"))
+}
+
+/// Reads a key that begins with some bytes of the previous one.
+fn key_after(reader: &mut Reader, previous: Option<&Key>) -> Result<Key, DecodeError> {
+    let shared = usize::try_from(reader.varint("key")?).unwrap_or(usize::MAX);
+    let shared = previous.map_or(&[][..], Key::as_bytes).get(..shared);
+    let shared = shared.ok_or_else(|| reader.malformed("key"))?;
+    Key::parse([shared, &reader.bytes("key")?].concat()).map_err(|_| reader.malformed("key"))
 }

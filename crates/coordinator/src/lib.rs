@@ -32,17 +32,19 @@ pub use account::{
     AccountView,
 };
 pub use changes::{
-    ChangesPage, ChangesRequest, Event, HeldKeys, KeyEvent, KeyState, MAX_CHANGES, Part, Removal, Rendered, Since,
-    Values,
+    Asked, ChangesPage, ChangesRequest, Event, Follower, HeldKeys, KeyEvent, KeyState, MAX_CHANGES, Part, Removal,
+    Rendered, Since, Values,
 };
 pub use consumer::{Consumer, ConsumerName, ConsumerNameError, ConsumerSpec, ConsumerView};
 pub use explanation::{CopyState, Explanation, HintView, OwnerCopy, VersionState, VersionView};
 pub use failure::{Failure, Outcome};
 pub use feed_position::{FeedPosition, Place};
-pub use follow::{FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, NoPage, SourceRequest};
+pub use follow::{
+    FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, Losses, NoPage, SourceFacts, SourceLink, SourceRequest,
+};
 pub use link::{
-    LINK_CONSUMER_PREFIX, Link, LinkCounts, LinkName, LinkRequest, LinkRole, LinkSpec, LinkState, LinkView,
-    MAX_SOURCE_ADDRESSES, SourceCredentials,
+    LINK_CONSUMER_PREFIX, Link, LinkCounts, LinkName, LinkOrder, LinkRequest, LinkRole, LinkSpec, LinkState, LinkTask,
+    LinkView, MAX_SOURCE_ADDRESSES, SourceCredentials, Verified,
 };
 pub use overview::{Attention, HintsFor, Load, LoadView, NodeOverview, NodeReport, Overview, Urgency};
 pub use patch::{BucketPatch, Patch};

@@ -4,7 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_ring::{Bucket, BucketError, NameFlaw};
+use annulus_causality::Keep;
+use annulus_ring::{Bucket, BucketError, Key, NameFlaw};
 
 /// A link has at most this many addresses of its source. It needs only one that answers.
 pub const MAX_SOURCE_ADDRESSES: usize = 16;
@@ -75,6 +76,60 @@ pub struct Link {
     pub role: LinkRole,
     /// For a source with certificates.
     pub credentials: SourceCredentials,
+    /// The version of its record when an operator declared it last. A promotion or an order does not change it.
+    pub declared: u64,
+    /// The last order, which may be finished.
+    pub order: Option<LinkOrder>,
+}
+
+/// Something that an operator has told a link to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkOrder {
+    /// The version of the link's record that has given the order.
+    pub version: u64,
+    /// What to do.
+    pub task: LinkTask,
+}
+
+/// What an operator can tell a link to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LinkTask {
+    /// Compare all keys with the source, and fetch those that are missing.
+    Verify,
+    /// Resolve all differences, and then verify.
+    Repair(Keep),
+    /// Bring all writes that any node of the source has now.
+    Drain,
+}
+
+impl LinkTask {
+    /// Its name in the API.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            LinkTask::Verify => "verify",
+            LinkTask::Repair(Keep::Source) => "keep-source",
+            LinkTask::Repair(Keep::Both) => "keep-both",
+            LinkTask::Drain => "drain",
+        }
+    }
+}
+
+/// The result of comparing all keys with the source.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Verified {
+    /// When it ended, in milliseconds since the Unix epoch.
+    pub at_ms: u64,
+    /// The keys that either side has.
+    pub compared: u64,
+    /// Those that differ, although the link has caught up.
+    pub different: u64,
+    /// The first of them, at most [`Verified::MAX_KEYS`].
+    pub keys: Vec<Key>,
+}
+
+impl Verified {
+    /// Every node stores the keys, so there are only a few.
+    pub const MAX_KEYS: usize = 20;
 }
 
 /// What an operator declares.
@@ -99,6 +154,8 @@ pub enum LinkRequest {
     Put(LinkName, LinkSpec),
     /// Lets clients write to the bucket. The link goes on.
     Promote(LinkName),
+    /// Gives a link a task, which replaces the one before it. The answer comes before the task is done.
+    Order(LinkName, LinkTask),
     /// Ends a link, and keeps the data.
     Remove(LinkName),
     /// Shows one link.
@@ -173,6 +230,14 @@ pub struct LinkView {
     pub is_standby: bool,
     /// What it is doing.
     pub state: LinkState,
+    /// Whether it has stopped because the bucket has something that its source lacks, or the other way round.
+    pub differs: bool,
+    /// The task that it has not finished yet.
+    pub task: Option<LinkTask>,
+    /// Why that task gets no further.
+    pub waits_for: Option<String>,
+    /// The result of its last verification. `None` while another one is running.
+    pub verified: Option<Verified>,
     /// How old the oldest change may be that has not arrived. The age of the link if it has never caught up.
     pub behind: Duration,
     /// What an operator should know, although the link works.

@@ -6,7 +6,9 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_causality::{CausalContext, Change, ConflictPolicy, Count, Export, MergeEffect, Version};
+use annulus_causality::{
+    CausalContext, Caution, Change, ConflictPolicy, Count, Difference, Export, MergeEffect, Version,
+};
 use annulus_ring::{Bucket, Key, Placement, Regions};
 use bytes::Bytes;
 
@@ -220,6 +222,8 @@ pub enum Operation {
         conflicts: ConflictPolicy,
         /// The key there.
         export: Box<Export>,
+        /// What the link requires of the key.
+        caution: Box<Caution>,
     },
 }
 
@@ -540,6 +544,8 @@ pub enum Answer {
     Followed(Box<Followed>),
     /// The answer to an [`Operation::Merge`].
     Merged(MergeEffect),
+    /// The answer to an [`Operation::Merge`] that has written nothing, because its caution forbids that.
+    NotMerged(Difference),
     /// A consumer, a link or the declaration of a bucket was removed.
     Dropped,
     /// The answer to `/v1/cluster`.

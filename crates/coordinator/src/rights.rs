@@ -119,6 +119,7 @@ impl Rights {
             | Answer::Links(_)
             | Answer::Followed(_)
             | Answer::Merged(_)
+            | Answer::NotMerged(_)
             | Answer::Dropped
             | Answer::Cluster(_)
             | Answer::Ring(_)

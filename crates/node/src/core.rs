@@ -63,6 +63,7 @@ use crate::core::traffic::TrafficCounts;
 use crate::core::witness::Witness;
 use crate::io::{Effect, Severity};
 use crate::links::known::KnownLinks;
+use crate::links::losses::{KnownLosses, Loss};
 use crate::metrics::Counters;
 use crate::replication::closing::Frozen;
 use crate::replication::handoff;
@@ -106,6 +107,7 @@ pub(crate) struct Core {
     pub(crate) consumers: Registry<ConsumerRecord>,
     pub(crate) access: AccessRecords,
     pub(crate) links: KnownLinks,
+    pub(crate) losses: KnownLosses,
     pub(crate) clock: HybridClock,
     pub(crate) cluster_time: ClusterTime,
     pub(crate) silence: Silence,
@@ -205,6 +207,7 @@ impl Core {
             consumers: memory.consumers,
             access: AccessRecords::decoded(memory.access),
             links: KnownLinks::decoded(memory.links, memory.link_progress),
+            losses: memory.losses,
             clock,
             cluster_time: ClusterTime::starting(now),
             silence: Silence::default(),
@@ -246,6 +249,10 @@ impl Core {
         records::put_last_batches(&mut core.replica, core.witness.last_batches());
         core.retain_history();
         core.has_own_hints = core.replica.hint_summary().contains_key(&core.me);
+        if core.replica.is_any_recovering() {
+            // The replica may have found damage while it was opened.
+            core.note_loss(Loss::Certain);
+        }
         core.unconfirm_all();
         core.open_all_gaps(memory.gap_since_ms);
         core.confirm_epoch();

@@ -7,6 +7,7 @@
 //! does not share a page that was read before it arrived, unless it only waits for the next change (`page.rs`).
 
 mod combine;
+mod keys;
 pub(crate) mod page;
 mod read;
 mod sources;

@@ -4,6 +4,7 @@
 
 pub(crate) mod forgetting;
 pub(crate) mod known;
+pub(crate) mod losses;
 mod names;
 mod operator;
 mod restored;
@@ -15,14 +16,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::{Followed, LinkCounts, LinkName};
+use annulus_coordinator::{ChangesRequest, Followed, LinkCounts, LinkName};
 use annulus_protocol::LINKS_SINCE;
 use annulus_ring::{NodeId, Topology};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::core::Core;
 use crate::links::runner::{Runner, Tools};
+use crate::node::Node;
 use crate::request::Requests;
+use crate::request::task::Requester;
 
 /// A link asks its source to answer after this time, even if there was no change. That is its heartbeat.
 const HEARTBEAT: Duration = Duration::from_secs(2);
@@ -33,6 +36,8 @@ pub(crate) struct Links {
     runners: BTreeMap<LinkName, Runner>,
     /// The number of the last call to a source, or request to this cluster.
     last_number: u64,
+    /// The runners' requests to this cluster's change feed that have not begun, with their numbers.
+    for_feeds: Vec<(u64, ChangesRequest)>,
     /// What this node has done for each link, for the metrics.
     pub(crate) counts: BTreeMap<LinkName, LinkCounts>,
 }
@@ -68,14 +73,6 @@ impl Links {
                 runner.on_called(tools, number, result);
             }
         });
-    }
-
-    /// Follows changed declarations, and passes on the replies to the runners' requests.
-    #[inline]
-    pub(crate) fn process_pending(&mut self, core: &mut Core, requests: &mut Requests) {
-        if core.links.has_changed || !requests.for_links.is_empty() {
-            self.process(core, requests);
-        }
     }
 
     fn process(&mut self, core: &mut Core, requests: &mut Requests) {
@@ -118,9 +115,23 @@ impl Links {
             core,
             requests,
             last_number: &mut self.last_number,
+            for_feeds: &mut self.for_feeds,
             counts: &mut self.counts,
         };
         self.runners.values_mut().for_each(|runner| act(runner, &mut tools));
+    }
+}
+
+impl Node {
+    /// Follows changed declarations, begins the runners' requests to the change feed, and passes on the replies to all their requests.
+    #[inline]
+    pub(crate) fn follow_links(&mut self) {
+        while self.core.links.has_changed || !self.requests.for_links.is_empty() || !self.links.for_feeds.is_empty() {
+            self.links.process(&mut self.core, &mut self.requests);
+            for (number, request) in std::mem::take(&mut self.links.for_feeds) {
+                self.start_changes(Requester::Link(number), request);
+            }
+        }
     }
 }
 

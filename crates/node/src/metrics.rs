@@ -477,6 +477,13 @@ fn links(links: &[(LinkView, LinkCounts)], text: &mut Text) {
         .iter()
         .for_each(|(view, _)| samples.labelled(&labels(view), u8::from(view.is_standby)));
     let mut samples = text.gauge(
+        "link_differs",
+        "1 while the link has stopped because its bucket differs from the source.",
+    );
+    links
+        .iter()
+        .for_each(|(view, _)| samples.labelled(&labels(view), u8::from(view.differs)));
+    let mut samples = text.gauge(
         "link_state",
         "1 for the state that the link is in: copying, following or failing.",
     );

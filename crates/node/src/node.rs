@@ -155,7 +155,7 @@ impl Node {
         self.ring_changes.follow(&mut self.core, &mut self.requests);
         self.leftovers.follow(&mut self.core);
         self.feeds.follow(&self.core);
-        self.links.process_pending(&mut self.core, &mut self.requests);
+        self.follow_links();
     }
 
     /// Ends a round of inputs. If the staged writes are due, applies them as one engine batch, and requests a sync unless one
@@ -250,6 +250,7 @@ impl Node {
         }
         core.measure_round_trips();
         core.confirm_epoch();
+        core.announce_loss();
         core.follow_traffic();
         core.follow_gaps();
         self.catch_up.compare_clocks(core);
@@ -430,6 +431,7 @@ impl Node {
                 regions,
                 access_fingerprint,
                 links_fingerprint,
+                losses,
             } => {
                 let heard = HeardEpoch {
                     epoch: gossip.advertised.epoch,
@@ -445,6 +447,7 @@ impl Node {
                     .on_report(core.now.monotonic, from, regions.map(|report| *report));
                 core.compare_access(from, access_fingerprint);
                 core.compare_links(from, links_fingerprint);
+                core.hear_losses(losses);
                 self.on_gossip(from, gossip);
                 self.core.compare_consumers(from, consumers_fingerprint);
             }

@@ -100,6 +100,7 @@ impl Node {
                     regions: self.core.region_report_for(to).map(Box::new),
                     access_fingerprint: self.core.access.fingerprint(),
                     links_fingerprint: self.core.links.records.fingerprint(),
+                    losses: self.core.losses.of_cluster,
                 };
                 self.core.send(to, message);
             }
@@ -339,6 +340,7 @@ impl Core {
             None => {}
             Some(before) => {
                 self.follow_renamed_regions(before);
+                self.note_lost_members(before);
                 self.gain_partitions(before);
             }
         }

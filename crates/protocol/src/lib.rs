@@ -38,7 +38,9 @@ pub use handshake::{
 };
 pub use heartbeat::{HEARTBEATS_SINCE, Heartbeat, MAX_HEARTBEAT_BYTES};
 pub use inspect::{Finding, INSPECT_SINCE, KeyFinding, Outline, Question, VersionOutline};
-pub use links::{LINKS_SINCE, LinkPosition, LinkProgress, LinkRecord};
+pub use links::{
+    CHECKS_SINCE, CheckBasis, KnownSource, LINKS_SINCE, LinkChecks, LinkPosition, LinkProgress, LinkRecord, SourceRole,
+};
 pub use message::{
     Asks, BallotStep, BucketRecord, ConsumerRecord, Delta, HintOffer, Known, Message, Refusal, RequestId, WireKey,
     WriteIdentity,

@@ -1,11 +1,15 @@
 //! What the nodes of a cluster tell each other about its links to other clusters.
 
-use annulus_coordinator::{Link, LinkCounts, LinkName};
+use annulus_causality::{Origin, Reach};
+use annulus_coordinator::{Link, LinkCounts, LinkName, Verified};
 use annulus_ring::{Bucket, NodeId};
 use bytes::Bytes;
 
 /// The first protocol version that knows links.
 pub const LINKS_SINCE: u16 = 10;
+
+/// The first protocol version whose links compare their buckets with their sources, and whose nodes tell each other of losses.
+pub const CHECKS_SINCE: u16 = 11;
 
 /// The declaration of a link. If nodes have different ones, the greatest (`version`, `by`) wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,4 +99,71 @@ pub struct LinkProgress {
     pub source_wall_ms: u64,
     /// The keys so far.
     pub counts: LinkCounts,
+    /// What is known about differences between the bucket and its source.
+    pub checks: LinkChecks,
+    /// What the source has said about itself.
+    pub source: KnownSource,
+}
+
+/// What a link's checks have found, and which are due. A check compares all keys of the bucket with the source.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LinkChecks {
+    /// Whether a check has begun or must begin, whatever `basis` says.
+    pub is_due: bool,
+    /// Whether the source's closed spans may cover writes that it has lost, and that this bucket still has.
+    pub is_doubted: bool,
+    /// How the bucket differs from its source. The link reads no changes until a check finds no difference.
+    pub difference: Option<String>,
+    /// What the last check without a difference has covered.
+    pub basis: CheckBasis,
+    /// The version of the last order that is finished.
+    pub order: u64,
+    /// The result of the last verification.
+    pub verified: Option<Verified>,
+    /// Why a check or an order gets no further, while the link does.
+    pub hindrance: Option<String>,
+}
+
+/// The events that make a check necessary.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CheckBasis {
+    /// The last [loss](annulus_coordinator::Losses::last) of the source.
+    pub source_loss: u64,
+    /// The last certain loss of this cluster.
+    pub own_loss: u64,
+    /// [`Link::declared`], if the bucket must equal its source.
+    pub equal_as: Option<u64>,
+}
+
+/// What a link remembers of its source's [facts](annulus_coordinator::SourceFacts).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KnownSource {
+    /// The origin of its own writes.
+    pub origin: Option<Origin>,
+    /// Its last loss.
+    pub loss: u64,
+    /// Whether it takes writes.
+    pub role: SourceRole,
+    /// Whether it follows this bucket.
+    pub follows_back: bool,
+    /// Whether its bucket is not declared, has no link, and has shown no key.
+    pub lacks_bucket: bool,
+    /// The link that has made it a standby of this bucket: [`LinkRecord::created`] there, and [`Link::declared`] here at that time.
+    pub standby_link: Option<(u64, u64)>,
+    /// How far this link has brought the writes of each origin, and their deletes.
+    pub reach: Reach,
+}
+
+/// Whether a source takes writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SourceRole {
+    /// It does not answer, or does not say.
+    #[default]
+    Unknown,
+    /// It does.
+    TakesWrites,
+    /// It is a standby of this bucket, and of no other.
+    OwnStandby,
+    /// It is a standby of another bucket.
+    OtherStandby,
 }

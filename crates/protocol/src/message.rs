@@ -201,6 +201,8 @@ pub enum Message {
         access_fingerprint: u64,
         /// The fingerprint of the sender's declarations of links.
         links_fingerprint: u64,
+        /// When nodes of the cluster have lost data, as far as the sender knows.
+        losses: annulus_coordinator::Losses,
     },
     /// The sender's topology, encoded by [`annulus_ring::Topology::encode`]. Answers a node with an older one.
     Topology(Bytes),

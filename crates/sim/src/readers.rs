@@ -259,7 +259,9 @@ impl Reader {
                             contents.insert(key, values.collect());
                         }
                         KeyState::Absent { .. } => _ = contents.remove(&key),
-                        KeyState::Exported(_) => return Err(format!("a client has got the export of {key}")),
+                        KeyState::Exported(_) | KeyState::Digest(_) => {
+                            return Err(format!("a client has got the export of {key}"));
+                        }
                     }
                 }
             }

@@ -33,6 +33,7 @@ use annulus_protocol::Message;
 use annulus_ring::{NodeId, Topology};
 
 use crate::core::Core;
+use crate::links::losses::Loss;
 
 /// What this node knows about the epochs of its peers.
 #[derive(Debug, Default)]
@@ -76,10 +77,10 @@ impl Core {
         let heard = lasting.iter().filter_map(|member| confirmation.heard.get(member));
         let agreeing: Vec<&HeardEpoch> = heard.filter(is_current).collect();
         let count = agreeing.len() + usize::from(lasting.contains(&self.me));
-        if count > lasting.len() / 2
-            || agreeing.iter().any(|heard| heard.is_confirmed == Some(true))
-            || self.is_confirmed_by_region(topology, &lasting)
-        {
+        if agreeing.iter().any(|heard| heard.is_confirmed == Some(true)) {
+            self.trust_epoch();
+        } else if count > lasting.len() / 2 || self.is_confirmed_by_region(topology, &lasting) {
+            self.note_loss(Loss::Possible);
             self.trust_epoch();
         }
     }

@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 
 use annulus_causality::{Reader, TokenKey, put_varint};
+use annulus_coordinator::Losses;
 use annulus_membership::{ClusterId, Known, MemberRecord, Secret, Vote, Witnessed};
-use annulus_protocol::{AccessRecord, BucketRecord, ConsumerRecord, LinkProgress, LinkRecord};
+use annulus_protocol::{AccessRecord, BucketRecord, ConsumerRecord, LINKS_SINCE, LinkProgress, LinkRecord};
 use annulus_ring::{NodeId, Topology};
 use annulus_storage::{EngineError, LayoutError};
 use bytes::Bytes;
 
 use crate::core::Replica;
 use crate::core::participants::Distances;
+use crate::links::losses::{KnownLosses, Loss};
 use crate::request::registry::Registry;
 use crate::ring_change::votes::Votes;
 
@@ -25,8 +27,10 @@ const MEMBERS: &str = "members";
 const BUCKETS: &str = "buckets";
 const CONSUMERS: &str = "consumers";
 const ACCESS: &str = "access";
-const LINKS: &str = "links";
-const LINK_PROGRESS: &str = "link-progress";
+/// Links are stored twice. The second record has only what protocol 10 knows, so that a node can go back to that version.
+const LINKS: [&str; 2] = ["links-11", "links"];
+const LINK_PROGRESS: [&str; 2] = ["link-progress-11", "link-progress"];
+const LOSSES: &str = "losses";
 const WITNESS: &str = "witness";
 const LAST_BATCHES: &str = "lives";
 const HISTORY_FROM: &str = "history-from";
@@ -100,6 +104,7 @@ pub(crate) struct Memory {
     pub(crate) access: Vec<AccessRecord>,
     pub(crate) links: Vec<LinkRecord>,
     pub(crate) link_progress: Vec<LinkProgress>,
+    pub(crate) losses: KnownLosses,
     pub(crate) witness: BTreeMap<NodeId, Witnessed>,
     /// The last batch of each earlier incarnation in this directory.
     pub(crate) last_batches: BTreeMap<u64, u64>,
@@ -154,8 +159,17 @@ impl Memory {
             memory.consumers.merge(record);
         }
         memory.access = read_all(replica, ACCESS, AccessRecord::decode)?;
-        memory.links = read_all(replica, LINKS, LinkRecord::decode)?;
-        memory.link_progress = read_all(replica, LINK_PROGRESS, LinkProgress::decode)?;
+        // Of two records with the same version, the first counts.
+        for (links, progress) in LINKS.into_iter().zip(LINK_PROGRESS) {
+            memory.links.extend(read_all(replica, links, LinkRecord::decode)?);
+            memory
+                .link_progress
+                .extend(read_all(replica, progress, LinkProgress::decode)?);
+        }
+        memory.losses = get(LOSSES)?
+            .map(|bytes| read(LOSSES, bytes, decode_losses))
+            .transpose()?
+            .unwrap_or_default();
         Ok(memory)
     }
 }
@@ -226,15 +240,38 @@ pub(crate) fn put_access(replica: &mut Replica, encoded: &[u8]) {
     replica.put_meta(ACCESS, encoded);
 }
 
-pub(crate) fn put_links<'a>(replica: &mut Replica, records: impl Iterator<Item = &'a LinkRecord>) {
-    replica.put_meta(LINKS, &encoded(|out| records.for_each(|record| record.encode(out))));
+pub(crate) fn put_links(replica: &mut Replica, records: &[LinkRecord]) {
+    let whole = encoded(|out| records.iter().for_each(|record| record.encode(out)));
+    let first = encoded(|out| records.iter().for_each(|record| record.encode_as(LINKS_SINCE, out)));
+    replica.put_meta(LINKS[0], &whole);
+    replica.put_meta(LINKS[1], &first);
 }
 
-pub(crate) fn put_link_progress<'a>(replica: &mut Replica, reports: impl Iterator<Item = &'a LinkProgress>) {
-    replica.put_meta(
-        LINK_PROGRESS,
-        &encoded(|out| reports.for_each(|report| report.encode(out))),
-    );
+pub(crate) fn put_link_progress<'a>(replica: &mut Replica, reports: impl Iterator<Item = &'a LinkProgress> + Clone) {
+    let whole = encoded(|out| reports.clone().for_each(|report| report.encode(out)));
+    let first = encoded(|out| reports.for_each(|report| report.encode_as(LINKS_SINCE, out)));
+    replica.put_meta(LINK_PROGRESS[0], &whole);
+    replica.put_meta(LINK_PROGRESS[1], &first);
+}
+
+pub(crate) fn put_losses(replica: &mut Replica, losses: KnownLosses) {
+    let Losses { last, certain, hidden } = losses.of_cluster;
+    let numbers = [last, certain, hidden, losses.pending.map_or(0, |loss| 1 + loss as u64)];
+    let bytes = encoded(|out| numbers.into_iter().for_each(|number| put_varint(out, number)));
+    replica.put_meta(LOSSES, &bytes);
+}
+
+fn decode_losses(reader: &mut Reader) -> Result<KnownLosses, annulus_causality::DecodeError> {
+    let mut number = || reader.varint(LOSSES);
+    let (last, certain, hidden) = (number()?, number()?, number()?);
+    Ok(KnownLosses {
+        of_cluster: Losses { last, certain, hidden },
+        pending: match number()? {
+            0 => None,
+            1 => Some(Loss::Possible),
+            _ => Some(Loss::Certain),
+        },
+    })
 }
 
 pub(crate) fn put_witness(replica: &mut Replica, peers: &BTreeMap<NodeId, Witnessed>) {

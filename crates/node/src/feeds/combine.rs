@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_coordinator::{ChangesPage, Event, Failure, FeedPosition, Place, Rendered};
+use annulus_coordinator::{ChangesPage, Event, Failure, FeedPosition, KeyState, Place, Rendered, Values};
 use annulus_protocol::{PullFrom, Pulled};
 use annulus_ring::NodeId;
 use bytes::Bytes;
@@ -28,6 +28,13 @@ impl Core {
         let in_snapshot = asked.values().any(|from| matches!(from, PullFrom::Keys(_)));
         let next_key: Option<Bytes> = answers.values().filter_map(|answer| answer.next_key.clone()).min();
         let has_more = in_snapshot || answers.values().any(|answer| !answer.is_complete);
+        let is_unanimous = request.values.needs_all_owners()
+            && !self.is_ring_changing()
+            && answers.values().all(|answer| answer.is_complete)
+            && self
+                .owners_of(work.placement)
+                .iter()
+                .all(|owner| answers.contains_key(owner));
         // After a snapshot, the feed continues with the changes since the snapshot began. So the places stay until then.
         let mut sources = if in_snapshot && !is_first {
             places
@@ -66,6 +73,10 @@ impl Core {
             sources,
             gaps_end,
             covered,
+            checked_loss: match &request.values {
+                Values::Exported { follower, .. } => follower.as_ref().map(|follower| follower.checked_loss),
+                _ => None,
+            },
         };
         let mut events: Vec<Event> = Vec::new();
         let mut keys: Vec<_> = answers.into_values().flat_map(|answer| answer.events).collect();
@@ -73,6 +84,13 @@ impl Core {
             // The page ends before `next_key`. Some sources have sent later keys already, and will send them again.
             keys.retain(|event| next_key.as_ref().is_none_or(|next| event.key.as_bytes() < &next[..]));
             keys.sort_by(|one, other| one.key.cmp(&other.key));
+            keys.dedup_by(|next, kept| match (&mut next.state, &mut kept.state) {
+                (KeyState::Exported(more), KeyState::Exported(export)) if next.key == kept.key => {
+                    **export = std::mem::take(&mut **export).join(std::mem::take(more));
+                    true
+                }
+                _ => false,
+            });
             events.extend(is_first.then_some(Event::SnapshotBegin));
         }
         events.extend(keys.into_iter().map(Event::Key));
@@ -82,6 +100,7 @@ impl Core {
             token: position.seal(&cluster.key, &request.bucket),
             next_key,
             has_more,
+            is_unanimous,
             lines: Rendered::default(),
             server_sent: Rendered::default(),
         })

@@ -1,13 +1,13 @@
-//! Reads the changes of a bucket from this node's log, and the present state of its keys.
+//! Reads the changes of a bucket from this node's log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_causality::{Object, Origin, etag};
-use annulus_coordinator::{HeldKeys, KeyEvent, KeyState, Place, Removal, Values};
+use annulus_coordinator::{KeyEvent, KeyState, Place, Removal, Values};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Pull, PullFrom, Pulled, Refusal};
 use annulus_ring::{Address, Key, PartitionId};
-use annulus_storage::{Done, LogPosition, LoggedChange, Page};
+use annulus_storage::{Done, LogPosition, LoggedChange};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -15,7 +15,7 @@ use crate::core::Core;
 use crate::feeds::position_of;
 
 /// The values of one answer have about this size at most. Then a reader that does not read holds little memory.
-const MAX_BYTES: usize = 1 << 20;
+pub(super) const MAX_BYTES: usize = 1 << 20;
 /// Log entries that one answer looks at. That takes some milliseconds.
 const MAX_LOOKS: usize = 4096;
 /// Estimated size of an event without its values.
@@ -62,7 +62,7 @@ impl Core {
     }
 
     /// Whether this node serves the keys of a partition in a feed.
-    fn serves(&self, pull: &Pull, partition: PartitionId) -> bool {
+    pub(super) fn serves(&self, pull: &Pull, partition: PartitionId) -> bool {
         self.topology().is_some_and(|topology| {
             let list = topology.preference_list(partition);
             list.is_owner(self.me) && !pull.before.iter().any(|node| list.is_owner(*node))
@@ -77,7 +77,7 @@ impl Core {
         }
     }
 
-    fn nothing(&self, until: Place) -> Pulled {
+    pub(super) fn nothing(&self, until: Place) -> Pulled {
         Pulled {
             events: Vec::new(),
             until,
@@ -180,7 +180,7 @@ impl Core {
     }
 
     /// The event with a key's present value. `None` if it has none.
-    fn state_event(&self, pull: &Pull, address: &Address, object: &Object) -> Option<KeyEvent> {
+    pub(super) fn state_event(&self, pull: &Pull, address: &Address, object: &Object) -> Option<KeyEvent> {
         let policy = self.bucket_config(&address.bucket).conflicts;
         let mut versions = object.shown(self.now.wall_millis, policy);
         if versions.is_empty() {
@@ -207,7 +207,12 @@ impl Core {
     }
 
     /// The event for a linked cluster, which needs neither an ID nor a token.
-    fn export_event(&self, address: &Address, object: Object, receiver: Origin) -> Result<KeyEvent, Refusal> {
+    pub(super) fn export_event(
+        &self,
+        address: &Address,
+        object: Object,
+        receiver: Origin,
+    ) -> Result<KeyEvent, Refusal> {
         let own = self.origin(&address.bucket, address.partition.placement);
         let export = object.export(own.map_err(|_| Refusal::NotOwner)?, receiver);
         Ok(KeyEvent {
@@ -218,77 +223,15 @@ impl Core {
         })
     }
 
-    fn read_for_feed(&mut self, address: &Address) -> Result<Object, Refusal> {
+    pub(super) fn read_for_feed(&mut self, address: &Address) -> Result<Object, Refusal> {
         self.replica.read(address).map_err(|error| {
             self.on_damaged_record(address.partition, &error);
             Refusal::Damaged
         })
     }
-
-    /// Reads the present state of some keys, in order.
-    fn read_keys(&mut self, pull: &Pull, start: &Bytes) -> Result<Pulled, Refusal> {
-        let placement = pull.placement;
-        let (now, limit) = (self.now.wall_millis, pull.limit as usize);
-        let listed = match &pull.values {
-            Values::Exported { held, .. } => {
-                let stored = self.replica.list_stored(&pull.bucket, placement, start, limit);
-                stored.map(|page| with_held(page, held, start))
-            }
-            _ => self
-                .replica
-                .list(&pull.bucket, placement, &pull.prefix, start, limit, now),
-        };
-        let page = listed.map_err(|error| {
-            self.on_unreadable("changes", &error);
-            Refusal::Damaged
-        })?;
-        let mut pulled = self.nothing(self.place(self.replica.log_end()));
-        pulled.next_key = page.resume.map(|key| key.bytes().clone());
-        let positions = pull.part.positions();
-        let mut bytes = 0;
-        for key in page.keys {
-            if bytes >= MAX_BYTES {
-                pulled.next_key = Some(key.bytes().clone());
-                break;
-            }
-            let address = self
-                .address(&pull.bucket, &key, placement)
-                .map_err(|_| Refusal::NotOwner)?;
-            if !positions.contains(&address.position) || !self.serves(pull, address.partition) {
-                continue;
-            }
-            let object = self.read_for_feed(&address)?;
-            let event = match pull.values {
-                Values::Exported { receiver, .. } => Some(self.export_event(&address, object, receiver)?),
-                _ => self.state_event(pull, &address, &object),
-            };
-            if let Some(event) = event {
-                bytes += size(&event);
-                pulled.events.push(event);
-            }
-        }
-        Ok(pulled)
-    }
 }
 
-/// Adds the keys that a linked cluster holds to a page that begins at `start`. The page then ends where the first of the two lists does.
-fn with_held(page: Page, held: &HeldKeys, start: &[u8]) -> Page {
-    let held_until = held.until.clone().and_then(|until| Key::parse(until).ok());
-    let resume = page.resume.into_iter().chain(held_until).min();
-    let is_within = |key: &Key| key.as_bytes() >= start && resume.as_ref().is_none_or(|resume| key < resume);
-    let keys: BTreeSet<Key> = page
-        .keys
-        .into_iter()
-        .chain(held.keys.iter().cloned())
-        .filter(is_within)
-        .collect();
-    Page {
-        keys: keys.into_iter().collect(),
-        resume,
-    }
-}
-
-fn size(event: &KeyEvent) -> usize {
+pub(super) fn size(event: &KeyEvent) -> usize {
     let values: usize = match &event.state {
         KeyState::Present { versions, .. } => versions.iter().map(|version| version.value.len() + EVENT_BYTES).sum(),
         KeyState::Exported(export) => export
@@ -296,7 +239,7 @@ fn size(event: &KeyEvent) -> usize {
             .iter()
             .map(|(_, version)| version.value.len() + EVENT_BYTES)
             .sum(),
-        KeyState::Absent { .. } => 0,
+        KeyState::Absent { .. } | KeyState::Digest(_) => 0,
     };
     EVENT_BYTES + event.key.as_bytes().len() + values
 }

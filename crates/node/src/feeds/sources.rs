@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_coordinator::{ChangesRequest, Failure, Place, Since};
+use annulus_coordinator::{Asked, ChangesRequest, Failure, Place, Since, Values};
 use annulus_protocol::{Pull, PullFrom, Pulled, Refusal};
 use annulus_ring::{NodeId, Placement, Topology};
 
@@ -66,13 +66,21 @@ impl Core {
         let can_serve =
             |node: &NodeId| self.is_reachable(*node) && !topology.is_lost(*node) && !work.refused.contains_key(node);
         let Some(position) = &work.position else {
-            let from = match work.request.since {
-                Since::Beginning => PullFrom::Keys(work.request.prefix.clone()),
+            let request = &work.request;
+            let from = match (&request.since, &request.values) {
+                (Since::Beginning, Values::Digests { from }) => PullFrom::Keys(from.clone()),
+                (Since::Beginning, _) => PullFrom::Keys(request.prefix.clone()),
                 _ => PullFrom::End,
             };
             let members = topology.members().into_iter().filter(can_serve);
             let nodes = members.map(|node| (node, None)).collect();
-            let sources = self.cover_of(&work.request, work.placement, topology, &nodes, None);
+            let mut sources = self.cover_of(request, work.placement, topology, &nodes, None);
+            if request.values.needs_all_owners() {
+                let all: BTreeSet<NodeId> = nodes.into_keys().collect();
+                // Keys can be read from those that are there. The end of a log cannot.
+                let is_enough = from != PullFrom::End || self.owners_of(work.placement).is_subset(&all);
+                sources = sources.filter(|_| is_enough).map(|_| all);
+            }
             let sources = sources.ok_or_else(|| self.no_source(topology, work))?;
             return Ok(Sources {
                 ring,
@@ -147,6 +155,16 @@ impl Core {
         Some(self.set_cover(needs, covers, first))
     }
 
+    /// The nodes that own some partition of a placement, and were not declared lost.
+    pub(crate) fn owners_of(&self, placement: Placement) -> BTreeSet<NodeId> {
+        let Some(topology) = self.topology() else {
+            return BTreeSet::new();
+        };
+        let partitions = topology.ring().partitions().ids(placement);
+        let owners = partitions.flat_map(|partition| topology.preference_list(partition).owners);
+        owners.copied().filter(|owner| !topology.is_lost(*owner)).collect()
+    }
+
     /// Why no nodes can serve a page.
     fn no_source(&self, topology: &Topology, work: &ChangesWork) -> Failure {
         let known: BTreeSet<NodeId> = match &work.position {
@@ -181,6 +199,7 @@ impl Core {
     pub(super) fn is_irreplaceable(&self, work: &ChangesWork, answer: &Pulled) -> bool {
         let mut others = answer.covered.iter();
         !work.sources.is_continued
+            && !work.request.values.needs_all_owners()
             && answer.covered.iter().all(|(_, place)| place.is_none())
             && others.any(|(node, _)| self.is_reachable(*node))
     }
@@ -188,7 +207,14 @@ impl Core {
     /// What each source is asked for.
     pub(super) fn pulls(&self, work: &ChangesWork) -> Vec<(NodeId, Pull)> {
         let (request, sources) = (&work.request, &work.sources);
-        let limit = request.limit.div_ceil(sources.asked.len().max(1));
+        // If only differing keys are sent, few are. Then each source must look at as many as the follower has named.
+        let is_sparse =
+            matches!(&request.values, Values::Exported { held, .. } if matches!(held.asked, Asked::Differing(_)));
+        let limit = request
+            .limit
+            .div_ceil(if is_sparse { 1 } else { sources.asked.len().max(1) });
+        // While a source has gaps, the others must serve its keys, too.
+        let divides_keys = sources.gaps_end.is_empty() && !request.values.needs_all_owners();
         let mut before = Vec::new();
         let pulls = sources.asked.iter().map(|(node, from)| {
             let pull = Pull {
@@ -203,8 +229,7 @@ impl Core {
                 limit: u32::try_from(limit).unwrap_or(u32::MAX),
                 gaps_end: sources.gaps_end.get(node).copied().unwrap_or_default(),
             };
-            // While a source has gaps, the others must serve its keys, too.
-            before.extend(sources.gaps_end.is_empty().then_some(*node));
+            before.extend(divides_keys.then_some(*node));
             (*node, pull)
         });
         pulls.collect()

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use annulus_causality::Instant;
+use annulus_causality::{Instant, Origin, Reach};
 use annulus_coordinator::{Failure, Link, LinkName, LinkRole};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{LINKS_SINCE, LinkProgress, LinkRecord, Message};
@@ -35,8 +35,9 @@ impl Record for LinkRecord {
         self.link.is_none()
     }
 
+    /// Nodes of all versions must get the same fingerprint.
     fn encode(&self, out: &mut Vec<u8>) {
-        LinkRecord::encode(self, out);
+        self.encode_as(LINKS_SINCE, out);
     }
 }
 
@@ -92,9 +93,23 @@ impl KnownLinks {
         all.filter(move |progress| progress.bucket == *bucket && progress.position.token().is_some())
     }
 
-    /// The latest time that a source of the bucket has reported. `None` if it has no links.
+    /// For each other origin, the time up to which the bucket has got all of its writes and deletes, by any link that it has had.
+    pub(super) fn reach_of(&self, bucket: &Bucket) -> Reach {
+        let mut reach = BTreeMap::<Origin, u64>::new();
+        let links = self.progress.values().filter(|progress| progress.bucket == *bucket);
+        for (origin, until_ms) in links.flat_map(|progress| &progress.source.reach.0) {
+            let known = reach.entry(*origin).or_default();
+            *known = (*known).max(*until_ms);
+        }
+        Reach(reach.into_iter().collect())
+    }
+
+    /// The latest time that a source of the bucket has reported. `None` if it has no links but promoted ones, whose sources may be lost for good.
     pub(crate) fn time_of_sources(&self, bucket: &Bucket) -> Option<u64> {
-        let reports = self.of_bucket(bucket).map(|(record, _)| self.progress_of(record));
+        let links = self
+            .of_bucket(bucket)
+            .filter(|(_, link)| link.role != LinkRole::Promoted);
+        let reports = links.map(|(record, _)| self.progress_of(record));
         reports
             .map(|progress| progress.map_or(0, |progress| progress.source_wall_ms))
             .max()
@@ -121,7 +136,8 @@ impl KnownLinks {
         }
         let stage = |progress: &LinkProgress| {
             let position = std::mem::discriminant(&progress.position);
-            (progress.counts, position, progress.is_source_restored)
+            let safeguards = (progress.checks.clone(), progress.source.standby_link);
+            (progress.counts, position, progress.is_source_restored, safeguards)
         };
         let has_moved = known.is_none_or(|known| stage(known) != stage(&progress));
         self.progress.insert(key, progress);
@@ -144,7 +160,7 @@ impl Core {
             .into_iter()
             .fold(false, |any, record| self.links.records.merge(record) | any);
         if is_news {
-            records::put_links(&mut self.replica, self.links.records.iter());
+            records::put_links(&mut self.replica, &self.links.records.records());
             self.links.has_changed = true;
             self.refuse_peers_without_links();
             self.note_cluster();

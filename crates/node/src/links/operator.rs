@@ -1,7 +1,9 @@
 //! Operators' requests about links. A change goes to all nodes at once, like a bucket's declaration.
 
-use annulus_coordinator::{Answer, Failure, Link, LinkName, LinkRequest, LinkRole, LinkSpec, Reply, SourceRequest};
-use annulus_protocol::{LINKS_SINCE, LinkRecord};
+use annulus_coordinator::{
+    Answer, Failure, Link, LinkName, LinkOrder, LinkRequest, LinkRole, LinkSpec, LinkTask, Reply, SourceRequest,
+};
+use annulus_protocol::{CHECKS_SINCE, LINKS_SINCE, LinkRecord};
 
 use crate::core::Core;
 use crate::io::{Call, Effect};
@@ -21,6 +23,7 @@ impl Requests {
         let record = match request {
             LinkRequest::Put(name, spec) => core.put_link(name, spec),
             LinkRequest::Promote(name) => core.promote_link(name),
+            LinkRequest::Order(name, task) => core.order_link(name, task),
             LinkRequest::Remove(name) => core.remove_link(name),
             LinkRequest::Get(name) => {
                 let reply = core.read_link(&name);
@@ -59,6 +62,8 @@ impl Core {
             source_bucket: spec.source_bucket,
             role: LinkRole::Active,
             credentials: spec.credentials,
+            declared: 0,
+            order: None,
         };
         match self.links.link(&name) {
             Some((_, known)) if (&known.bucket, &known.source_bucket) != (&link.bucket, &link.source_bucket) => {
@@ -74,7 +79,7 @@ impl Core {
                 return Err(Failure::Invalid { parameter, detail });
             }
             Some((_, known)) => {
-                link.role = known.role;
+                (link.role, link.order) = (known.role, known.order);
                 let (new, old) = (&mut link.credentials, known.credentials.clone());
                 new.authority = new.authority.take().or(old.authority.clone());
                 // The token must not go to servers of somebody else.
@@ -91,24 +96,41 @@ impl Core {
             }
             None => {}
         }
-        link.role = match spec.is_standby {
+        let role = match spec.is_standby {
             Some(true) => LinkRole::Standby,
             Some(false) => promoted(link.role),
             None => link.role,
         };
-        self.next_link_record(name, Some(link))
+        self.next_link_record(name, |declared| {
+            Some(Link {
+                declared,
+                ..with_role(link, role)
+            })
+        })
     }
 
     fn promote_link(&mut self, name: LinkName) -> Result<LinkRecord, Failure> {
-        let mut link = self.existing_link(&name)?.1.clone();
-        link.role = promoted(link.role);
-        self.next_link_record(name, Some(link))
+        let link = self.existing_link(&name)?.1.clone();
+        let role = promoted(link.role);
+        self.next_link_record(name, |_| Some(with_role(link, role)))
+    }
+
+    fn order_link(&mut self, name: LinkName, task: LinkTask) -> Result<LinkRecord, Failure> {
+        let link = self.existing_link(&name)?.1.clone();
+        if !self.do_all_know_checks() {
+            let reason = "a link can compare keys only once all nodes of this cluster run this version; upgrade the others first".to_owned();
+            return Err(Failure::NotReady { reason });
+        }
+        self.next_link_record(name, |version| {
+            let order = Some(LinkOrder { version, task });
+            Some(Link { order, ..link })
+        })
     }
 
     fn remove_link(&mut self, name: LinkName) -> Result<LinkRecord, Failure> {
         let link = self.existing_link(&name)?.1.clone();
         let consumer = consumer_name(&self.cluster()?.id.to_string(), &link.bucket, &name);
-        let record = self.next_link_record(name, None)?;
+        let record = self.next_link_record(name, |_| None)?;
         // Nobody waits for the answers. If none arrives, an operator removes the consumer at the source.
         for address in link.from {
             self.out.push(Effect::Call(Box::new(Call {
@@ -121,8 +143,12 @@ impl Core {
         Ok(record)
     }
 
-    /// Needs a majority. Otherwise a node that is cut off would take writes as if it were promoted.
-    fn next_link_record(&mut self, name: LinkName, link: Option<Link>) -> Result<LinkRecord, Failure> {
+    /// Needs a majority. Otherwise a node that is cut off would take writes as if it were promoted. `link` gets the record's version.
+    fn next_link_record(
+        &mut self,
+        name: LinkName,
+        link: impl FnOnce(u64) -> Option<Link>,
+    ) -> Result<LinkRecord, Failure> {
         self.check_majority_is_reachable()?;
         let known = self.links.records.get(&name).cloned();
         let version = self.next_version(known.as_ref());
@@ -132,7 +158,7 @@ impl Core {
             version,
             by: self.me,
             created: existing.map_or(version, |known| known.created),
-            link,
+            link: link(version),
         })
     }
 
@@ -143,6 +169,17 @@ impl Core {
             return Err(Failure::NotReady { reason });
         }
         Ok(())
+    }
+
+    /// Whether no node would merge a key without the [caution](annulus_causality::Caution) that a link asks for.
+    pub(super) fn do_all_know_checks(&self) -> bool {
+        let is_older = |node| {
+            self.membership
+                .protocol_of(node)
+                .is_some_and(|protocol| protocol < CHECKS_SINCE)
+        };
+        let mut nodes = self.shown_members().map(|(state, _)| state.record.id());
+        self.settings.newest_protocol >= CHECKS_SINCE && !nodes.any(is_older)
     }
 
     /// Under other addresses, the runner recognises this cluster by its ID.
@@ -166,6 +203,12 @@ impl Core {
         }
         Ok(())
     }
+}
+
+/// An order ends with the role that it was given for.
+fn with_role(link: Link, role: LinkRole) -> Link {
+    let order = link.order.filter(|_| role == link.role);
+    Link { role, order, ..link }
 }
 
 fn promoted(role: LinkRole) -> LinkRole {

@@ -2,7 +2,7 @@
 
 use annulus_causality::Origin;
 use annulus_coordinator::{FeedPosition, Place};
-use annulus_membership::Witnessed;
+use annulus_membership::{MemberRecord, Witnessed};
 use annulus_protocol::LinkProgress;
 use annulus_ring::Bucket;
 
@@ -28,6 +28,20 @@ impl Core {
         let first = self.witness.last_batches().keys().next();
         first.is_some_and(|first| place.incarnation >= self.history_from.max(*first))
             && self.witness.contradicts(self.incarnation, seen)
+    }
+
+    /// Whether some node that has named a place in this token is sure to have had the same disk since. Then the cluster was not restored.
+    pub(super) fn knows_token(&self, bucket: &Bucket, token: &str) -> bool {
+        let Ok(position) = self.open_feed_token(bucket, token) else {
+            return false;
+        };
+        position.sources.iter().chain(&position.covered).any(|(node, place)| {
+            if *node == self.me {
+                return self.knows_place(*place);
+            }
+            let has_run_since = |record: &MemberRecord| record.incarnation == place.incarnation;
+            self.is_reachable(*node) && self.membership.record(*node).is_some_and(has_run_since)
+        })
     }
 
     /// The last token that a link of this bucket, present or removed, has got from this origin.

@@ -1,5 +1,10 @@
 //! Runs one link: asks the source for a page, merges its keys, and only then moves the position.
 
+mod applying;
+mod asking;
+mod check;
+mod checking;
+mod facts;
 mod page_size;
 mod report;
 mod verdict;
@@ -7,29 +12,21 @@ mod verdict;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use annulus_causality::{ConflictPolicy, Export, Instant, MergeEffect};
-use annulus_coordinator::{
-    Answer, Durability, Failure, FollowRequest, Followed, FollowedPage, HeldKeys, KeyRequest, Level, Link, LinkCounts,
-    LinkName, ListRequest, Mode, NoPage, Operation, Options, Reply, SourceRequest,
-};
-use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{LinkPosition, LinkProgress};
-use annulus_ring::Key;
-use bytes::Bytes;
+use annulus_causality::Instant;
+use annulus_coordinator::{ChangesRequest, Failure, Link, LinkCounts, LinkName, Reply};
+use annulus_protocol::{KnownSource, LinkChecks, LinkPosition, LinkProgress, SourceRole};
 
+use self::applying::Applying;
+use self::asking::Question;
+use self::check::Check;
 use self::page_size::PageSize;
-use self::verdict::Verdict;
 use crate::core::Core;
-use crate::io::{Call, Effect, Severity};
+use crate::io::Severity;
 use crate::links::HEARTBEAT;
 use crate::links::view::access_hash;
 use crate::request::Requests;
 use crate::request::registry::wall_ms_of;
-use crate::request::task::Requester;
-use crate::settings::Now;
 
-/// Keys that are being merged at the same time. They share batches and syncs.
-const MAX_MERGING: usize = 512;
 /// The pause after a failure. It doubles with each further one, up to [`HEARTBEAT`].
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 /// A node that takes over first waits so long for the last report of its predecessor.
@@ -42,6 +39,7 @@ pub(super) struct Tools<'a> {
     pub(super) core: &'a mut Core,
     pub(super) requests: &'a mut Requests,
     pub(super) last_number: &'a mut u64,
+    pub(super) for_feeds: &'a mut Vec<(u64, ChangesRequest)>,
     pub(super) counts: &'a mut BTreeMap<LinkName, LinkCounts>,
 }
 
@@ -62,6 +60,13 @@ pub(super) struct Runner {
     /// The index of the address to call.
     address: usize,
     page_size: PageSize,
+    /// The same for the pages of checks, whose requests are larger.
+    check_size: PageSize,
+    check: Option<Check>,
+    /// The errand of the last request. Checks take turns with the changes, so that neither starves.
+    last_errand: Errand,
+    /// For a drain: the token that has the ends of the source's logs, and when it was asked for.
+    barrier: Option<(String, Instant)>,
     /// Failures since the last page that was applied.
     failures: u32,
     /// See [`Runner::options`]. Each failure in this cluster switches to the other way.
@@ -73,6 +78,21 @@ pub(super) struct Runner {
     confirming: Option<u64>,
     /// When the position was confirmed last, and how many keys had been received then.
     confirmed: Option<(Instant, u64)>,
+    /// The source's loss that the token of the position names as checked.
+    checked_in_token: u64,
+}
+
+/// Why the link asks its source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Errand {
+    /// For the page after its position.
+    Follow,
+    /// For the keys that differ, in the pass of a check.
+    Compare,
+    /// For the suspects of a check.
+    Review,
+    /// For the ends of the source's logs.
+    Ends,
 }
 
 #[derive(Debug)]
@@ -85,32 +105,14 @@ enum Step {
     /// Lists this cluster's keys for the next page of the present state.
     Listing {
         number: u64,
+        errand: Errand,
     },
     /// Waits for the source.
     Asking {
         number: u64,
-        sent: Now,
+        question: Box<Question>,
     },
     Applying(Box<Applying>),
-}
-
-/// A page whose keys are being merged.
-#[derive(Debug)]
-struct Applying {
-    conflicts: ConflictPolicy,
-    /// The page is dropped then. Otherwise it could bring a version whose delete the owners have forgotten meanwhile.
-    expires: Instant,
-    waiting: Vec<(Key, Export)>,
-    /// By the numbers of their requests.
-    merging: BTreeMap<u64, (Key, Export)>,
-    /// Why some key is waiting again. No further one is begun before a pause.
-    failure: Option<Failure>,
-    /// The position after the page.
-    position: LinkPosition,
-    /// When the source read it, if it had nothing more.
-    current_at_ms: Option<u64>,
-    /// The source's time when it answered.
-    source_wall_ms: u64,
 }
 
 impl Runner {
@@ -139,6 +141,8 @@ impl Runner {
             is_source_restored: false,
             source_wall_ms: 0,
             counts: LinkCounts::default(),
+            checks: LinkChecks::default(),
+            source: KnownSource::default(),
         });
         if progress.access_hash != access_hash(link) {
             (progress.access_hash, progress.error, progress.is_copying) = (access_hash(link), None, true);
@@ -154,12 +158,17 @@ impl Runner {
             },
             address: 0,
             page_size: PageSize::FULL,
+            check_size: PageSize::FULL,
+            check: None,
+            last_errand: Errand::Follow,
+            barrier: None,
             failures: 0,
             tries_region: false,
             is_answering: false,
             reported_at: core.now.monotonic,
             confirming: None,
             confirmed: None,
+            checked_in_token: 0,
         })
     }
 
@@ -186,8 +195,8 @@ impl Runner {
 
     pub(super) fn has_requested(&self, request: u64) -> bool {
         match &self.step {
-            Step::Listing { number } => *number == request,
-            Step::Applying(page) => page.merging.contains_key(&request),
+            Step::Listing { number, .. } => *number == request,
+            Step::Applying(page) => page.is_merging(request),
             Step::Paused { .. } | Step::Asking { .. } => false,
         }
     }
@@ -222,255 +231,30 @@ impl Runner {
                 access_hash: self.progress.access_hash,
                 ..later.clone()
             };
+            // The other node may have skipped keys that this check has passed.
+            self.check = None;
         }
     }
 
-    // Asking.
-
-    /// A source keeps no record of the keys that it has deleted itself. So to copy its state, the link names the keys that it has here.
-    fn next_page(&mut self, tools: &mut Tools<'_>) {
-        let start = match &self.progress.position {
-            LinkPosition::Beginning => Bytes::new(),
-            LinkPosition::Copying { next_key, .. } => next_key.clone(),
-            LinkPosition::Checking(_) | LinkPosition::Following(_) => return self.ask(tools, HeldKeys::default()),
-        };
-        let list = ListRequest {
-            bucket: self.link.bucket.clone(),
-            prefix: Bytes::new(),
-            start,
-            limit: self.page_size.held_keys(),
-            options: self.options(tools.core),
-        };
-        let number = tools.next_number();
-        self.step = Step::Listing { number };
-        match tools.requests.check_admission(tools.core) {
-            Ok(()) => tools.requests.start_list(tools.core, Requester::Link(number), list),
-            Err(failure) => self.on_own_failure(tools.core, &failure, None),
-        }
-    }
-
-    fn ask(&mut self, tools: &mut Tools<'_>, held: HeldKeys) {
-        let core = &*tools.core;
-        let receiver = match core.origin(&self.link.bucket, core.bucket_config(&self.link.bucket).placement) {
-            Ok(origin) => origin,
-            Err(failure) => return self.on_own_failure(tools.core, &failure, None),
-        };
-        // After a failure or a copy, learn at once that the link has caught up.
-        let is_current = self.is_answering && !self.progress.is_copying;
-        let request = FollowRequest {
-            bucket: self.link.source_bucket.clone(),
-            receiver,
-            since: self.progress.position.token().map(str::to_owned),
-            held,
-            limit: self.page_size.keys(),
-            wait: if is_current { HEARTBEAT } else { Duration::ZERO },
-        };
-        self.step = Step::Asking {
-            number: self.call(tools, SourceRequest::Page(Box::new(request))),
-            sent: tools.core.now,
-        };
-    }
-
-    fn call(&self, tools: &mut Tools<'_>, request: SourceRequest) -> u64 {
-        let number = tools.next_number();
-        tools.core.out.push(Effect::Call(Box::new(Call {
-            number,
-            address: self.url().to_owned(),
-            credentials: self.link.credentials.clone(),
-            request,
-        })));
-        number
-    }
-
-    fn url(&self) -> &str {
-        self.link.from.get(self.address).map_or("", String::as_str)
-    }
-
-    pub(super) fn on_called(
-        &mut self,
-        tools: &mut Tools<'_>,
-        number: u64,
-        result: Result<Option<Box<Followed>>, String>,
-    ) {
-        if self.confirming.take_if(|confirming| *confirming == number).is_some() {
-            self.progress.unconfirmed = result.err().filter(|_| self.is_answering);
-            return;
-        }
-        let Step::Asking { sent, .. } = self.step else { return };
-        let followed = match result {
-            Ok(Some(followed)) => *followed,
-            Ok(None) => return self.on_source_failure(tools.core, "it has sent no page"),
-            Err(reason) => {
-                self.page_size.shrink();
-                return self.on_source_failure(tools.core, &reason);
-            }
-        };
-        let (cluster, conflicts, source_wall_ms) = (followed.cluster.clone(), followed.conflicts, followed.wall_ms);
-        self.progress.is_source_restored |= followed.page == Err(NoPage::Restored);
-        self.progress.is_source_promoted = followed.is_promoted;
-        self.progress.is_source_behind = followed.is_behind;
-        match verdict::of(tools.core, &self.progress, followed) {
-            Verdict::Apply(page) => {
-                self.progress.source_cluster = Some(cluster);
-                self.progress.is_source_restored = false;
-                self.on_page(tools, conflicts, page, sent, source_wall_ms);
-            }
-            Verdict::Move(position) => {
-                self.progress.source_cluster = Some(cluster);
-                (self.progress.position, self.progress.is_copying) = (position, true);
-                // A source that never goes on must not be asked without a pause.
-                self.pause(tools.core, None);
-            }
-            Verdict::Refuse(reason) => self.on_source_failure(tools.core, &reason),
-        }
-    }
-
-    // Applying.
-
-    fn on_page(
-        &mut self,
-        tools: &mut Tools<'_>,
-        conflicts: ConflictPolicy,
-        page: FollowedPage,
-        sent: Now,
-        source_wall_ms: u64,
-    ) {
-        let FollowedPage { token, .. } = page;
-        let read_at_ms = sent
-            .wall_millis
-            .saturating_add(u64::try_from(page.waited.as_millis()).unwrap_or(u64::MAX));
-        self.is_answering = true;
-        let round_trip = tools.core.now.monotonic.saturating_duration_since(sent.monotonic);
-        self.page_size.on_page(round_trip.saturating_sub(page.waited));
-        let page = Applying {
-            conflicts,
-            expires: sent.monotonic + HEARTBEAT + tools.core.settings.link_delete_lifetime / 2,
-            waiting: page.keys.into_iter().rev().collect(),
-            merging: BTreeMap::new(),
-            failure: None,
-            position: match page.next_key {
-                Some(next_key) => LinkPosition::Copying { token, next_key },
-                None => LinkPosition::Following(token),
-            },
-            current_at_ms: (!page.has_more).then_some(read_at_ms.min(tools.core.now.wall_millis)),
-            source_wall_ms,
-        };
-        self.apply(tools, Box::new(page));
-    }
-
-    /// Begins as many keys as may be in progress. If none is, the page is finished or has failed.
-    fn apply(&mut self, tools: &mut Tools<'_>, mut page: Box<Applying>) {
-        if tools.core.now.monotonic >= page.expires && !page.waiting.is_empty() {
-            return self.pause(tools.core, None);
-        }
-        let window = MAX_MERGING.min(tools.core.settings.max_tasks.div_ceil(4));
-        while page.failure.is_none()
-            && page.merging.len() < window
-            && let Some((key, export)) = page.waiting.pop()
-        {
-            let number = tools.next_number();
-            let request = KeyRequest {
-                bucket: self.link.bucket.clone(),
-                key: key.clone(),
-                operation: Operation::Merge {
-                    conflicts: page.conflicts,
-                    export: Box::new(export.clone()),
-                },
-                options: self.options(tools.core),
-                seen: None,
-            };
-            page.merging.insert(number, (key, export));
-            tools.requests.start_key(tools.core, Requester::Link(number), request);
-        }
-        if !page.merging.is_empty() {
-            self.step = Step::Applying(page);
-        } else if let Some(failure) = page.failure.take() {
-            self.on_own_failure(tools.core, &failure, Some(page));
-        } else {
-            self.finish(tools, *page);
-        }
-    }
-
-    /// The link never asks for a key again. So a majority of the owners must have it on disk, whatever the bucket's defaults are.
-    ///
-    /// While a region is dark, that may be impossible. Then a majority in this region is enough, as it is for clients.
-    fn options(&self, core: &Core) -> Options {
-        let is_regional = core.bucket_config(&self.link.bucket).placement.is_regional();
-        let stays_local = is_regional && self.tries_region && core.members_if_all_reachable().is_none();
-        let level = Some(if stays_local { Level::LocalQuorum } else { Level::Quorum });
-        Options {
-            r: level,
-            w: level,
-            mode: Some(Mode::Strict),
-            durability: Some(Durability::Disk),
-            ..Options::default()
-        }
-    }
-
+    /// A request to this cluster has ended.
     pub(super) fn on_reply(&mut self, tools: &mut Tools<'_>, number: u64, reply: Reply) {
-        match (std::mem::replace(&mut self.step, Step::Listing { number }), reply) {
-            (Step::Applying(mut page), reply) => {
-                let merged = page.merging.remove(&number);
-                match reply {
-                    Ok(Answer::Merged(effect)) => self.count(tools, effect),
-                    other => {
-                        page.waiting.extend(merged);
-                        page.failure = Some(other.err().unwrap_or_else(unexpected));
-                    }
-                }
-                self.apply(tools, page);
-            }
-            (_, Ok(Answer::Page(_))) if planted(Mutant::HeldKeysNotAsked) => self.ask(tools, HeldKeys::default()),
-            (_, Ok(Answer::Page(page))) => self.ask(
-                tools,
-                HeldKeys {
-                    keys: page.keys,
-                    until: page.next,
-                },
-            ),
-            (_, other) => self.on_own_failure(tools.core, &other.err().unwrap_or_else(unexpected), None),
+        let (until, page) = (tools.core.now.monotonic, None);
+        match std::mem::replace(&mut self.step, Step::Paused { until, page }) {
+            Step::Applying(page) => self.on_merged(tools, page, number, reply),
+            Step::Listing { errand, .. } => self.on_listed(tools, errand, reply),
+            step @ (Step::Paused { .. } | Step::Asking { .. }) => self.step = step,
         }
     }
 
-    fn count(&mut self, tools: &mut Tools<'_>, effect: MergeEffect) {
-        let of_node = tools.counts.entry(self.progress.name.clone()).or_default();
-        for counts in [of_node, &mut self.progress.counts] {
-            counts.received += 1;
-            counts.applied += u64::from(effect != MergeEffect::Known);
-            counts.concurrent += u64::from(effect == MergeEffect::Concurrent);
-        }
-    }
-
-    fn finish(&mut self, tools: &mut Tools<'_>, page: Applying) {
-        let has_caught_up = self.progress.is_copying && page.current_at_ms.is_some();
-        self.progress.position = page.position;
-        if let Some(at) = page.current_at_ms {
-            self.progress.is_copying = false;
-            self.progress.current_at_ms = Some(at);
-            self.progress.source_wall_ms = page.source_wall_ms;
-            self.progress.lag_ms = tools.core.now.wall_millis.saturating_sub(at);
-        }
-        self.failures = 0;
-        self.set_error(tools.core, None);
-        if has_caught_up {
-            let text = format!(
-                "Link {} has caught up with bucket {} of its source, and follows its changes.",
-                self.progress.name, self.link.source_bucket
-            );
-            tools.core.log(Severity::Info, text);
-            self.publish(tools.core);
-        }
-        self.confirm_if_due(tools);
-        self.next_page(tools);
-    }
-
-    // Failing.
-
-    fn on_source_failure(&mut self, core: &mut Core, reason: &str) {
+    fn on_source_failure(&mut self, core: &mut Core, errand: Errand, reason: &str) {
         let error = format!("{}: {reason}", self.url());
         self.address = (self.address + 1) % self.link.from.len().max(1);
+        if errand != Errand::Follow && self.reads_changes() {
+            return self.on_hindrance(core, error);
+        }
         self.is_answering = false;
         self.progress.is_source_promoted = false;
+        self.progress.source.role = SourceRole::Unknown;
         // One node of the source may be restarting.
         if self.failures as usize + 1 >= self.link.from.len() {
             self.set_error(core, Some(error));
@@ -478,17 +262,31 @@ impl Runner {
         self.pause(core, None);
     }
 
-    fn on_own_failure(&mut self, core: &mut Core, failure: &Failure, page: Option<Box<Applying>>) {
+    fn on_own_failure(&mut self, core: &mut Core, errand: Errand, failure: &Failure, page: Option<Box<Applying>>) {
+        self.tries_region = !self.tries_region;
+        if errand != Errand::Follow {
+            return self.on_hindrance(core, format!("this cluster cannot read or store the keys: {failure}"));
+        }
         if let Failure::LimitReached { detail } = failure {
             // Only a later state of the key can fit, so the page is dropped.
             self.set_error(core, Some(detail.clone()));
             return self.pause(core, None);
         }
-        self.tries_region = !self.tries_region;
         if self.failures + 1 >= TOLERATED {
             self.set_error(core, Some(format!("this cluster cannot store the keys: {failure}")));
         }
         self.pause(core, page);
+    }
+
+    /// A check or an order has failed. It is tried again later, and the link follows the changes meanwhile.
+    fn on_hindrance(&mut self, core: &Core, reason: String) {
+        let now = core.now.monotonic;
+        self.progress.checks.hindrance = Some(reason);
+        self.check.iter_mut().for_each(|check| check.postpone(now));
+        self.step = Step::Paused {
+            until: now + FIRST_PAUSE,
+            page: None,
+        };
     }
 
     fn pause(&mut self, core: &Core, page: Option<Box<Applying>>) {

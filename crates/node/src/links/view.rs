@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use annulus_causality::MAX_SKEW;
-use annulus_coordinator::{Link, LinkRole, LinkState, LinkView};
-use annulus_protocol::{LinkProgress, LinkRecord};
+use annulus_coordinator::{Link, LinkRole, LinkState, LinkTask, LinkView};
+use annulus_protocol::{LinkProgress, LinkRecord, SourceRole};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::core::Core;
@@ -37,6 +37,11 @@ impl Core {
             }
             _ => unheard,
         };
+        let finished = progress.map_or(0, |progress| progress.checks.order);
+        let task = link
+            .order
+            .filter(|order| order.version > finished)
+            .map(|order| order.task);
         LinkView {
             name: record.name.clone(),
             from: link.from.clone(),
@@ -44,6 +49,14 @@ impl Core {
             source_bucket: link.source_bucket.clone(),
             is_standby: link.role == LinkRole::Standby,
             state,
+            differs: progress.is_some_and(|progress| progress.checks.difference.is_some()),
+            task,
+            waits_for: progress
+                .filter(|_| task.is_some())
+                .and_then(|progress| progress.error.clone().or_else(|| progress.checks.hindrance.clone())),
+            verified: progress
+                .filter(|_| matches!(task, None | Some(LinkTask::Drain)))
+                .and_then(|progress| progress.checks.verified.clone()),
             behind,
             warning: progress.and_then(|progress| self.link_warning(progress)),
             node: self.runner_of(&record.name).map(|node| self.name_of(node)),
@@ -59,23 +72,41 @@ impl Core {
         let silence = self.age_of(wall_ms_of(reported));
         // A report about other addresses says nothing about these.
         let access = record.link.as_ref().map(access_hash);
-        match progress.filter(|progress| Some(progress.access_hash) == access) {
+        let current = progress.filter(|progress| Some(progress.access_hash) == access);
+        let error = current.and_then(|progress| progress.error.as_ref());
+        let error = error.or(progress.and_then(|progress| progress.checks.difference.as_ref()));
+        match (current, error) {
             _ if silence >= ABANDONED => LinkState::Failing(format!(
                 "no node has reported on the link for {} seconds; check that a majority of this cluster's nodes is running",
                 silence.as_secs()
             )),
-            Some(LinkProgress { error: Some(error), .. }) => LinkState::Failing(error.clone()),
-            Some(LinkProgress { is_copying: false, .. }) => LinkState::Following,
+            (_, Some(error)) => LinkState::Failing(error.clone()),
+            (Some(progress), None) if !progress.is_copying && !self.is_yet_to_be_compared(record, progress) => {
+                LinkState::Following
+            }
             _ => LinkState::Copying,
         }
     }
 
+    /// Whether the bucket must equal its source, and no check has shown that since the link was declared.
+    fn is_yet_to_be_compared(&self, record: &LinkRecord, progress: &LinkProgress) -> bool {
+        let due = record.link.as_ref().and_then(|link| self.equal_as(link, progress));
+        due.is_some() && due != progress.checks.basis.equal_as && self.do_all_know_checks()
+    }
+
     pub(super) fn link_warning(&self, progress: &LinkProgress) -> Option<String> {
-        if progress.is_source_promoted && self.links.is_promoted(&progress.bucket) {
+        if let Some(warning) = self.warning_about_writes(progress) {
+            return Some(warning);
+        }
+        if progress.source.lacks_bucket && !progress.is_copying {
             return Some(format!(
-                "both this bucket and its source were promoted, so both take writes; the link merges them and loses none; keys that were \
-                 written on both sides so far: {}; if only one side should take writes, make the other one a standby again",
-                progress.counts.concurrent
+                "the source has no bucket {}; if the name is wrong, remove the link and add it again",
+                progress.source_bucket
+            ));
+        }
+        if let Some(hindrance) = &progress.checks.hindrance {
+            return Some(format!(
+                "the link cannot finish comparing the bucket with its source: {hindrance}"
             ));
         }
         if let Some(at) = progress.current_at_ms
@@ -91,6 +122,25 @@ impl Core {
         Some(format!(
             "the source does not keep its log and its deleted keys for this link: {reason}"
         ))
+    }
+
+    /// Says if both sides of a standby's link take writes, or neither does.
+    pub(super) fn warning_about_writes(&self, progress: &LinkProgress) -> Option<String> {
+        let (record, link) = self.links.link(&progress.name)?;
+        let takes_writes = progress.is_source_promoted
+            || (link.role == LinkRole::Promoted && progress.source.role == SourceRole::TakesWrites);
+        if takes_writes && self.links.is_promoted(&link.bucket) {
+            return Some(format!(
+                "this bucket was promoted, but its source takes writes too; the link merges them and loses none; keys that were written on \
+                 both sides so far: {}; if only one side should take writes, make the other one a standby",
+                progress.counts.concurrent
+            ));
+        }
+        // During a switch, both sides are standbys for a moment.
+        let has_lasted = self.age_of(wall_ms_of(link.declared.max(record.created))) > HEARTBEAT + GRACE;
+        (link.role == LinkRole::Standby && progress.source.role == SourceRole::OwnStandby && has_lasted).then(|| {
+            "neither side takes writes, because each is a standby of the other; run `annulus link switch` at the one that should".to_owned()
+        })
     }
 
     fn age_of(&self, wall_ms: u64) -> Duration {

@@ -14,7 +14,8 @@
 //!    disk.
 //! 3. [`ClosingStep::Close`]: the owners of a partition close the incarnations if all of them reported the same hash.
 //!
-//! Nothing is decided while a member cannot be reached or an owner is recovering. The node then asks again.
+//! Nothing is decided while a member cannot be reached, an owner is recovering, or a linked cluster has yet to
+//! [learn of a loss](crate::links::losses). The node then asks again.
 //!
 //! The result speaks only for the disks that were asked, and for the owners of that epoch. After a change of the ring, other owners may
 //! have the dots, and the owners that knew the incarnations as closed may be lost. A lost node that returns may still have hints. A node
@@ -222,14 +223,14 @@ impl Closing {
                 let has_caught_up = core.is_epoch_confirmed() && core.confirmation.is_complete();
                 let is_complete =
                     has_caught_up || planted(Mutant::CountedInRecovery) || planted(Mutant::ClosedWithoutRegion);
-                if same_ring && is_frozen && is_complete {
+                if same_ring && is_frozen && is_complete && core.give_up_losses() {
                     let dots = core.dots_before(from, below);
                     self.reports.insert(from, Report { ballot, dots });
                     core.durable.after_sync(Completion::Counted { peer: from });
                 }
             }
             ClosingStep::Close { partitions } => {
-                if core.freeze(from, below) {
+                if core.freeze(from, below) && core.losses.pending.is_none() {
                     core.close(from, below, partitions);
                 }
             }

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use crate::core::pace::Pace;
 use crate::core::{Core, records};
 use crate::io::Severity;
+use crate::links::losses::Loss;
 
 /// Progress of the check of all stored data.
 #[derive(Debug)]
@@ -162,6 +163,7 @@ impl Core {
              caught up with all other owners. That happens automatically."
         );
         self.warn_once("damaged", text);
+        self.note_loss(Loss::Certain);
         self.recover(partition);
         Failure::Damaged {
             detail: error.to_string(),
@@ -224,6 +226,7 @@ impl Core {
     pub(crate) fn recover_all(&mut self) {
         self.unconfirm_all();
         self.replica.recover_all();
+        self.note_loss(Loss::Certain);
         self.history_from = self.incarnation;
         records::put_history_from(&mut self.replica, self.incarnation);
         self.counters.recoveries += 1;

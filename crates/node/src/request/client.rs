@@ -313,10 +313,11 @@ impl Requests {
                 };
                 self.start_change(core, requester, change);
             }
-            Operation::Merge { export, .. } => {
+            Operation::Merge { export, caution, .. } => {
                 let merge = NewMerge {
                     address,
                     export: *export,
+                    caution: *caution,
                     found: None,
                     terms,
                 };

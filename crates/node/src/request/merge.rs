@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use annulus_causality::{Export, Merge, MergeEffect, Object, Origin};
-use annulus_coordinator::Failure;
+use annulus_causality::{Admitted, Caution, Demand, Export, Merge, MergeEffect, Object, Origin, Receiver};
+use annulus_coordinator::{Answer, Failure};
 use annulus_protocol::Delta;
 use annulus_ring::Address;
 
@@ -20,6 +20,7 @@ use crate::request::write::{MAX_SIBLINGS_BYTES, PreparedWrite};
 pub(crate) struct NewMerge {
     pub(crate) address: Address,
     pub(crate) export: Export,
+    pub(crate) caution: Caution,
     /// The result of the read that preceded the merge, if there was one.
     pub(crate) found: Option<Object>,
     pub(crate) terms: Terms,
@@ -39,9 +40,10 @@ impl Requests {
         let own = core.origin(&address.bucket, address.partition.placement)?;
         let plan = core.plan_write(&address, &terms, Stores::Values)?;
         let known = core.known(&address, &plan)?;
-        if merge.found.is_none() && !merge.export.echoed().is_subset(known.context()) {
-            // The other cluster has a write of this one that is missing here. The merge would remove what that write has replaced, and leave
-            // nothing in its place.
+        // If the other cluster has a write of this one that is missing here, the merge would remove what that write has replaced, and leave
+        // nothing in its place.
+        let is_behind = !merge.export.echoed().is_subset(known.context());
+        if merge.found.is_none() && (is_behind || merge.caution.needs_other_owners()) {
             let read = NewRead {
                 address,
                 terms,
@@ -52,10 +54,27 @@ impl Requests {
             return Ok(());
         }
         let known = known.join(merge.found.unwrap_or_default());
-        check_size(&address, &known, own, &merge.export)?;
+        let mut caution = merge.caution;
+        if caution.demand == Demand::Equal && core.check_no_standby(&address.bucket).is_ok() {
+            // The bucket was promoted meanwhile. A repair must not undo what clients write now.
+            caution.demand = Demand::SourceIntact;
+        }
+        let receiver = Receiver {
+            origin: own,
+            policy: terms.policy,
+            wall_ms: core.now.wall_millis,
+        };
+        let admitted = match known.admit(merge.export, &caution, receiver) {
+            Ok(admitted) => admitted,
+            Err(difference) => {
+                self.reply(core, requester, Ok(Answer::NotMerged(difference)));
+                return Ok(());
+            }
+        };
+        check_size(&address, &known, own, &admitted)?;
         let actor = core.actor();
         let Merge { object, dots, effect } =
-            known.merge(own, merge.export, || core.replica.next_dot(address.partition, actor));
+            known.merge(own, admitted, || core.replica.next_dot(address.partition, actor));
         core.observe(object.versions().iter().map(|(_, version)| version));
         let effect = match effect {
             // The parts of a counter, a set or a map are no conflict.
@@ -82,8 +101,8 @@ impl Requests {
 }
 
 /// Each cluster keeps a key within the limit, but the siblings of several clusters may not fit into a message any more.
-fn check_size(address: &Address, known: &Object, own: Origin, export: &Export) -> Result<(), Failure> {
-    match known.size_if_merge_exceeds(own, &export.clone().into(), MAX_SIBLINGS_BYTES) {
+fn check_size(address: &Address, known: &Object, own: Origin, admitted: &Admitted) -> Result<(), Failure> {
+    match known.size_if_merge_exceeds(own, admitted, MAX_SIBLINGS_BYTES) {
         None => Ok(()),
         Some(bytes) => Err(Failure::LimitReached {
             detail: format!(

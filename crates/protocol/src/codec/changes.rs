@@ -1,7 +1,9 @@
 //! Encodings of the messages for change feeds and their consumers.
 
 use annulus_causality::{DecodeError, Reader, put_bytes};
-use annulus_coordinator::{Consumer, ConsumerName, HeldKeys, KeyEvent, KeyState, Part, Place, Removal, Values};
+use annulus_coordinator::{
+    Asked, Consumer, ConsumerName, Follower, HeldKeys, KeyEvent, KeyState, Part, Place, Removal, Values,
+};
 
 use super::value::{Wire, wire_enum, wire_struct};
 use crate::changes::{Pull, PullFrom, Pulled};
@@ -45,10 +47,19 @@ wire_struct!(Place {
 wire_enum!(Values {
     0 => Included,
     1 => LeftOut,
-    2 => Exported { receiver, held },
+    2 => Exported { receiver, held, follower since 11 },
+    3 => Digests { from },
 });
 
-wire_struct!(HeldKeys { keys, until });
+wire_struct!(HeldKeys { keys, until, asked since 11 });
+wire_struct!(Follower { checked_loss, barrier });
+
+wire_enum!(Asked {
+    0 => All,
+    1 => Differing(digests),
+    2 => Named,
+    3 => Ends,
+});
 
 wire_struct!(KeyEvent { key, id, token, state });
 
@@ -56,6 +67,7 @@ wire_enum!(KeyState {
     0 => Present { etag, versions },
     1 => Absent { reason },
     2 => Exported(export),
+    3 => Digest(digest),
 });
 
 wire_enum!(Removal {

@@ -1,11 +1,18 @@
 //! Encodings of links to other clusters.
 
-use annulus_causality::{DecodeError, Export, MergeEffect, Origin, Reader, put_bytes, put_varint};
-use annulus_coordinator::{Link, LinkCounts, LinkName, LinkRole, SourceCredentials};
+use annulus_causality::{
+    Caution, DecodeError, Demand, Difference, Doubt, Export, Keep, MergeEffect, Origin, Reach, Reader, put_bytes,
+    put_varint,
+};
+use annulus_coordinator::{
+    Link, LinkCounts, LinkName, LinkOrder, LinkRole, LinkTask, Losses, SourceCredentials, Verified,
+};
 
 use super::value::{Wire, wire_by_itself, wire_enum, wire_struct};
 use crate::handshake::PROTOCOL_MAX;
-use crate::links::{LINKS_SINCE, LinkPosition, LinkProgress, LinkRecord};
+use crate::links::{
+    CheckBasis, KnownSource, LINKS_SINCE, LinkChecks, LinkPosition, LinkProgress, LinkRecord, SourceRole,
+};
 
 wire_by_itself!(Export);
 
@@ -35,6 +42,95 @@ wire_enum!(MergeEffect {
     2 => Concurrent,
 });
 
+impl Wire for Reach {
+    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
+        self.0.put(out, protocol);
+    }
+
+    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
+        Wire::read(reader, what, protocol).map(Reach)
+    }
+}
+
+wire_struct!(Caution {
+    source,
+    demand,
+    doubt,
+    past_there,
+    past_here,
+    keep
+});
+
+wire_enum!(Demand {
+    0 => Nothing,
+    1 => SourceIntact,
+    2 => BothIntact,
+    3 => Equal,
+});
+
+wire_enum!(Doubt {
+    0 => About(origins),
+    1 => All,
+});
+
+wire_enum!(Keep {
+    0 => Source,
+    1 => Both,
+});
+
+wire_enum!(Difference {
+    0 => WrittenHere,
+    1 => LostThere,
+    2 => LostHere,
+    3 => Uncountable,
+    4 => Unproven,
+});
+
+wire_enum!(LinkTask {
+    0 => Verify,
+    1 => Repair(keep),
+    2 => Drain,
+});
+
+wire_enum!(SourceRole {
+    0 => Unknown,
+    1 => TakesWrites,
+    2 => OwnStandby,
+    3 => OtherStandby,
+});
+
+wire_struct!(Losses { last, certain, hidden });
+wire_struct!(LinkOrder { version, task });
+wire_struct!(Verified {
+    at_ms,
+    compared,
+    different,
+    keys
+});
+wire_struct!(CheckBasis {
+    source_loss,
+    own_loss,
+    equal_as
+});
+wire_struct!(LinkChecks {
+    is_due,
+    is_doubted,
+    difference,
+    basis,
+    order,
+    verified,
+    hindrance
+});
+wire_struct!(KnownSource {
+    origin,
+    loss,
+    role,
+    follows_back,
+    lacks_bucket,
+    standby_link,
+    reach
+});
+
 wire_enum!(LinkRole {
     0 => Active,
     1 => Standby,
@@ -54,7 +150,9 @@ wire_struct!(Link {
     bucket,
     source_bucket,
     role,
-    credentials
+    credentials,
+    declared since 11,
+    order since 11
 });
 wire_struct!(LinkRecord {
     name,
@@ -87,22 +185,22 @@ wire_struct!(LinkProgress {
     is_source_behind,
     is_source_restored,
     source_wall_ms,
-    counts
+    counts,
+    checks since 11,
+    source since 11
 });
 
 /// On disk, a record begins with the protocol version of its encoding. So later versions can add fields.
 macro_rules! stored {
     ($($name:ty),+) => { $(
         impl $name {
-            /// Appends the encoding for the disk, in the oldest version that loses nothing. So earlier versions can read the record if it
-            /// uses no later field, and compute the same fingerprint of it.
+            /// Appends the encoding for the disk.
             pub fn encode(&self, out: &mut Vec<u8>) {
-                let loses_nothing = |protocol: &u16| {
-                    let mut bytes = Vec::new();
-                    self.put(&mut bytes, *protocol);
-                    Self::read(&mut Reader::new(bytes.into()), "link", *protocol).is_ok_and(|read| read == *self)
-                };
-                let protocol = (LINKS_SINCE..PROTOCOL_MAX).find(loses_nothing).unwrap_or(PROTOCOL_MAX);
+                self.encode_as(PROTOCOL_MAX, out);
+            }
+
+            /// Appends the encoding that nodes of this protocol version can read.
+            pub fn encode_as(&self, protocol: u16, out: &mut Vec<u8>) {
                 protocol.put(out, PROTOCOL_MAX);
                 self.put(out, protocol);
             }

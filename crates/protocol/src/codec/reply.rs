@@ -4,6 +4,7 @@ use annulus_causality::{Count, DecodeError, Reader, put_bytes, put_u8};
 use annulus_coordinator::{Answer, Failure, Found, Outcome, Reply, Written};
 
 use super::value::{Wire, wire_enum, wire_struct};
+use crate::links::CHECKS_SINCE;
 
 /// The request parameters that [`Failure::Invalid`] can name. They are encoded as text, so later versions can add more.
 const PARAMETERS: [&str; 23] = [
@@ -39,6 +40,7 @@ const FOUND: u8 = 0;
 const WRITTEN: u8 = 1;
 const FAILED: u8 = 2;
 const MERGED: u8 = 3;
+const NOT_MERGED: u8 = 4;
 
 impl Wire for Reply {
     fn put(&self, out: &mut Vec<u8>, protocol: u16) {
@@ -54,6 +56,10 @@ impl Wire for Reply {
             Ok(Answer::Merged(effect)) => {
                 put_u8(out, MERGED);
                 effect.put(out, protocol);
+            }
+            Ok(Answer::NotMerged(difference)) if protocol >= CHECKS_SINCE => {
+                put_u8(out, NOT_MERGED);
+                difference.put(out, protocol);
             }
             Ok(_) => {
                 put_u8(out, FAILED);
@@ -74,6 +80,7 @@ impl Wire for Reply {
             FOUND => Found::read(reader, what, protocol).map(|found| Ok(Answer::Found(found))),
             WRITTEN => Written::read(reader, what, protocol).map(|written| Ok(Answer::Written(written))),
             MERGED => Wire::read(reader, what, protocol).map(|effect| Ok(Answer::Merged(effect))),
+            NOT_MERGED => Wire::read(reader, what, protocol).map(|difference| Ok(Answer::NotMerged(difference))),
             FAILED => Failure::read(reader, what, protocol).map(Err),
             _ => Err(reader.malformed(what)),
         }

@@ -48,7 +48,7 @@ wire_enum!(Operation {
     0 => Get,
     1 => Write { value, token, condition },
     2 => Change { change, token },
-    3 => Merge { conflicts, export },
+    3 => Merge { conflicts, export, caution since 11 },
 });
 
 wire_enum!(Change {

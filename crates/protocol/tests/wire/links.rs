@@ -3,12 +3,15 @@
 use std::time::Duration;
 
 use annulus_causality::{
-    Actor, CausalContext, ConflictPolicy, Dot, Export, Object, Origin, Reader, Timestamp, Version,
+    Actor, CausalContext, ConflictPolicy, Dot, Export, Keep, Object, Origin, Reach, Reader, Timestamp, Version,
 };
 use annulus_coordinator::{
-    FollowRequest, Followed, FollowedPage, HeldKeys, Link, LinkCounts, LinkName, LinkRole, NoPage, SourceCredentials,
+    Asked, FollowRequest, Followed, FollowedPage, Follower, HeldKeys, Link, LinkCounts, LinkName, LinkOrder, LinkRole,
+    LinkTask, Losses, NoPage, SourceCredentials, SourceFacts, SourceLink, Verified,
 };
-use annulus_protocol::{LinkPosition, LinkProgress, LinkRecord, Message, PROTOCOL_MAX};
+use annulus_protocol::{
+    CheckBasis, KnownSource, LinkChecks, LinkPosition, LinkProgress, LinkRecord, Message, PROTOCOL_MAX, SourceRole,
+};
 use annulus_ring::{Bucket, Key, NodeId};
 use proptest::collection::vec;
 use proptest::option;
@@ -16,6 +19,12 @@ use proptest::prelude::*;
 
 use crate::golden::{assert_golden, golden, hex, seed};
 use crate::strategies::{bucket, bytes, node, number, text};
+
+pub(crate) const LOSSES: Losses = Losses {
+    last: 30,
+    certain: 20,
+    hidden: 10,
+};
 
 fn carts() -> Bucket {
     Bucket::parse("carts").unwrap()
@@ -36,6 +45,11 @@ fn record() -> LinkRecord {
                 token: Some("token".to_owned()),
                 authority: None,
             },
+            declared: 8,
+            order: Some(LinkOrder {
+                version: 9,
+                task: LinkTask::Repair(Keep::Both),
+            }),
         }),
     }
 }
@@ -64,6 +78,33 @@ fn progress() -> LinkProgress {
             received: 3,
             applied: 2,
             concurrent: 1,
+        },
+        checks: LinkChecks {
+            is_due: true,
+            is_doubted: false,
+            difference: Some("how".to_owned()),
+            basis: CheckBasis {
+                source_loss: 20,
+                own_loss: 5,
+                equal_as: Some(8),
+            },
+            order: 9,
+            verified: Some(Verified {
+                at_ms: 1_800_000_000_000,
+                compared: 7,
+                different: 1,
+                keys: vec![Key::parse("eve").unwrap()],
+            }),
+            hindrance: None,
+        },
+        source: KnownSource {
+            origin: Some(Origin(1)),
+            loss: 30,
+            role: SourceRole::OwnStandby,
+            follows_back: true,
+            lacks_bucket: false,
+            standby_link: Some((4, 8)),
+            reach: Reach(vec![(Origin(1), 1_700_000_000_000)]),
         },
     }
 }
@@ -99,6 +140,8 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
         source_bucket,
         role,
         credentials: SourceCredentials { token, authority },
+        declared: 0,
+        order: None,
     });
     let record = (number(), node(), option::of(link)).prop_map(|(version, by, link)| LinkRecord {
         version,
@@ -157,9 +200,11 @@ fn the_bodies_between_clusters_match_their_golden_files() {
         held: HeldKeys {
             keys: vec![key.clone()],
             until: Some("fay".into()),
+            asked: Asked::All,
         },
         limit: 300,
         wait: Duration::from_secs(2),
+        follower: None,
     };
     let page = FollowedPage {
         keys: vec![(key, export())],
@@ -183,12 +228,77 @@ fn the_bodies_between_clusters_match_their_golden_files() {
             is_behind: false,
             witnessed: Some("seen".to_owned()),
             page,
+            facts: None,
         };
         bodies.push((name, followed.encode()));
         assert_eq!(Followed::decode(followed.encode().into()), Ok(followed));
     }
     for (name, body) in bodies {
         assert_golden(&golden(&format!("follow-1/{name}")), hex(&body).as_bytes());
+        assert_golden(&seed("follow", name), &body);
+    }
+}
+
+#[test]
+fn the_second_version_of_these_bodies_matches_its_golden_files() {
+    let request = |asked| FollowRequest {
+        bucket: carts(),
+        receiver: Origin(2),
+        since: None,
+        held: HeldKeys {
+            keys: ["eve", "everett"].map(|key| Key::parse(key).unwrap()).into(),
+            until: None,
+            asked,
+        },
+        limit: 300,
+        wait: Duration::ZERO,
+        follower: Some(Follower {
+            checked_loss: 20,
+            barrier: Some("ends".to_owned()),
+        }),
+    };
+    let mut bodies = Vec::new();
+    for (name, asked) in [
+        ("all", Asked::All),
+        ("differing", Asked::Differing(vec![1, u64::MAX])),
+        ("named", Asked::Named),
+        ("ends", Asked::Ends),
+    ] {
+        let request = request(asked);
+        let first = request.clone().in_first_version();
+        assert!(first.encode().starts_with(b"annulus-follow-1"));
+        bodies.push((name, request.encode()));
+        for request in [request, first] {
+            assert_eq!(FollowRequest::decode(carts(), request.encode().into()), Ok(request));
+        }
+    }
+    let followed = Followed {
+        cluster: "ab".repeat(16),
+        wall_ms: 1_700_000_000_000,
+        conflicts: ConflictPolicy::Set,
+        is_promoted: false,
+        is_behind: false,
+        witnessed: None,
+        page: Err(NoPage::CopyAgain),
+        facts: Some(SourceFacts {
+            origin: Origin(1),
+            losses: LOSSES,
+            is_declared: true,
+            links: vec![SourceLink {
+                created: 4,
+                is_standby: true,
+                leads_back: false,
+            }],
+            reach: Reach(vec![(Origin(3), 1_600_000_000_000)]),
+            knows_token: true,
+            is_unanimous: false,
+            is_past_barrier: true,
+        }),
+    };
+    bodies.push(("facts", followed.encode()));
+    assert_eq!(Followed::decode(followed.encode().into()), Ok(followed));
+    for (name, body) in bodies {
+        assert_golden(&golden(&format!("follow-2/{name}")), hex(&body).as_bytes());
         assert_golden(&seed("follow", name), &body);
     }
 }

@@ -76,6 +76,7 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
                         regions,
                         access_fingerprint,
                         links_fingerprint: !access_fingerprint,
+                        losses: crate::links::LOSSES,
                     }
                 }
             ),

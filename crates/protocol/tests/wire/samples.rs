@@ -241,6 +241,7 @@ pub(crate) fn messages() -> Vec<Message> {
             is_full: true,
             access_fingerprint: 0x5566,
             links_fingerprint: 0x7788,
+            losses: crate::links::LOSSES,
             regions: Some(Box::new(RegionReport {
                 is_recovering: true,
                 unheard: vec![NodeId(8)],

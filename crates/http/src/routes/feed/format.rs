@@ -170,7 +170,9 @@ impl<'e> Line<'e> {
                 versions: (versions.len() > 1)
                     .then(|| versions.iter().map(|version| State::of(version, values)).collect()),
             },
-            KeyState::Exported(_) => unreachable!("only links ask for exports, and they get no lines"),
+            KeyState::Exported(_) | KeyState::Digest(_) => {
+                unreachable!("only links ask for exports, and they get no lines")
+            }
             KeyState::Absent { reason } => Line::Delete {
                 key,
                 id,
@@ -225,6 +227,7 @@ mod tests {
             events: vec![Event::SnapshotBegin, Event::SnapshotEnd],
             token: "t".to_owned(),
             has_more: false,
+            is_unanimous: false,
             lines: Rendered::default(),
             server_sent: Rendered::default(),
         };

@@ -229,6 +229,7 @@ mod tests {
             events: events.to_vec(),
             token: "t".to_owned(),
             has_more,
+            is_unanimous: false,
             lines: Rendered::default(),
             server_sent: Rendered::default(),
         };

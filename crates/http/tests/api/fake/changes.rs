@@ -137,6 +137,7 @@ impl Changes {
             events,
             token: format!("{}:{end}", request.bucket),
             has_more,
+            is_unanimous: false,
             lines: Rendered::default(),
             server_sent: Rendered::default(),
         }

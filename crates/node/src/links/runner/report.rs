@@ -26,10 +26,8 @@ impl Runner {
         if has_news || self.reported_at + 2 * HEARTBEAT <= core.now.monotonic {
             self.publish(core);
         }
-        if self.progress.is_source_promoted
-            && let Some(warning) = core.link_warning(&self.progress)
-        {
-            core.warn_once("link promoted", format!("Link {}: {warning}.", self.progress.name));
+        if let Some(warning) = core.warning_about_writes(&self.progress) {
+            core.warn_once("link writes", format!("Link {}: {warning}.", self.progress.name));
         }
     }
 
