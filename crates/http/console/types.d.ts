@@ -145,9 +145,9 @@ interface Link {
   /** The link has stopped because the bucket has data that its source lacks. Missing if the node cannot verify. */
   differs?: boolean;
   /** The verification or repair that was asked for, until it has ended. */
-  checking?: "verify" | "keep-source" | "keep-both";
+  checking?: "verify" | "keep-source" | "keep-both" | "drain";
   /** The result of the latest one, with up to 20 of the keys that differ. */
-  verified?: { at: string; compared: number; different: number; keys: string[] };
+  verified?: { at: string; compared: number; different: number; keys: Encoded[] };
 }
 
 interface Bucket {

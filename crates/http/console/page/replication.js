@@ -95,7 +95,7 @@ function LinkView({ link }) {
     Checking: checking,
     Verified:
       verified && `${date(verified.at)}: ${count(verified.different)} of ${count(verified.compared)} keys differ`,
-    "Keys that differ": verified?.keys.join(", "),
+    "Keys that differ": verified?.keys.map((key) => label(toBytes(key))).join(", "),
   };
   const settings = {
     Bucket: bucket,

@@ -2,8 +2,10 @@
 
 use std::rc::Rc;
 
+use annulus_causality::Keep;
 use annulus_coordinator::{
-    Answer, LinkName, LinkRequest, LinkSpec, LinkView, MAX_SOURCE_ADDRESSES, Request, SourceCredentials,
+    Answer, LinkName, LinkRequest, LinkSpec, LinkTask, LinkView, MAX_SOURCE_ADDRESSES, Request, SourceCredentials,
+    Verified,
 };
 use annulus_ring::Bucket;
 use http::{StatusCode, Uri, request::Parts};
@@ -14,15 +16,19 @@ use super::{buckets::accept_json, unexpected};
 use crate::{
     body::RequestBody,
     parameters::{self, invalid},
-    problem::{Handled, INVALID_BUCKET, INVALID_JSON, Problem},
+    problem::{Handled, INVALID_BUCKET, INVALID_JSON, Problem, json_bytes},
     response::{self, Body},
     state::{Connection, Service},
     target::{Verb, refuse_dots},
 };
 
 /// The members of a link that only a GET has. A PUT ignores them.
-const SHOWN_ONLY: [&str; 10] = [
+const SHOWN_ONLY: [&str; 14] = [
     "state",
+    "differs",
+    "checking",
+    "waits_for",
+    "verified",
     "behind_seconds",
     "error",
     "warning",
@@ -48,19 +54,45 @@ pub(crate) async fn one<S: Service>(
     head: Parts,
     body: RequestBody,
 ) -> Handled {
-    let otherwise = "POST to a link needs `op=promote`, which lets clients write to its bucket";
-    parameters::op_if_post(verb, head.uri.query(), "promote", otherwise)?;
+    if verb != Verb::Post {
+        parameters::none(head.uri.query())?;
+    }
     let request = match verb {
         Verb::Put => {
             accept_json(&head.headers)?;
             let spec = parse(&name, &connection.read_document(body).await?)?;
             LinkRequest::Put(name, spec)
         }
-        Verb::Post => LinkRequest::Promote(name),
+        Verb::Post => operation(name, head.uri.query())?,
         Verb::Delete => LinkRequest::Remove(name),
         _ => LinkRequest::Get(name),
     };
     ask(connection, request).await
+}
+
+/// What a POST asks for.
+fn operation(name: LinkName, query: Option<&str>) -> Result<LinkRequest, Problem> {
+    let [op, keep] = parameters::parse(query, ["op", "keep"])?;
+    let task = match (op.as_deref(), keep.as_deref()) {
+        (Some(b"promote"), None) => return Ok(LinkRequest::Promote(name)),
+        (Some(b"verify"), None) => LinkTask::Verify,
+        (Some(b"drain"), None) => LinkTask::Drain,
+        (Some(b"repair"), Some(b"source")) => LinkTask::Repair(Keep::Source),
+        (Some(b"repair"), Some(b"both")) => LinkTask::Repair(Keep::Both),
+        (Some(b"repair"), _) => {
+            let detail =
+                "a repair needs `keep=source`, which drops what only this bucket has, or `keep=both`, which keeps it";
+            return Err(invalid("keep", detail));
+        }
+        (Some(b"promote" | b"verify" | b"drain"), Some(_)) => return Err(invalid("keep", "only `op=repair` takes it")),
+        _ => {
+            return Err(invalid(
+                "op",
+                "POST to a link needs `op=promote`, `op=verify`, `op=repair` or `op=drain`",
+            ));
+        }
+    };
+    Ok(LinkRequest::Order(name, task))
 }
 
 async fn ask<S: Service>(connection: &Rc<Connection<S>>, request: LinkRequest) -> Handled {
@@ -68,8 +100,12 @@ async fn ask<S: Service>(connection: &Rc<Connection<S>>, request: LinkRequest) -
     struct Links<'v> {
         links: Vec<LinkJson<'v>>,
     }
+    let status = match request {
+        LinkRequest::Order(..) => StatusCode::ACCEPTED,
+        _ => StatusCode::OK,
+    };
     match connection.ask(Request::Links(Box::new(request))).await? {
-        Answer::Link(view) => Ok(response::json(StatusCode::OK, &LinkJson::new(&view))),
+        Answer::Link(view) => Ok(response::json(status, &LinkJson::new(&view))),
         Answer::Links(views) => {
             let links = views.iter().map(LinkJson::new).collect();
             Ok(response::json(StatusCode::OK, &Links { links }))
@@ -208,6 +244,13 @@ struct LinkJson<'v> {
     from: &'v [String],
     standby: bool,
     state: &'static str,
+    differs: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    checking: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waits_for: Option<&'v str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    verified: Option<VerifiedJson>,
     behind_seconds: f64,
     error: Option<&'v str>,
     warning: Option<&'v str>,
@@ -228,6 +271,10 @@ impl<'v> LinkJson<'v> {
             from: &view.from,
             standby: view.is_standby,
             state: view.state.as_str(),
+            differs: view.differs,
+            checking: view.task.map(LinkTask::as_str),
+            waits_for: view.waits_for.as_deref(),
+            verified: view.verified.as_ref().map(VerifiedJson::new),
             behind_seconds: view.behind.as_millis() as f64 / 1000.0,
             error: view.state.error(),
             warning: view.warning.as_deref(),
@@ -237,6 +284,25 @@ impl<'v> LinkJson<'v> {
             received: view.counts.received,
             applied: view.counts.applied,
             concurrent: view.counts.concurrent,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct VerifiedJson {
+    at: String,
+    compared: u64,
+    different: u64,
+    keys: Vec<Value>,
+}
+
+impl VerifiedJson {
+    fn new(verified: &Verified) -> Self {
+        Self {
+            at: response::time(verified.at_ms),
+            compared: verified.compared,
+            different: verified.different,
+            keys: verified.keys.iter().map(|key| json_bytes(key.as_bytes())).collect(),
         }
     }
 }
