@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Literal
 
-from ._buckets import BaseClient, check_name
+from ._buckets import BaseClient, check_name, text_or_bytes
 from ._cluster import Plan, Request
 from ._credentials import File, certificates, certificates_in
 from ._methods import method
-from ._values import parse_time, time_of
+from ._values import Key, parse_time, time_of
 
 
 @dataclass(frozen=True)
@@ -24,7 +24,7 @@ class Verification:
     """How many keys were compared."""
     different: int
     """How many of them differ."""
-    keys: list[str]
+    keys: list[Key]
     """Up to 20 of the keys that differ."""
 
 
@@ -61,10 +61,12 @@ class Link:
     """How many of them met a concurrent write."""
     differs: bool = False
     """Whether the link has stopped because the bucket has data that its source lacks. See `repair_link`."""
-    checking: Literal["verify", "keep-source", "keep-both"] | None = None
-    """The verification or repair that was asked for, until it has ended."""
+    checking: Literal["verify", "keep-source", "keep-both", "drain"] | None = None
+    """The verification, repair or drain that was asked for, until it has ended."""
     verified: Verification | None = None
     """The result of the latest verification or repair that has ended."""
+    waits_for: str | None = None
+    """Why `checking` gets no further."""
 
 
 class Links(BaseClient):
@@ -135,12 +137,18 @@ class Links(BaseClient):
         """Starts to repair a link that `differs`. Does not wait for the end, like `verify_link`.
 
         `keep="source"` permanently drops the data that only this bucket has. `keep="both"` keeps it, but does not copy
-        it to the source. If the node refuses the repair, the error has the status 409.
+        it to the source.
         """
         if keep not in ("source", "both"):
             raise ValueError(f"keep must be 'source' or 'both', not {keep!r}. Nothing was changed")
         # Not idempotent: a second repair could drop what was written after the first one.
         return self._link(Request(f"repair link {name}", "POST", path_of(name), True, {"op": "repair", "keep": keep}))
+
+    @method
+    def drain_link(self, name: str) -> Plan[Link]:
+        """Starts to bring all writes that any node of the source has. They are here when `checking` is `None` again."""
+        request = Request(f"drain link {name}", "POST", path_of(name), True, {"op": "drain"}, is_idempotent=True)
+        return self._link(request)
 
     @method
     def delete_link(self, name: str) -> Plan[None]:
@@ -186,8 +194,10 @@ def link_of(members: Mapping[str, Any]) -> Link:
         differs=members.get("differs", False),
         checking=members.get("checking"),
         verified=verification_of(members["verified"]) if members.get("verified") else None,
+        waits_for=members.get("waits_for"),
     )
 
 
 def verification_of(members: Mapping[str, Any]) -> Verification:
-    return Verification(time_of(members["at"]), members["compared"], members["different"], members["keys"])
+    keys = [text_or_bytes(key) for key in members["keys"]]
+    return Verification(time_of(members["at"]), members["compared"], members["different"], keys)

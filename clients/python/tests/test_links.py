@@ -245,6 +245,8 @@ def test_verification_is_repeated_but_a_repair_is_not() -> None:
     client_of(accept).repair_link("dr", keep="source")
     client_of(accept).repair_link("dr", keep="both")
     assert seen == [{"op": "verify"}, {"op": "repair", "keep": "source"}, {"op": "repair", "keep": "both"}]
+    assert client_of(accept).drain_link("dr").name == "dr"
+    assert seen[-1] == {"op": "drain"}
     with pytest.raises(OutcomeUnknownError):
         client_of(broken, accept).repair_link("dr", keep="source")
     with pytest.raises(AnnulusError, match="status 409"):

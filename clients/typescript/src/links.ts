@@ -4,7 +4,7 @@ import { checkName } from "./changes.js";
 import type { CallOptions, Cluster, Request } from "./cluster.js";
 import { certificates, type Pem } from "./credentials.js";
 import { checkNames } from "./options.js";
-import { toBytes, toText } from "./values.js";
+import { type Key, textOrBytes, toBytes, toText } from "./values.js";
 
 /** What an administrator decides about a link. */
 export interface LinkSettings {
@@ -33,7 +33,7 @@ export interface Verification {
   /** How many of them differ. */
   different: number;
   /** Up to 20 of the keys that differ. */
-  keys: string[];
+  keys: Key[];
 }
 
 export interface RepairOptions extends CallOptions {
@@ -75,8 +75,10 @@ export interface Link {
   concurrent: number;
   /** Whether the link has stopped because the bucket has data that its source lacks. Earlier nodes do not say. */
   differs?: boolean | undefined;
-  /** The verification or repair that was asked for, until it has ended. */
-  checking?: "verify" | "keep-source" | "keep-both" | undefined;
+  /** The verification, repair or drain that was asked for, until it has ended. */
+  checking?: "verify" | "keep-source" | "keep-both" | "drain" | undefined;
+  /** Why that gets no further. */
+  waitsFor?: string | undefined;
   /** The result of the latest verification or repair that has ended. */
   verified?: Verification | undefined;
 }
@@ -93,7 +95,8 @@ type StoredLink = Pick<Link, "bucket" | "from" | "standby" | "state" | "received
   current_at: string | null;
   differs?: boolean;
   checking?: Link["checking"];
-  verified?: Omit<Verification, "at"> & { at: string };
+  waits_for?: string;
+  verified?: Omit<Verification, "at" | "keys"> & { at: string; keys: (string | { base64: string })[] };
 };
 
 /** The members of a `Link` that are no settings. `put` ignores them, so that it takes what `get` returns. */
@@ -111,6 +114,7 @@ const REPORTED: readonly Exclude<keyof Link, keyof LinkSettings>[] = [
   "concurrent",
   "differs",
   "checking",
+  "waitsFor",
   "verified",
 ];
 
@@ -168,10 +172,13 @@ export class Links {
     return linkOf(await this.#json(request, options));
   }
 
-  /**
-   * Starts to repair a link that `differs`. Does not wait for the end, like `verify`. If the node refuses the repair, the
-   * error has the status 409.
-   */
+  /** Starts to bring all writes that any node of the source has. They are here when `checking` is `undefined` again. */
+  async drain(name: string, options: CallOptions = {}): Promise<Link> {
+    const request = { ...about(name, "drain", "POST"), params: { op: "drain" }, isIdempotent: true };
+    return linkOf(await this.#json(request, options));
+  }
+
+  /** Starts to repair a link that `differs`. Does not wait for the end, like `verify`. */
   async repair(name: string, options: RepairOptions): Promise<Link> {
     const { keep, ...others } = options ?? {};
     if (keep !== "source" && keep !== "both") {
@@ -228,6 +235,7 @@ function linkOf(stored: StoredLink): Link {
     concurrent,
     differs,
     checking,
-    verified: verified && { ...verified, at: new Date(verified.at) },
+    waitsFor: stored.waits_for,
+    verified: verified && { ...verified, at: new Date(verified.at), keys: verified.keys.map(textOrBytes) },
   };
 }

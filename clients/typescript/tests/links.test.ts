@@ -234,6 +234,8 @@ test("after an unknown outcome, a verification is repeated, but a repair is not"
   await clientOf(accept).links.repair("dr", { keep: "source" });
   await clientOf(accept).links.repair("dr", { keep: "both", timeout: "5s" });
   assert.deepEqual(seen, ["POST dr?op=verify", "POST dr?op=repair&keep=source", "POST dr?op=repair&keep=both"]);
+  await clientOf(accept).links.drain("dr");
+  assert.equal(seen.at(-1), "POST dr?op=drain");
   await assert.rejects(clientOf(broken, accept).links.repair("dr", { keep: "source" }), OutcomeUnknownError);
   await assert.rejects(clientOf(failure(409)).links.repair("dr", { keep: "source" }), { status: 409 });
   for (const options of [undefined, {}, { keep: "mine" }]) {

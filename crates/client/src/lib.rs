@@ -92,7 +92,7 @@ pub use inspect::{
     Attention, Explanation, Hint, HintsFor, Load, NodeOverview, NodeReport, Overview, OwnerCopy, StoredVersion,
 };
 pub use keys::Keys;
-pub use links::{Link, LinkSettings, LinkState};
+pub use links::{Keep, Link, LinkSettings, LinkState, Verified};
 pub use options::{Durability, InvalidQuorum, OnUnknown, Options, Page, Quorum};
 pub use patch::{BucketPatch, Patch};
 pub use problem::{Outcome, Problem};

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     client::{Client, call},
+    encoding::JsonKey,
     error::{Cause, Error},
     path,
     transport::{Call, Kind, MAX_ANSWER_BYTES, innermost},
@@ -85,6 +86,18 @@ pub struct Link {
     pub standby: bool,
     /// What it is doing.
     pub state: LinkState,
+    /// Whether it has stopped because the bucket differs from its source. See [`Client::repair_link`].
+    #[serde(default)]
+    pub differs: bool,
+    /// What it was told to do and has not finished: `verify`, `keep-source`, `keep-both` or `drain`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checking: Option<String>,
+    /// Why that gets no further.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<String>,
+    /// The result of its last verification or repair, unless another one is running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verified: Option<Verified>,
     /// How old the oldest change may be that has not arrived.
     pub behind_seconds: f64,
     /// Why it is failing.
@@ -103,6 +116,28 @@ pub struct Link {
     pub applied: u64,
     /// Those that have brought a value beside one that was here.
     pub concurrent: u64,
+}
+
+/// The result of comparing a bucket with its source.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verified {
+    /// When it ended, as RFC 3339.
+    pub at: String,
+    /// The keys that either side has.
+    pub compared: u64,
+    /// Those that differ.
+    pub different: u64,
+    /// The first 20 of them.
+    pub keys: Vec<JsonKey>,
+}
+
+/// What [`Client::repair_link`] does with a key that differs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keep {
+    /// It becomes what the source has. What only this bucket has is dropped.
+    Source,
+    /// It keeps what only this bucket has. A link in the other direction then brings that to the source.
+    Both,
 }
 
 impl Client {
@@ -149,8 +184,41 @@ impl Client {
     /// # Errors
     /// The status is 404 if there is no link with this name.
     pub async fn promote_link(&self, name: &str) -> Result<Link, Error> {
-        let mut call = link_call(format!("promote link {name}"), Method::POST, name)?;
-        call.path += "?op=promote";
+        self.post_link("promote", name, "").await
+    }
+
+    /// Lets a link compare all keys with its source, and fetch missing ones. Returns at once. The result is in [`Link::verified`] once
+    /// [`Link::checking`] is `None`.
+    ///
+    /// # Errors
+    /// The status is 404 if there is no link with this name.
+    pub async fn verify_link(&self, name: &str) -> Result<Link, Error> {
+        self.post_link("verify", name, "").await
+    }
+
+    /// Like [`verify_link`](Self::verify_link), but first resolves the differences.
+    ///
+    /// # Errors
+    /// The status is 404 if there is no link with this name.
+    pub async fn repair_link(&self, name: &str, keep: Keep) -> Result<Link, Error> {
+        let keep = match keep {
+            Keep::Source => "&keep=source",
+            Keep::Both => "&keep=both",
+        };
+        self.post_link("repair", name, keep).await
+    }
+
+    /// Lets a link bring all writes that any node of its source has now. Returns at once. It has them once [`Link::checking`] is `None`.
+    ///
+    /// # Errors
+    /// The status is 404 if there is no link with this name.
+    pub async fn drain_link(&self, name: &str) -> Result<Link, Error> {
+        self.post_link("drain", name, "").await
+    }
+
+    async fn post_link(&self, op: &str, name: &str, more: &str) -> Result<Link, Error> {
+        let mut call = link_call(format!("{op} link {name}"), Method::POST, name)?;
+        call.path += &format!("?op={op}{more}");
         self.transport.call(call).await?.expect_json()
     }
 
