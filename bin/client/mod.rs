@@ -71,7 +71,7 @@ pub(crate) enum Command {
     /// Show, create or delete named readers of changes, whose positions the cluster stores
     #[command(subcommand)]
     Consumer(consumer::Consumer),
-    /// Show, add, promote or remove links, by which a bucket follows a bucket of another cluster
+    /// Manage links, by which a bucket follows a bucket of another cluster
     #[command(subcommand)]
     Link(link::Link),
     /// Copy the changes of a bucket to another system

@@ -46,6 +46,22 @@ impl Target {
     pub(crate) fn client_with(&self, builder: Builder) -> Result<Client, Error> {
         self.nodes.client_with(builder)
     }
+
+    /// The file with the authority that has signed the nodes. `None` if it is one of the system's.
+    pub(crate) fn authority_file(&self) -> Option<PathBuf> {
+        let variable = |name| {
+            std::env::var_os(name)
+                .filter(|path| !path.is_empty())
+                .map(PathBuf::from)
+        };
+        let authority = self.nodes.authority.clone().or_else(|| variable("ANNULUS_AUTHORITY"));
+        authority.or_else(|| {
+            self.nodes
+                .certificate
+                .clone()
+                .or_else(|| variable("ANNULUS_CERTIFICATE"))
+        })
+    }
 }
 
 impl Nodes {

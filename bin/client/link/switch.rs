@@ -1,0 +1,165 @@
+//! `annulus link switch`: swaps a standby and its source, so that exactly one of them takes writes, and it has all of them.
+
+use std::time::{Duration, Instant};
+
+use annulus_client::{Client, Link, LinkSettings, LinkState, Page};
+
+use super::{
+    FIRST_ANSWER, PATIENCE, finish, repair, say_who_takes_writes,
+    source::{Credentials, Needs, Source, working},
+    watch,
+};
+use crate::client::{failure::Failure, output, target::Target};
+
+const UNCHANGED: &str = "nothing was changed";
+
+#[derive(clap::Args)]
+pub(crate) struct Switch {
+    /// The standby's link
+    name: String,
+    /// Give up if the source has refused writes for so long; it then refuses them until you switch again or promote one side
+    #[arg(long, default_value = "5m", value_parser = humantime::parse_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    source: Credentials,
+    #[command(flatten)]
+    target: Target,
+}
+
+impl Switch {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let client = self.target.client()?;
+        let link = self.standby(&client).await?;
+        let source = self
+            .verified_source(&client, &link)
+            .await
+            .map_err(|failure| failure.and(UNCHANGED))?;
+        let back = make_standby(&client, &source, &link).await?;
+        let end = Instant::now() + self.timeout;
+        let meanwhile = format!(
+            "both sides refuse writes now; switch again, or undo this at the source with `annulus link promote {back}`"
+        );
+        self.say(format!(
+            "the source refuses writes, and follows this cluster by its link {back}"
+        ))?;
+        let promoted = async {
+            source.wait_until_settled(end).await?;
+            finish(&client, client.drain_link(&self.name).await?, Some(end)).await?;
+            // Another standby of the source may be switching at the same time.
+            if !is_standby_of_follower(&source).await? {
+                return Err(Failure::new("the source takes writes again"));
+            }
+            self.say("this cluster has all writes of the source")?;
+            Ok(client.promote_link(&self.name).await?)
+        };
+        let link = promoted.await.map_err(|failure| failure.and(&meanwhile))?;
+        if self.target.json {
+            return output::json(&link);
+        }
+        say_who_takes_writes(&client, &link).await
+    }
+
+    /// The link, if promoting it makes its bucket take writes.
+    async fn standby(&self, client: &Client) -> Result<Link, Failure> {
+        let name = &self.name;
+        let link = watch(client, client.link(name).await?, 2 * FIRST_ANSWER, |_| false).await;
+        let links = client.links().await?;
+        let is_other_standby = |other: &&Link| other.standby && other.bucket == link.bucket && other.name != *name;
+        let why = if !link.standby {
+            "is not a standby; send this command to the cluster that should take the writes".to_owned()
+        } else if let Some(other) = links.iter().find(is_other_standby) {
+            format!(
+                "is not the only standby link of bucket {}, so neither side would take writes; {UNCHANGED}; remove or promote link {} first",
+                link.bucket, other.name
+            )
+        } else if link.state != LinkState::Following {
+            let why = link
+                .error
+                .map_or_else(|| "is still copying".to_owned(), |error| format!("is failing: {error}"));
+            format!("{why}; {UNCHANGED}; if the source is lost, use `annulus link promote`")
+        } else {
+            return Ok(link);
+        };
+        Err(Failure::new(format!("link {name} {why}")))
+    }
+
+    /// The source, if it can hand over to this bucket, and no key differs. Writes go on meanwhile.
+    async fn verified_source(&self, client: &Client, link: &Link) -> Result<Source, Failure> {
+        let source = Source::of(client, link, &self.source).await?;
+        check_can_hand_over(&source).await?;
+        let link = finish(client, client.verify_link(&link.name).await?, None).await?;
+        self.say(repair::equal(&link)?)?;
+        // That may have taken a long time.
+        check_can_hand_over(&source).await?;
+        Ok(source)
+    }
+
+    fn say(&self, text: impl std::fmt::Display) -> Result<(), Failure> {
+        if self.target.json { Ok(()) } else { output::line(text) }
+    }
+}
+
+async fn check_can_hand_over(source: &Source) -> Result<(), Failure> {
+    if let Some(why) = source.lacks(Needs::AllNodes).await? {
+        return Err(Failure::new(format!(
+            "{why}, so a switch could miss writes; start it or remove it from the ring, or use `annulus link promote`"
+        )));
+    }
+    is_standby_of_follower(source).await?;
+    let (client, bucket) = (&source.client, &source.back.bucket);
+    let is_declared = match client.bucket(bucket).await {
+        Err(error) if error.status() == Some(404) => false,
+        found => found.map(|_| true)?,
+    };
+    let is_linked = client.links().await?.iter().any(|link| link.bucket == *bucket);
+    if !is_declared && !is_linked && client.list(bucket, &Page::default()).await?.keys.is_empty() {
+        return Err(Failure::new(format!("the source has no bucket {bucket}")));
+    }
+    Ok(())
+}
+
+/// Whether the source refuses writes. Fails if it is the standby of a third cluster, which would go on taking them.
+async fn is_standby_of_follower(source: &Source) -> Result<bool, Failure> {
+    let mut links = source.client.links().await?;
+    links.retain(|link| link.standby && link.bucket == source.back.bucket);
+    match links.iter().find(|link| !source.leads_back(link)) {
+        Some(other) => Err(Failure::new(format!(
+            "the source is a standby of another cluster (its link {}), so two clusters would take writes; switch there first",
+            other.name
+        ))),
+        None => Ok(!links.is_empty()),
+    }
+}
+
+/// Makes the source's link to this cluster a standby, and adds one if there is none. Returns its name.
+async fn make_standby(client: &Client, source: &Source, link: &Link) -> Result<String, Failure> {
+    let links = source
+        .client
+        .links()
+        .await
+        .map_err(|error| Failure::from(error).and(UNCHANGED))?;
+    let back = match links.iter().find(|back| source.leads_back(back)) {
+        Some(back) => working(watch(&source.client, back.clone(), PATIENCE, |_| false).await),
+        None if links.iter().any(|other| other.name == link.name) => {
+            Err(format!("it has a link named {} that does not lead here", link.name))
+        }
+        None if client.security().await.is_ok_and(|security| security.tls) => {
+            Err("this cluster requires a token (--source-token-file and --source-authority)".to_owned())
+        }
+        None => source.add_link(&link.name, &source.back).await?,
+    };
+    // Otherwise the new primary would have no standby.
+    let back = back.map_err(|why| {
+        Failure::new(format!(
+            "the source must be able to follow this cluster, but {why}; {UNCHANGED}; run \
+             `annulus link add NAME --bucket {} --source-bucket {} --from URL` there first, without --standby",
+            link.source_bucket, link.bucket
+        ))
+    })?;
+    let settings = LinkSettings {
+        from: back.from,
+        standby: Some(true),
+        ..source.back.clone()
+    };
+    Ok(source.client.put_link(&back.name, &settings).await?.name)
+}
