@@ -145,6 +145,12 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::ReplacedReturns => Some(Shape::Mesh),
         Mutant::DeleteNotPassedOn => Some(Shape::Cycle),
         Mutant::HeldKeysNotAsked | Mutant::StandbyTakesWrites => Some(Shape::Chain),
+        Mutant::ClosedSpanBelieved
+        | Mutant::LossNotAnnounced
+        | Mutant::StandbyNotCompared
+        | Mutant::LostTotalCountsTwice
+        | Mutant::DrainedEarly
+        | Mutant::UnlinkedStandbyFollowed => Some(Shape::Standby),
         _ => None,
     };
     let is_about_feeds = matches!(

@@ -2,16 +2,20 @@
 
 mod clients;
 mod clusters;
+mod mishaps;
 mod promises;
+mod standby;
 
 use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{
-    Answer, BucketSpec, LinkName, LinkRequest, LinkSpec, LinkState, Reply, Request, SourceCredentials,
+    Answer, BucketSpec, LinkName, LinkRequest, LinkSpec, LinkState, LinkTask, LinkView, Reply, Request,
+    SourceCredentials,
 };
 use annulus_ring::Bucket;
 
 use self::clients::Clients;
 use self::clusters::Clusters;
+use self::mishaps::Mishaps;
 use crate::faults::{self, Dice};
 use crate::oracles::Violation;
 use crate::plan::Plan;
@@ -43,6 +47,10 @@ enum Planned {
     OutageEnds(usize),
     Promote,
     Rejoin,
+    MishapBegins(usize),
+    MishapEnds(usize),
+    /// The oracle reads the disks of the standby.
+    Look,
 }
 
 struct Run<'a> {
@@ -50,6 +58,7 @@ struct Run<'a> {
     links: &'a PlannedLinks,
     clusters: Clusters,
     clients: Clients,
+    mishaps: Mishaps,
     planned: Queue<Planned>,
 }
 
@@ -62,6 +71,7 @@ pub(crate) fn run(plan: &Plan, links: &PlannedLinks, readable: Readable) -> Repo
         links,
         clusters: Clusters::new(plan, links, readable),
         clients: Clients::new(links.shape, [BUCKETS[0], BUCKETS[second]]),
+        mishaps: Mishaps::default(),
         planned: Queue::new(),
     };
     let stopped = run.run_stages().err();
@@ -74,6 +84,7 @@ pub(crate) fn run(plan: &Plan, links: &PlannedLinks, readable: Readable) -> Repo
         *report.faults.entry(faults::ALL[fault.fault].name()).or_default() += 1;
     }
     report.faults.insert("link-outage", links.outages.len() as u64);
+    report.faults.insert("link-mishap", links.mishaps.len() as u64);
     report
 }
 
@@ -82,14 +93,18 @@ impl Run<'_> {
         self.form()?;
         self.work();
         self.clusters.heal();
+        if self.links.shape == Shape::Standby {
+            return self.check_standby();
+        }
         if self.links.shape == Shape::Switch {
             // Faults may have kept the operator's requests from succeeding.
             self.change_links(1, promotion)?;
             self.change_links(0, |bucket| link(1, bucket, None))?;
         }
         self.advance(15 * SECOND);
-        self.wait_until("links catch up", Self::are_following)?;
+        self.await_following()?;
         self.check_eventually(promises::EQUAL, Self::compare)?;
+        self.check_no_false_difference()?;
         self.check_quiet()?;
         self.check_one_event_per_link()?;
         self.check_forgotten()?;
@@ -113,7 +128,7 @@ impl Run<'_> {
             }
         }
         let shape = self.links.shape;
-        let is_standby = matches!(shape, Shape::Chain | Shape::Switch);
+        let is_standby = matches!(shape, Shape::Chain | Shape::Switch | Shape::Standby);
         for &(source, follower) in shape
             .links()
             .iter()
@@ -148,6 +163,17 @@ impl Run<'_> {
             self.planned
                 .push(begin + outage.at + outage.lasts, Planned::OutageEnds(index));
             end = end.max(outage.at + outage.lasts);
+        }
+        for (index, mishap) in self.links.mishaps.iter().enumerate() {
+            self.planned.push(begin + mishap.at, Planned::MishapBegins(index));
+            self.planned
+                .push(begin + mishap.at + mishap.lasts, Planned::MishapEnds(index));
+            end = end.max(mishap.at + mishap.lasts);
+        }
+        if self.links.shape == Shape::Standby {
+            (begin..begin + end)
+                .step_by(SECOND as usize)
+                .for_each(|at| self.planned.push(at, Planned::Look));
         }
         if self.links.shape == Shape::Switch {
             self.planned.push(begin + self.links.switch.0, Planned::Promote);
@@ -189,6 +215,9 @@ impl Run<'_> {
                     }
                 }
             }
+            Planned::MishapBegins(index) => self.begin_mishap(index),
+            Planned::MishapEnds(index) => self.end_mishap(index),
+            Planned::Look => self.look_at_standby(),
             Planned::Promote => {
                 self.clients.standbys.clear();
                 for (bucket, _) in self.clients.buckets {
@@ -203,15 +232,45 @@ impl Run<'_> {
         }
     }
 
-    fn are_following(&mut self) -> bool {
-        (0..self.clusters.count()).all(|cluster| {
-            match self.ask(cluster, 0, Request::Links(Box::new(LinkRequest::List))) {
-                Some(Ok(Answer::Links(links))) => links
-                    .iter()
-                    .all(|link| link.state == LinkState::Following && link.behind.as_secs() < 5),
-                _ => false,
+    fn await_following(&mut self) -> Stage {
+        (0..self.clusters.count())
+            .try_for_each(|cluster| self.await_links(cluster, "links catch up", is_following).map(drop))
+    }
+
+    fn links_of(&mut self, cluster: usize) -> Option<Vec<LinkView>> {
+        match self.ask(cluster, 0, Request::Links(Box::new(LinkRequest::List))) {
+            Some(Ok(Answer::Links(links))) => Some(links),
+            _ => None,
+        }
+    }
+
+    /// Waits until all links of a cluster are as wanted, and returns them.
+    fn await_links(
+        &mut self,
+        cluster: usize,
+        what: &str,
+        is_done: impl Fn(&LinkView) -> bool,
+    ) -> Result<Vec<LinkView>, Violation> {
+        let mut found = Vec::new();
+        self.check_eventually("progress", |run| {
+            found = run.links_of(cluster).ok_or("the links cannot be listed")?;
+            match found.iter().find(|link| !is_done(link)) {
+                Some(link) => Err(format!(
+                    "{what}: not done in c{cluster} after {} s: {link:?}",
+                    WITHIN / SECOND
+                )),
+                None => Ok(()),
             }
-        })
+        })?;
+        Ok(found)
+    }
+
+    /// Gives all links of a cluster a task, and returns them once they have finished it.
+    fn order_all(&mut self, cluster: usize, task: LinkTask) -> Result<Vec<LinkView>, Violation> {
+        for link in self.await_links(cluster, "listing the links", |_| true)? {
+            self.insist(cluster, &Request::Links(Box::new(LinkRequest::Order(link.name, task))))?;
+        }
+        self.await_links(cluster, task.as_str(), |link| link.task.is_none())
     }
 
     // Requests and the passing of time.
@@ -284,6 +343,10 @@ impl Run<'_> {
     }
 }
 
+fn is_following(link: &LinkView) -> bool {
+    link.state == LinkState::Following && link.behind.as_secs() < 5
+}
+
 fn named(bucket: &str) -> Bucket {
     Bucket::parse(bucket).expect("the names of the buckets are valid")
 }
@@ -305,4 +368,12 @@ fn link(source: usize, bucket: &str, is_standby: Option<bool>) -> Request {
 
 fn promotion(bucket: &str) -> Request {
     Request::Links(Box::new(LinkRequest::Promote(link_name(0, bucket))))
+}
+
+fn removal(source: usize, bucket: &str) -> Request {
+    Request::Links(Box::new(LinkRequest::Remove(link_name(source, bucket))))
+}
+
+fn order(source: usize, bucket: &str, task: LinkTask) -> Request {
+    Request::Links(Box::new(LinkRequest::Order(link_name(source, bucket), task)))
 }

@@ -53,6 +53,14 @@ pub(crate) fn shrink(plan: &Plan, report: Report, promise: &str, run: &dyn Fn(&P
                 .for_each(|linked| drop(linked.outages.drain(from..to)))
         },
     );
+    search.thin_out(
+        |plan| plan.linked.as_ref().map_or(0, |linked| linked.mishaps.len()),
+        |plan, from, to| {
+            plan.linked
+                .iter_mut()
+                .for_each(|linked| drop(linked.mishaps.drain(from..to)))
+        },
+    );
     (search.best, search.report)
 }
 

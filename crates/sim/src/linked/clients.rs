@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroI64;
 use std::time::Duration;
 
-use annulus_causality::{Change, ConflictPolicy, Element, Field};
+use annulus_causality::{Change, ConflictPolicy, Element, Field, Version};
 use annulus_coordinator::{
     Answer, Found, KeyRequest, Level, Mode, NewValue, Operation, Options, Outcome, Reply, Request,
 };
@@ -66,6 +66,8 @@ pub(super) struct Clients {
     pub(super) buckets: [Bucket; 2],
     /// The clusters that must refuse writes.
     pub(super) standbys: BTreeSet<usize>,
+    /// Whether a disk has gone back, or an operator has undone deletes. Then a removed value may be back.
+    pub(super) may_return: bool,
     /// By bucket and key.
     pub(super) writes: BTreeMap<(&'static str, u32), Vec<Write>>,
     /// Replies to requests that are not part of the history.
@@ -81,6 +83,7 @@ impl Clients {
             shape,
             buckets,
             standbys: BTreeSet::new(),
+            may_return: false,
             writes: BTreeMap::new(),
             aside: BTreeMap::new(),
             violations: Vec::new(),
@@ -158,6 +161,7 @@ impl Clients {
             ) => {
                 let writes = self.writes.entry((key.0.0, key.1)).or_default();
                 let broken = promises::check_read(key.0.1, writes, (cluster, begun), &numbers(key.0.1, &found)).err();
+                let broken = broken.filter(|broken| !self.may_return || broken.promise != promises::STAYS_GONE);
                 self.violations.extend(broken.map(|broken| broken.about(key, cluster)));
                 self.write(clusters, cluster, key, found, dice);
             }
@@ -281,19 +285,24 @@ pub(super) fn strict() -> Options {
 pub(super) fn request(((bucket, _), key): (Bucket, u32), operation: Operation, options: Options) -> Request {
     Request::Key(KeyRequest {
         bucket: named(bucket),
-        key: Key::parse(format!("k{key}").into_bytes()).expect("the key is short"),
+        key: self::key(key),
         operation,
         options,
         seen: None,
     })
 }
 
+pub(super) fn key(number: u32) -> Key {
+    Key::parse(format!("k{number}").into_bytes()).expect("the key is short")
+}
+
 /// The values of a key, the elements of a set, the values of a map's fields, or the value of a counter.
 pub(super) fn numbers(policy: ConflictPolicy, found: &Found) -> Vec<u64> {
-    let texts = found
-        .versions
-        .iter()
-        .map(|version| String::from_utf8_lossy(&version.value));
+    numbers_in(policy, &found.versions)
+}
+
+pub(super) fn numbers_in(policy: ConflictPolicy, shown: &[Version]) -> Vec<u64> {
+    let texts = shown.iter().map(|version| String::from_utf8_lossy(&version.value));
     let words: Vec<String> = texts
         .flat_map(|text| text.split('"').map(str::to_owned).collect::<Vec<_>>())
         .collect();

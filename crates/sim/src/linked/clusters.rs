@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use annulus_coordinator::{Answer, Followed, Reply, Request};
+use annulus_coordinator::{Answer, FollowRequest, Followed, Reply, Request, SourceRequest};
 use annulus_node::Input;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -167,10 +167,16 @@ impl Clusters {
             self.callers.insert(self.last_call, caller);
             self.crossings
                 .push(self.now + SILENCE, Crossing::Silence { call: self.last_call });
+            let mut request = call.request;
+            if let SourceRequest::Page(page) = &mut request {
+                // The real program sends these bytes.
+                **page =
+                    FollowRequest::decode(page.bucket.clone(), page.encode().into()).expect("a request can be decoded");
+            }
             self.cross(Crossing::Request {
                 call: self.last_call,
                 node: to,
-                request: Box::new(call.request.into()),
+                request: Box::new(request.into()),
             });
         }
     }

@@ -1,7 +1,7 @@
 //! What linked clusters promise, checked against what their clients have done.
 
 use annulus_causality::ConflictPolicy;
-use annulus_coordinator::{Answer, Level, Operation, Options};
+use annulus_coordinator::{Answer, Level, LinkTask, Operation, Options};
 use annulus_ring::Placement;
 use annulus_storage::Replica;
 
@@ -13,12 +13,13 @@ use crate::queue::{Nanos, SECOND};
 
 /// Each cluster ends with all writes that can reach it, and with nothing that they have replaced.
 pub(super) const EQUAL: &str = "clusters end equal";
-const ONCE: &str = "each birth is applied once";
-const STAYS_GONE: &str = "nothing returns";
+pub(super) const ONCE: &str = "each birth is applied once";
+pub(super) const STAYS_GONE: &str = "nothing returns";
 const STANDBY: &str = "a standby takes no writes";
 const QUIET: &str = "quiet links send nothing";
 const ONE_EVENT: &str = "one event per link";
 const FORGOTTEN: &str = "deletes are forgotten";
+pub(super) const NO_FALSE_ALARM: &str = "only a loss is a difference";
 
 impl Violation {
     pub(super) fn about(self, ((bucket, _), key): (Bucket, u32), cluster: usize) -> Violation {
@@ -27,7 +28,7 @@ impl Violation {
     }
 }
 
-fn broken<T>(promise: &'static str, detail: String) -> Result<T, Violation> {
+pub(super) fn broken<T>(promise: &'static str, detail: String) -> Result<T, Violation> {
     Err(Violation { promise, detail })
 }
 
@@ -132,7 +133,7 @@ impl Run<'_> {
     }
 
     /// Asks each node alone. A read of several owners would repair them, and hide that they differ.
-    fn read_all_owners(&mut self, cluster: usize, key: (Bucket, u32)) -> Result<Vec<u64>, String> {
+    pub(super) fn read_all_owners(&mut self, cluster: usize, key: (Bucket, u32)) -> Result<Vec<u64>, String> {
         let options = Options {
             r: Some(Level::One),
             ..Options::default()
@@ -149,6 +150,17 @@ impl Run<'_> {
             Ok([shown]) => Ok(shown),
             Err(all) => Err(format!("{}/k{}: the nodes of c{cluster} show {all:?}", key.0.0, key.1)),
         }
+    }
+
+    /// Nothing was lost, so no link may find a difference.
+    pub(super) fn check_no_false_difference(&mut self) -> Stage {
+        for cluster in 0..self.clusters.count() {
+            let links = self.order_all(cluster, LinkTask::Verify)?;
+            if let Some(link) = links.iter().find(|link| link.differs) {
+                return broken(NO_FALSE_ALARM, format!("c{cluster}: {link:?}"));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn check_quiet(&mut self) -> Stage {

@@ -9,10 +9,12 @@ use super::{Plan, Scope};
 use crate::faults;
 use crate::queue::{MILLISECOND, Nanos, SECOND};
 
-/// The faults that strike single clusters of such a plan. None of them loses a write.
-const FAULTS: [&str; 14] = [
+/// The faults that strike single clusters of such a plan. None of them loses a write: see [`Mishap`] for those.
+const FAULTS: [&str; 16] = [
     "blackout",
     "bridge",
+    "clock-jump",
+    "clock-years",
     "crash",
     "disk-full",
     "halving",
@@ -48,10 +50,13 @@ pub enum Shape {
     Diamond,
     /// A standby is promoted, and later its source follows it too.
     Switch,
+    /// One standby. Both clusters lose data, and an operator gives commands in any order.
+    Standby,
 }
 
 impl Shape {
-    const ALL: [Shape; 7] = [
+    /// A seed draws from these. Most can go wrong with a standby, so it comes more often.
+    const ALL: [Shape; 10] = [
         Shape::Pair,
         Shape::Mesh,
         Shape::Cycle,
@@ -59,11 +64,15 @@ impl Shape {
         Shape::Hub,
         Shape::Diamond,
         Shape::Switch,
+        Shape::Standby,
+        Shape::Standby,
+        Shape::Standby,
     ];
 
     /// The links at the end of a run, each as source and follower.
     pub(crate) fn links(self) -> &'static [(usize, usize)] {
         match self {
+            Shape::Standby => &[(0, 1)],
             Shape::Pair | Shape::Switch => &[(0, 1), (1, 0)],
             Shape::Mesh => &[(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)],
             Shape::Cycle => &[(0, 1), (1, 2), (2, 0)],
@@ -104,6 +113,59 @@ pub(crate) struct PlannedLinks {
     pub(crate) outages: Vec<Outage>,
     /// With [`Shape::Switch`]: when the standby is promoted, and when its source begins to follow it.
     pub(crate) switch: (Nanos, Nanos),
+    #[serde(default)]
+    pub(crate) mishaps: Vec<PlannedMishap>,
+}
+
+/// A [`Mishap`] with its time.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct PlannedMishap {
+    pub(crate) at: Nanos,
+    pub(crate) lasts: Nanos,
+    pub(crate) what: Mishap,
+    /// Chooses the cluster, the node or the link.
+    pub(crate) dice: u64,
+}
+
+/// A loss of data, or something that an operator does. Except for [`Mishap::Verify`], they happen only with [`Shape::Standby`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Mishap {
+    /// A link is told to compare all keys.
+    Verify,
+    /// A link is told to bring all writes.
+    Drain,
+    /// The links are removed, and added again.
+    Relink,
+    /// The standby is promoted, and becomes a standby again.
+    Drill,
+    KeepSource,
+    KeepBoth,
+    /// A node of the source is cut off from its peers, and then loses its disk.
+    SourceLosesDisk,
+    /// The same at the standby.
+    StandbyLosesDisk,
+    /// All nodes of the source go back to copies of their disks.
+    SourceRestored,
+    StandbyRestored,
+    /// All clocks of one cluster are wrong by minutes.
+    WrongTime,
+}
+
+impl Mishap {
+    const ALL: [Mishap; 11] = [
+        Mishap::Verify,
+        Mishap::Drain,
+        Mishap::Relink,
+        Mishap::Drill,
+        Mishap::KeepSource,
+        Mishap::KeepBoth,
+        Mishap::SourceLosesDisk,
+        Mishap::StandbyLosesDisk,
+        Mishap::SourceRestored,
+        Mishap::StandbyRestored,
+        Mishap::WrongTime,
+    ];
 }
 
 /// A time in which a link is cut, or a whole cluster is down.
@@ -151,7 +213,35 @@ impl Plan {
             distance: *[1, 1, 40, 300].choose(rng).unwrap_or(&1) * MILLISECOND,
             outages,
             switch: (promoted, rng.random_range(promoted..self.length)),
+            mishaps: self.draw_mishaps(shape, rng),
         });
+        if shape == Shape::Standby {
+            // With one copy, a lost disk takes all copies of its keys along.
+            self.replicas = *[1, 3].choose(rng).unwrap_or(&3);
+            // An old disk would take the ring back, and the oracle reads the disks of all nodes.
+            let changes_ring = |name| matches!(name, "halving" | "ring-change");
+            self.faults
+                .retain(|fault| !changes_ring(faults::ALL[fault.fault].name()));
+        }
+    }
+
+    /// A run has only a few kinds, so that one does not always hide the other.
+    fn draw_mishaps(&self, shape: Shape, rng: &mut StdRng) -> Vec<PlannedMishap> {
+        let kinds: Vec<Mishap> = match shape {
+            Shape::Standby => (0..rng.random_range(1..5))
+                .filter_map(|_| Mishap::ALL.choose(rng).copied())
+                .collect(),
+            _ => vec![Mishap::Verify],
+        };
+        let mishaps = (0..rng.random_range(0..2 * kinds.len() + 2)).filter_map(|_| {
+            Some(PlannedMishap {
+                at: rng.random_range(0..self.length),
+                lasts: rng.random_range(SECOND..10 * SECOND),
+                what: *kinds.choose(rng)?,
+                dice: rng.random(),
+            })
+        });
+        mishaps.collect()
     }
 }
 
@@ -181,6 +271,14 @@ impl PlannedLinks {
             self.shape,
             self.distance / MILLISECOND
         );
-        std::iter::once(first).chain(outages)
+        let mishaps = self.mishaps.iter().map(move |mishap| {
+            let (at, lasts) = (seconds(mishap.at), seconds(mishap.lasts));
+            format!(
+                "at {at:.3} s for {lasts:.3} s {:?} (dice {})",
+                mishap.what,
+                mishap.dice % 1000
+            )
+        });
+        std::iter::once(first).chain(outages).chain(mishaps)
     }
 }

@@ -1,0 +1,216 @@
+//! The end of a run with a standby, once all mishaps are over: the operator repairs it, switches to it, and empties the old primary.
+
+use annulus_causality::{ConflictPolicy, Keep};
+use annulus_coordinator::{Answer, BucketSpec, Level, LinkTask, Operation, Options, Request};
+
+use super::clients::{self, Fate, KEYS};
+use super::mishaps::self_and_peers;
+use super::promises::{self, broken};
+use super::{Run, Stage, is_following, link, link_name, named, order, promotion, removal};
+use crate::faults;
+use crate::plan::linked::Mishap;
+use crate::queue::SECOND;
+
+const EQUAL_OR_STOPPED: &str = "a standby equals its source, or says that it does not";
+const REPAIRED: &str = "a repair makes both sides equal";
+const KEEPS_BOTH: &str = "a repair keeps both sides";
+const SWITCH: &str = "a switch loses nothing";
+const UNLINKED: &str = "an unlinked old primary deletes nothing";
+
+impl Run<'_> {
+    pub(super) fn check_standby(&mut self) -> Stage {
+        self.set_up_again()?;
+        self.advance(20 * SECOND);
+        self.check_eventually(EQUAL_OR_STOPPED, |run| {
+            let links = run.links_of(1).ok_or("the links cannot be listed")?;
+            for link in links.iter().filter(|link| !link.differs) {
+                if !is_following(link) || link.task.is_some() {
+                    return Err(format!("{link:?}"));
+                }
+                run.compare_stored(Some(link.bucket.as_str()))?;
+            }
+            Ok(())
+        })?;
+        self.look_at_standby();
+        // These take nothing from the source, and add nothing to the standby.
+        let is_harmless = |what| {
+            use Mishap::{Drain, KeepBoth, KeepSource, StandbyLosesDisk, StandbyRestored, Verify};
+            matches!(
+                what,
+                Verify | Drain | KeepSource | KeepBoth | StandbyLosesDisk | StandbyRestored
+            )
+        };
+        if self.links.mishaps.iter().all(|mishap| is_harmless(mishap.what)) {
+            self.await_following()?;
+            self.check_no_false_difference()?;
+        }
+        if self.plan.seed.is_multiple_of(3) {
+            self.order_all(1, LinkTask::Repair(Keep::Source))?;
+        } else {
+            self.keep_both()?;
+        }
+        let links = self.await_links(1, "the repair", |link| link.task.is_none())?;
+        if let Some(link) = links.iter().find(|link| link.differs) {
+            return broken(REPAIRED, format!("{link:?}"));
+        }
+        self.check_eventually(REPAIRED, |run| run.compare_stored(None))?;
+        self.check_counted_once()?;
+        self.switch()?;
+        self.empty_old_primary()
+    }
+
+    /// The operator's commands may have failed, and a restore may have taken a declaration back.
+    fn set_up_again(&mut self) -> Stage {
+        for (bucket, conflicts) in self.clients.buckets {
+            let spec = BucketSpec {
+                conflicts: Some(conflicts),
+                ..BucketSpec::default()
+            };
+            (0..2)
+                .try_for_each(|cluster| self.insist(cluster, &Request::DeclareBucket(named(bucket), spec.clone())))?;
+            let is_set_up = |link: &_| link_name(0, bucket) == *link;
+            let links = self.await_links(1, "listing the links", |_| true)?;
+            if !links.iter().any(|link| is_set_up(&link.name) && link.is_standby) {
+                self.insist(1, &link(0, bucket, Some(true)))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares one bucket, or all. The stored values of `lww` buckets may have expired, so they are read.
+    fn compare_stored(&mut self, only: Option<&str>) -> Result<(), String> {
+        let (source, standby) = (self.stored(0), self.stored(1));
+        for bucket in self
+            .clients
+            .buckets
+            .into_iter()
+            .filter(|bucket| only.is_none_or(|only| only == bucket.0))
+        {
+            for key in (0..KEYS).filter(|key| source[&(bucket.0, *key)] != standby[&(bucket.0, *key)]) {
+                let [there, here] = [0, 1].map(|cluster| self.read_all_owners(cluster, (bucket, key)));
+                let (there, here) = (there?, here?);
+                if there != here {
+                    return Err(format!(
+                        "{}/k{key} is {there:?} at the source, and {here:?} at its standby",
+                        bucket.0
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Does what `annulus link repair --keep both` does. A counter may not allow that, and then the operator keeps the source.
+    fn keep_both(&mut self) -> Stage {
+        // A verification can make a link doubt what it has believed so far.
+        self.order_all(1, LinkTask::Verify)?;
+        let before = self.stored(1);
+        self.order_all(1, LinkTask::Repair(Keep::Both))?;
+        self.change_links(0, |bucket| link(1, bucket, None))?;
+        self.change_links(0, |bucket| order(1, bucket, LinkTask::Drain))?;
+        self.await_links(0, "the link back", |link| link.task.is_none() || link.differs)?;
+        self.change_links(0, |bucket| removal(1, bucket))?;
+        let links = self.order_all(1, LinkTask::Verify)?;
+        let after = self.stored(1);
+        self.check_kept(KEEPS_BOTH, &before, &after)?;
+        self.check_counted_once()?;
+        let is_counter = |bucket: &str| self.clients.buckets.contains(&(bucket, ConflictPolicy::Counter));
+        if links
+            .iter()
+            .any(|link| link.differs && is_counter(link.bucket.as_str()))
+        {
+            self.insist(1, &order(0, "counters", LinkTask::Repair(Keep::Source)))?;
+        }
+        Ok(())
+    }
+
+    fn check_counted_once(&mut self) -> Stage {
+        for ((bucket, key), count) in [self.stored(0), self.stored(1)].into_iter().flatten() {
+            let writes = self.clients.writes.get(&(bucket, key)).into_iter().flatten();
+            let most: u64 = writes
+                .filter(|write| write.fate != Fate::Refused)
+                .filter_map(|write| write.adds)
+                .sum();
+            if self.clients.buckets.contains(&(bucket, ConflictPolicy::Counter)) && count[..] > [most][..] {
+                return broken(
+                    promises::ONCE,
+                    format!("{bucket}/k{key} is {count:?}, but clients have added only {most}"),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Does what `annulus link switch` does, while each node of the source has writes that the others lack, and get late.
+    fn switch(&mut self) -> Stage {
+        let (values, nodes) = (self.clients.buckets[0], self.plan.nodes);
+        self.await_following()?;
+        self.change_links(0, |bucket| link(1, bucket, None))?;
+        self.await_following()?;
+        let all: Vec<(usize, usize)> = (0..nodes).flat_map(|node| self_and_peers(nodes, node)).collect();
+        let world = self.clusters.world(0);
+        all.iter()
+            .for_each(|&(from, to)| world.link_mut(from, to).without_catch_up += 1);
+        faults::cut(world, all.clone());
+        let mut acknowledged = Vec::new();
+        for (key, node) in (KEYS + 1..).zip(0..nodes) {
+            let put = Operation::Write {
+                value: Some(clients::new_value(0)),
+                token: None,
+                condition: None,
+            };
+            let options = Options {
+                w: Some(Level::One),
+                ..Options::default()
+            };
+            let reply = self.ask(0, node, clients::request((values, key), put, options));
+            acknowledged.extend(matches!(reply, Some(Ok(Answer::Written(_)))).then_some(key));
+        }
+        faults::mend(self.clusters.world(0), all.clone());
+        self.change_links(0, |bucket| link(1, bucket, Some(true)))?;
+        self.wait_until("the source delivers its hints", |run| {
+            run.clusters.world(0).all_nodes(|usage| usage.hints == 0)
+        })?;
+        self.change_links(1, |bucket| order(0, bucket, LinkTask::Drain))?;
+        self.advance(5 * SECOND);
+        let links = self.await_links(1, "listing the links", |_| true)?;
+        let is_drained = links.iter().all(|link| link.task.is_none());
+        if is_drained {
+            self.check_has(SWITCH, &acknowledged)?;
+        }
+        let world = self.clusters.world(0);
+        all.iter()
+            .for_each(|&(from, to)| world.link_mut(from, to).without_catch_up -= 1);
+        self.await_links(1, "drain", |link| link.task.is_none())?;
+        self.check_has(SWITCH, &acknowledged)?;
+        self.change_links(1, promotion)
+    }
+
+    /// Checks that the new primary has these keys of the first bucket.
+    fn check_has(&mut self, promise: &'static str, keys: &[u32]) -> Stage {
+        for key in keys {
+            let get = clients::request((self.clients.buckets[0], *key), Operation::Get, clients::strict());
+            if matches!(self.ask(1, 0, get), Some(Ok(Answer::Found(found))) if found.versions.is_empty()) {
+                return broken(promise, format!("the new primary lacks k{key}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn empty_old_primary(&mut self) -> Stage {
+        let values = self.clients.buckets[0];
+        let before = self.stored(1);
+        self.change_links(0, |bucket| removal(1, bucket))?;
+        let keys: Vec<u32> = (0..KEYS).filter(|key| !before[&(values.0, *key)].is_empty()).collect();
+        for key in &keys {
+            let delete = Operation::Write {
+                value: None,
+                token: None,
+                condition: None,
+            };
+            self.insist(0, &clients::request((values, *key), delete, clients::strict()))?;
+        }
+        self.advance(5 * SECOND);
+        self.check_has(UNLINKED, &keys)
+    }
+}
