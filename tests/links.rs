@@ -1,7 +1,9 @@
 //! Linked clusters of real nodes.
 
 mod bad_input;
+mod differences;
 mod played_source;
+mod switches;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -77,10 +79,15 @@ impl Cluster {
     }
 
     fn command(&self, command: &str) -> String {
+        self.command_ending(0, command)
+    }
+
+    /// Runs a command that must end with this status. Returns its stdout and its stderr.
+    fn command_ending(&self, status: i32, command: &str) -> String {
         let urls = self.urls();
         let output = run(&command.split(' ').chain(["--url", &urls]).collect::<Vec<_>>());
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(output.status.success(), "annulus {command}: {text}");
+        assert_eq!(output.status.code(), Some(status), "annulus {command}: {text}");
         text
     }
 }

@@ -230,11 +230,12 @@ const FOLDERS: [&str; 10] = [
 ];
 
 /// The commands whose options the documents may name. `config check` has the same options as `serve`.
-const COMMANDS: [&str; 20] = [
+const COMMANDS: [&str; 21] = [
     "account add",
     "cert cluster",
     "serve",
     "link add",
+    "link repair",
     "link switch",
     "get",
     "put",

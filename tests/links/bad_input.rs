@@ -262,7 +262,7 @@ fn a_link_uses_a_token_and_says_when_it_has_ended() {
 }
 
 impl Cluster {
-    fn authority(&self) -> String {
+    pub(super) fn authority(&self) -> String {
         std::fs::read_to_string(self.certificate("ca.pem")).unwrap()
     }
 }

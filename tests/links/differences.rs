@@ -1,0 +1,293 @@
+//! Buckets that differ from their sources: after a loss, a drill or an import. The link stops, and an operator resolves the difference.
+
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use serde_json::json;
+
+use crate::support::{Cluster, eventually};
+use crate::yesterday::copy_directory;
+
+impl Cluster {
+    fn await_difference(&self, name: &str) {
+        eventually("the link to differ", || self.link(name)["differs"] == true);
+        assert_eq!(self.link(name)["state"], "failing");
+    }
+
+    /// Restarts a node with an empty disk.
+    fn wipe(&mut self, node: usize) {
+        self.kill(node);
+        std::fs::remove_dir_all(self.flag(node, "--data-dir")).unwrap();
+        self.remove_flag(node, "--bootstrap-expect");
+        self.restart(node);
+    }
+
+    fn increment_all(&self, keys: usize, by: u64) {
+        for key in 0..keys {
+            let path = format!("/v1/kv/stock/{key}?op=increment&by={by}");
+            eventually("the increment", || {
+                let response = self.request(0, "POST", &path, &[], b"");
+                assert!(response.status < 300 || response.json()["outcome"] == "none");
+                response.status < 300
+            });
+        }
+    }
+
+    fn counts(&self, keys: usize) -> Vec<String> {
+        (0..keys)
+            .map(|key| self.get(0, &format!("/v1/kv/stock/{key}")).text())
+            .collect()
+    }
+}
+
+#[test]
+fn what_a_source_has_lost_stays_at_its_standby_and_is_brought_back_once() {
+    const KEYS: usize = 24;
+    let (mut source, standby) = (Cluster::start(3), Cluster::start(1));
+    for cluster in [&source, &standby] {
+        cluster.command("bucket declare stock --conflicts counter --n 1");
+    }
+    standby.follow("dr", "stock", &source, json!({"standby": true}));
+    source.increment_all(KEYS, 100);
+    eventually("the copy", || standby.counts(KEYS) == ["100"; KEYS]);
+    eventually("the consumer", || {
+        source.get(0, "/v1/consumers").text().contains("link-")
+    });
+    source.wipe(2);
+    standby.await_difference("dr");
+    source.increment_all(KEYS, 1);
+    source.kill(2);
+    source.restart(2);
+    source.increment_all(KEYS, 1);
+    assert!(source.counts(KEYS).contains(&"2".to_owned()));
+
+    // Adding the link again is no way around it.
+    standby.command("link remove dr");
+    let add = format!("link add dr --bucket stock --standby --check --from {}", source.urls());
+    assert!(standby.command_ending(1, &add).contains("the source has lost"));
+    assert!(
+        standby
+            .command_ending(1, "link switch dr")
+            .contains("nothing was changed")
+    );
+    assert!(standby.counts(KEYS).iter().all(|count| count.starts_with("10")));
+
+    for _ in 0..2 {
+        standby.command("link repair dr --keep both");
+        assert_eq!([source.counts(KEYS), standby.counts(KEYS)], [["102"; KEYS]; 2]);
+    }
+    assert_eq!(source.get(0, "/v1/links").json()["links"], json!([]));
+    source.increment_all(1, 1);
+    standby.await_value("stock/0", Some("103"));
+}
+
+#[test]
+fn a_drill_is_undone_and_never_reaches_the_source() {
+    let (source, standby) = (Cluster::start(1), Cluster::start(3));
+    for (key, value) in [("price", "10"), ("order", "real"), ("same", "v")] {
+        source.write(&format!("shop/{key}"), value);
+    }
+    standby.follow("dr", "shop", &source, json!({"standby": true}));
+    standby.await_following("dr");
+    standby.command("link promote dr");
+    standby.write("shop/price", "test");
+    standby.write("shop/extra", "test");
+    standby.remove("/v1/kv/shop/order");
+    standby.follow("dr", "shop", &source, json!({"standby": true}));
+    standby.await_difference("dr");
+    assert!(standby.command("overview").contains("Link dr is failing"));
+    assert!(
+        standby
+            .command_ending(1, "link switch dr")
+            .contains("nothing was changed")
+    );
+    let said = standby.command_ending(1, "link verify dr");
+    assert!(
+        said.starts_with("extra\norder\nprice\n") && said.contains("3 of 4"),
+        "{said}"
+    );
+
+    standby.command("link repair dr --keep source");
+    assert_eq!(standby.contents("shop"), source.contents("shop"));
+    // A value that the repair has brought back can be replaced on either side.
+    source.write("shop/price", "11");
+    standby.await_value("shop/price", Some("11"));
+    standby.command("link switch dr");
+    source.command("link verify dr");
+    assert_eq!(source.get(0, "/v1/kv/shop/order").text(), "real");
+    standby.remove("/v1/kv/shop/order");
+    source.await_value("shop/order", None);
+}
+
+#[test]
+fn a_standby_that_was_filled_from_an_archive_counts_nothing_twice() {
+    let (source, standby) = (Cluster::start(1), Cluster::start(1));
+    source.declare("stock", "counter");
+    source.increment_all(2, 100);
+    let archive = source.path().join("archive");
+    source.command(&format!("export {} --archive", archive.display()));
+    standby.command(&format!("import {}", archive.display()));
+    standby.follow("dr", "stock", &source, json!({"standby": true}));
+    source.remove("/v1/kv/stock/1");
+    standby.await_difference("dr");
+    assert_eq!(standby.counts(1), ["100"]);
+    standby.command("link repair dr --keep source");
+    assert_eq!(standby.contents("stock"), source.contents("stock"));
+}
+
+#[test]
+fn a_standby_that_loses_all_copies_of_keys_is_filled_again() {
+    let (source, mut standby) = (Cluster::start(1), Cluster::start(3));
+    standby.command("bucket declare b --n 1");
+    (0..30).for_each(|key| source.write(&format!("b/{key}"), "v"));
+    standby.follow("dr", "b", &source, json!({"standby": true}));
+    standby.await_following("dr");
+    standby.wipe(1);
+    eventually("the keys", || standby.contents("b") == source.contents("b"));
+    assert_eq!(standby.link("dr")["differs"], false);
+}
+
+#[test]
+fn a_new_link_from_a_restored_source_deletes_nothing() {
+    let (mut first, middle, last) = (Cluster::start(1), Cluster::start(1), Cluster::start(1));
+    let (data, backup) = (first.path().join("n1/data"), first.path().join("backup"));
+    first.write("b/k", "old");
+    first.kill(0);
+    copy_directory(&data, &backup);
+    first.restart(0);
+    middle.follow("near", "b", &first, json!({"standby": true}));
+    last.follow("far", "b", &middle, json!({"standby": true}));
+    first.write("b/k", "new");
+    last.await_value("b/k", Some("new"));
+    first.kill(0);
+    std::fs::remove_dir_all(&data).unwrap();
+    copy_directory(&backup, &data);
+    first.restart(0);
+    eventually("the lost write to look deleted", || {
+        first.metric(0, "annulus_incarnations_closed_total") > 0.0
+    });
+    last.follow("around", "b", &first, json!({"standby": true}));
+    middle.await_difference("near");
+    last.await_difference("around");
+    assert_eq!(
+        [&middle, &last].map(|cluster| cluster.get(0, "/v1/kv/b/k").text()),
+        ["new"; 2]
+    );
+
+    middle.command("link repair near --keep both");
+    first.await_value("b/k", Some("new"));
+    last.await_following("around");
+    last.await_value("b/k", Some("new"));
+}
+
+#[test]
+fn a_value_whose_delete_was_forgotten_is_neither_kept_silently_nor_passed_on() {
+    let [origin, relay, unlinked] = [(); 3].map(|()| Cluster::start_with(1, &["--link-delete-lifetime", "2s"]));
+    origin.write("b/k", "v");
+    for follower in [&relay, &unlinked] {
+        follower.follow("direct", "b", &origin, json!({}));
+        follower.await_following("direct");
+        follower.await_value("b/k", Some("v"));
+    }
+    // The first check may end after the link has caught up. The next page then notes how far it has come.
+    unlinked.command("link verify direct");
+    let verified_at = unlinked.link("direct")["verified"]["at"].as_str().unwrap().to_owned();
+    eventually("the next page", || {
+        unlinked.link("direct")["current_at"].as_str() > Some(&verified_at)
+    });
+    unlinked.remove("/v1/links/direct");
+    origin.remove("/v1/kv/b/k");
+    eventually("the delete to be forgotten", || {
+        relay.metric(0, "annulus_linked_deletes_forgotten_total") > 0.0
+    });
+
+    relay.follow("back", "b", &unlinked, json!({}));
+    unlinked.follow("relayed", "b", &relay, json!({}));
+    relay.await_difference("back");
+    unlinked.await_difference("relayed");
+    assert_eq!(relay.get(0, "/v1/kv/b/k").status, 404);
+    unlinked.command("link repair relayed --keep source");
+    unlinked.await_value("b/k", None);
+    relay.await_following("back");
+}
+
+#[test]
+fn a_repair_brings_keys_to_a_source_with_certificates() {
+    let (source, standby) = (Cluster::start_secure(1, &[]), Cluster::start_secure(1, &[]));
+    standby.write("b/k", "only here");
+    let (from, token) = (
+        [format!("https://{}", source.http(0))],
+        source.add_account("follower --read b"),
+    );
+    let link = json!({"from": from, "authority": source.authority(), "token": token, "standby": true});
+    standby.follow("dr", "b", &source, link);
+    standby.await_difference("dr");
+    let administrator = source.certificate("admin.pem");
+    standby.administer(
+        0,
+        &format!(
+            "link repair dr --keep both --source-certificate {}",
+            administrator.display()
+        ),
+    );
+    source.await_value("b/k", Some("only here"));
+    assert_eq!(standby.get(0, "/v1/accounts").json()["accounts"], json!([]));
+}
+
+/// Passes connections on to an address, and counts the bytes of both directions. Returns its own address.
+fn counting_proxy(host: &str, to: String, bytes: Arc<AtomicUsize>) -> String {
+    let listener = TcpListener::bind((host, 0)).unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    std::thread::spawn(move || {
+        for near in listener.incoming().flatten() {
+            let Ok(far) = TcpStream::connect(&to) else { continue };
+            for (mut from, mut to) in [(near.try_clone().unwrap(), far.try_clone().unwrap()), (far, near)] {
+                let (bytes, mut buffer) = (Arc::clone(&bytes), vec![0; 1 << 16]);
+                to.set_nodelay(true).unwrap();
+                std::thread::spawn(move || {
+                    while let Ok(count @ 1..) = from.read(&mut buffer)
+                        && to.write_all(&buffer[..count]).is_ok()
+                    {
+                        bytes.fetch_add(count, Ordering::Relaxed);
+                    }
+                });
+            }
+        }
+    });
+    address
+}
+
+/// Set `ANNULUS_KEYS=1000000` and pass `--nocapture` for the figure in `docs/links.md`.
+#[test]
+fn verifying_equal_keys_sends_few_bytes_for_each() {
+    let keys: usize = std::env::var("ANNULUS_KEYS").map_or(5000, |keys| keys.parse().unwrap());
+    let (source, standby, bytes) = (Cluster::start(1), Cluster::start(1), Arc::default());
+    let proxy = counting_proxy(source.host(), source.http(0).to_owned(), Arc::clone(&bytes));
+    standby.follow("dr", "b", &source, json!({"from": [proxy], "standby": true}));
+    let value = "v".repeat(100);
+    for first in (0..keys).step_by(1000) {
+        // Random keys of 32 characters have little in common.
+        let put = |_| {
+            format!(
+                "{}\n",
+                json!({"op": "put", "bucket": "b", "key": format!("{:032x}", rand::random::<u128>()), "text": value})
+            )
+        };
+        let lines: String = (first..keys.min(first + 1000)).map(put).collect();
+        assert_eq!(
+            source.request(0, "POST", "/v1/batch", &[], lines.as_bytes()).status,
+            200
+        );
+    }
+    standby.command("link verify dr");
+    let before = bytes.load(Ordering::Relaxed);
+    assert_eq!(
+        standby.command("link verify dr"),
+        format!("no key differs; compared: {keys}\n")
+    );
+    let each = (bytes.load(Ordering::Relaxed) - before) as f64 / keys as f64;
+    println!("{each:.1} bytes for each of {keys} keys");
+    assert!(each <= 64.0, "{each}");
+}

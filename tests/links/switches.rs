@@ -1,0 +1,97 @@
+//! After a switch, exactly one side takes writes. If that is not so, the link says it.
+
+use serde_json::json;
+
+use crate::support::{Cluster, eventually};
+
+impl Cluster {
+    fn await_warning(&self, name: &str, part: &str) {
+        eventually(part, || self.link(name)["warning"].to_string().contains(part));
+    }
+}
+
+#[test]
+fn a_standby_of_a_standby_does_not_switch() {
+    let [first, middle, last] = [(); 3].map(|()| Cluster::start(1));
+    first.write("b/k", "v");
+    middle.follow("near", "b", &first, json!({"standby": true}));
+    last.follow("far", "b", &middle, json!({"standby": true}));
+    last.await_following("far");
+    assert!(
+        last.command_ending(1, "link switch far")
+            .contains("a standby of another cluster")
+    );
+    let statuses = [&first, &middle, &last].map(|cluster| cluster.put(0, "/v1/kv/b/k", b"w").status);
+    assert_eq!(statuses, [204, 409, 409]);
+}
+
+#[test]
+fn a_link_to_a_bucket_that_does_not_exist_warns_and_does_not_switch() {
+    let (source, standby) = (Cluster::start(1), Cluster::start(1));
+    source.write("carts/eve", "bread");
+    standby.follow(
+        "dr",
+        "carts",
+        &source,
+        json!({"standby": true, "source_bucket": "cart"}),
+    );
+    standby.await_warning("dr", "has no bucket cart");
+    standby.await_following("dr");
+    assert!(
+        standby
+            .command_ending(1, "link switch dr")
+            .contains("has no bucket cart")
+    );
+    source.write("cart/k", "v");
+    eventually("the warning to end", || standby.link("dr")["warning"].is_null());
+}
+
+#[test]
+fn two_standbys_of_each_other_warn_until_one_is_switched_to() {
+    let (one, other) = (Cluster::start(1), Cluster::start(1));
+    one.write("b/k", "v");
+    other.follow("dr", "b", &one, json!({"standby": true}));
+    other.await_following("dr");
+    one.follow("dr", "b", &other, json!({"standby": true}));
+    for cluster in [&one, &other] {
+        cluster.await_warning("dr", "neither side takes writes");
+    }
+    assert!(one.command("overview").contains("neither side takes writes"));
+    other.command("link switch dr");
+    other.write("b/k", "w");
+    one.command("link promote dr");
+    other.await_warning("dr", "its source takes writes too");
+}
+
+#[test]
+fn emptying_the_unlinked_old_primary_deletes_nothing_at_the_new_one() {
+    let (old, new) = (Cluster::start(1), Cluster::start(1));
+    old.write("b/k", "v");
+    new.follow("move", "b", &old, json!({"standby": true}));
+    new.await_following("move");
+    new.command("link switch move");
+    old.command("link remove move");
+    old.remove("/v1/kv/b/k");
+    // Nor does it if the old primary begins again as an empty standby.
+    old.follow("move", "b", &new, json!({"standby": true}));
+    new.await_error("move", "has removed that link");
+    assert_eq!(new.get(0, "/v1/kv/b/k").text(), "v");
+    new.follow("move", "b", &old, json!({}));
+    new.await_value("b/k", None);
+}
+
+#[test]
+fn adding_a_failing_link_says_so_and_fails_only_with_check() {
+    let (mut source, follower) = (Cluster::start(1), Cluster::start(1));
+    let add = format!("link add l --bucket b --from {}", source.urls());
+    follower.command(&format!("{add} --check"));
+    source.kill(0);
+    follower.await_error("l", "cannot connect");
+    assert!(
+        follower
+            .command(&add)
+            .contains("annulus: link l is added, but is failing")
+    );
+    follower.command_ending(1, &format!("{add} --check"));
+    assert_eq!(follower.link("l")["link"], "l");
+}
