@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use annulus_mutants::{Mutant, planted};
 
 use crate::birth::{Birth, Origin};
+use crate::context::CausalContext;
 use crate::dot::Dot;
 use crate::linked::{Admitted, Export};
 use crate::object::{ConflictPolicy, Object};
@@ -185,6 +186,7 @@ impl<'a> Sides<'a> {
         } = *self;
         let own = receiver.origin;
         let expired = self.here.expired(receiver.wall_ms, receiver.policy);
+        let is_hiding = self.hides_value_of_source(&expired);
         let gone_back = self.origins_gone_back();
         let why = |birth: Birth, version: &Version| {
             if there.has_dead(own, birth) {
@@ -203,12 +205,25 @@ impl<'a> Sides<'a> {
             })
         };
         let strays = self.here.born(own).filter_map(|(dot, birth, version)| {
-            let is_settled = expired.contains(dot) || there.has_live(own, birth) || there.has_copy_of(birth);
+            let is_harmless = expired.contains(dot) && (!is_hiding || there.has_dead(own, birth));
+            let is_settled = is_harmless || there.has_live(own, birth) || there.has_copy_of(birth);
             let why = if is_settled { None } else { why(birth, version) }?;
             let version = (dot, version);
             Some(Stray { birth, version, why })
         });
         strays.collect()
+    }
+
+    /// Whether an expired `lww` winner here would hide a value that the source shows, and would take it along when it is removed.
+    fn hides_value_of_source(&self, expired: &CausalContext) -> bool {
+        let shown_there = || {
+            self.live_there()
+                .map(|(birth, version)| (version.modified, birth.dot))
+                .max()
+        };
+        let mut versions = self.here.versions().iter().filter(|(dot, _)| expired.contains(*dot));
+        self.receiver.policy == ConflictPolicy::LastWriteWins
+            && shown_there().is_some_and(|shown| versions.any(|(dot, version)| version.rank(*dot) > shown))
     }
 
     /// The live versions of the source that a merge would not add, although it should, or that it must not add.

@@ -13,7 +13,7 @@ use crate::birth::{Birth, Births, Origin, Replaced};
 use crate::codec::{DecodeError, Reader, put_varint};
 use crate::context::CausalContext;
 use crate::dot::{Actor, Dot};
-use crate::object::Object;
+use crate::object::{ConflictPolicy, Object};
 use crate::version::Version;
 
 /// All that one cluster knows of a key, in terms that the cluster which asked for it understands.
@@ -182,8 +182,9 @@ impl Object {
 
     /// A hash of the births of the versions that have not expired. It is the same in all clusters that have these versions. `None` if there
     /// are none.
-    pub fn digest_of_births(&self, own: Origin, wall_ms: u64) -> Option<u64> {
-        let live = self.born(own).filter(|(_, _, version)| !version.is_expired(wall_ms));
+    pub fn digest_of_births(&self, own: Origin, wall_ms: u64, policy: ConflictPolicy) -> Option<u64> {
+        let expired = self.expired(wall_ms, policy);
+        let live = self.born(own).filter(|(dot, _, _)| !expired.contains(*dot));
         let births: BTreeSet<Birth> = live.map(|(_, birth, _)| birth).collect();
         let mut hash = Xxh3::new();
         for Birth { origin, dot } in &births {

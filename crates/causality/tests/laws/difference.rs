@@ -143,7 +143,7 @@ proptest! {
             follower.object = state.join(follower.object);
         }
         prop_assert_eq!(follower.values(), source.values());
-        let digest = |side: &Side| side.object.digest_of_births(side.origin, 0);
+        let digest = |side: &Side| side.object.digest_of_births(side.origin, 0, ConflictPolicy::Siblings);
         prop_assert_eq!(digest(&follower), digest(&source));
         // The follower's deletes must not come home after a switch.
         let values = source.values();
@@ -168,4 +168,29 @@ proptest! {
         }
         prop_assert!((&before - &source.values()).is_subset(&replaced));
     }
+}
+
+#[test]
+fn an_expired_write_that_hides_the_value_of_the_source_is_a_difference() {
+    let (mut source, mut follower) = (Side::new(SOURCE), Side::new(FOLLOWER));
+    source.write(1, 1);
+    follower.follow(&source, Demand::Equal, None).unwrap();
+    let (policy, dot, mut brief) = (ConflictPolicy::LastWriteWins, follower.next_dot(), version("test", 2));
+    brief.expires = Some(5);
+    let here = follower.object.write(dot, Some(brief), None, policy);
+    let caution = Caution {
+        demand: Demand::Equal,
+        keep: Some(Keep::Source),
+        ..Caution::default()
+    };
+    let receiver = Receiver {
+        origin: FOLLOWER,
+        policy,
+        wall_ms: 9,
+    };
+    let admitted = here
+        .admit(source.object.clone().export(SOURCE, Origin::NOBODY), &caution, receiver)
+        .unwrap();
+    let repaired = here.merge(FOLLOWER, admitted, || follower.next_dot()).object;
+    assert_eq!(repaired.visible(9, policy).len(), 1);
 }
