@@ -16,6 +16,7 @@ pub(crate) mod epoch;
 pub(crate) mod full_links;
 pub(crate) mod heard;
 mod holds;
+pub(crate) mod lww_since;
 pub(crate) mod pace;
 pub(crate) mod participants;
 pub(crate) mod recorder;
@@ -51,6 +52,7 @@ use crate::core::epoch::EpochConfirmation;
 use crate::core::full_links::FullLinks;
 use crate::core::heard::HeardClocks;
 use crate::core::holds::Holds;
+use crate::core::lww_since::LwwSince;
 use crate::core::recorder::Recorder;
 use crate::core::records::{Cluster, DurableTopology, Memory, OpenError};
 use crate::core::region_lag::RegionLags;
@@ -102,6 +104,7 @@ pub(crate) struct Core {
     /// Whether partitions that this node has handed over are still on its disk.
     pub(crate) has_leftovers: bool,
     pub(crate) buckets: Registry<BucketRecord>,
+    lww_since: LwwSince,
     /// See [`Core::hear_declarations`].
     pub(crate) knows_declarations: bool,
     pub(crate) consumers: Registry<ConsumerRecord>,
@@ -203,6 +206,7 @@ impl Core {
             has_staged_votes: false,
             has_leftovers: false,
             buckets: memory.buckets,
+            lww_since: memory.lww_since,
             knows_declarations: settles_at.is_none(),
             consumers: memory.consumers,
             access: AccessRecords::decoded(memory.access),

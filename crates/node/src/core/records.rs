@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use annulus_causality::{Reader, TokenKey, put_varint};
+use annulus_causality::{Reader, TokenKey, put_bytes, put_varint};
 use annulus_coordinator::Losses;
 use annulus_membership::{ClusterId, Known, MemberRecord, Secret, Vote, Witnessed};
 use annulus_protocol::{AccessRecord, BucketRecord, ConsumerRecord, LINKS_SINCE, LinkProgress, LinkRecord};
-use annulus_ring::{NodeId, Topology};
+use annulus_ring::{Bucket, NodeId, Topology};
 use annulus_storage::{EngineError, LayoutError};
 use bytes::Bytes;
 
 use crate::core::Replica;
+use crate::core::lww_since::LwwSince;
 use crate::core::participants::Distances;
 use crate::links::losses::{KnownLosses, Loss};
 use crate::request::registry::Registry;
@@ -30,6 +31,7 @@ const ACCESS: &str = "access";
 /// Links are stored twice. The second record has only what protocol 10 knows, so that a node can go back to that version.
 const LINKS: [&str; 2] = ["links-11", "links"];
 const LINK_PROGRESS: [&str; 2] = ["link-progress-11", "link-progress"];
+const LWW_SINCE: &str = "lww-since";
 const LOSSES: &str = "losses";
 const WITNESS: &str = "witness";
 const LAST_BATCHES: &str = "lives";
@@ -105,6 +107,7 @@ pub(crate) struct Memory {
     pub(crate) links: Vec<LinkRecord>,
     pub(crate) link_progress: Vec<LinkProgress>,
     pub(crate) losses: KnownLosses,
+    pub(crate) lww_since: LwwSince,
     pub(crate) witness: BTreeMap<NodeId, Witnessed>,
     /// The last batch of each earlier incarnation in this directory.
     pub(crate) last_batches: BTreeMap<u64, u64>,
@@ -166,6 +169,7 @@ impl Memory {
                 .link_progress
                 .extend(read_all(replica, progress, LinkProgress::decode)?);
         }
+        memory.lww_since = read_all(replica, LWW_SINCE, decode_lww_since)?.into_iter().collect();
         memory.losses = get(LOSSES)?
             .map(|bytes| read(LOSSES, bytes, decode_losses))
             .transpose()?
@@ -252,6 +256,21 @@ pub(crate) fn put_link_progress<'a>(replica: &mut Replica, reports: impl Iterato
     let first = encoded(|out| reports.for_each(|report| report.encode_as(LINKS_SINCE, out)));
     replica.put_meta(LINK_PROGRESS[0], &whole);
     replica.put_meta(LINK_PROGRESS[1], &first);
+}
+
+pub(crate) fn put_lww_since(replica: &mut Replica, buckets: &LwwSince) {
+    let bytes = encoded(|out| {
+        for (bucket, since_ms) in buckets {
+            put_bytes(out, bucket.as_str().as_bytes());
+            put_varint(out, *since_ms);
+        }
+    });
+    replica.put_meta(LWW_SINCE, &bytes);
+}
+
+fn decode_lww_since(reader: &mut Reader) -> Result<(Bucket, u64), annulus_causality::DecodeError> {
+    let bucket = Bucket::parse(&reader.string("bucket")?).map_err(|_| reader.malformed("bucket"))?;
+    Ok((bucket, reader.varint("time")?))
 }
 
 pub(crate) fn put_losses(replica: &mut Replica, losses: KnownLosses) {

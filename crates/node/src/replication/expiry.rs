@@ -135,7 +135,8 @@ impl Core {
             }
         };
         let bytes = known.versions().iter().map(|(_, version)| version.value.len()).sum();
-        let policy = self.bucket_config(&address.bucket).conflicts;
+        let (policy, latest) = self.expiry_policy(&address.bucket, &known);
+        let at = at.min(latest);
         let is_foreign = known.versions().iter().any(|(_, version)| version.birth().is_some());
         let at = match self.links.time_of_sources(&address.bucket) {
             Some(theirs) if is_foreign => at.min(theirs.saturating_sub(self.margin())),

@@ -598,7 +598,11 @@ impl Core {
     pub(crate) fn merge_buckets(&mut self, records: impl IntoIterator<Item = BucketRecord>) {
         let mut is_news = false;
         for record in records {
-            is_news |= self.buckets.merge(record);
+            let before = self.buckets.config(&record.bucket).map(|config| config.conflicts);
+            if self.buckets.merge(record.clone()) {
+                self.note_conflicts(&record, before.unwrap_or_default());
+                is_news = true;
+            }
         }
         if is_news {
             self.persist_buckets();

@@ -63,6 +63,31 @@ fn expired_versions_are_deleted_once_on_every_disk() {
 }
 
 #[test]
+fn a_sibling_that_expired_before_a_change_to_lww_takes_no_value_along() {
+    let mut world = World::formed(3);
+    let seen = world.get(id("n1"), "k", Options::default()).unwrap().token;
+    for (value, ttl) in [("endless", None), ("brief", Some(Duration::from_secs(1)))] {
+        let options = Options {
+            ttl,
+            ..Options::default()
+        };
+        world.put(id("n1"), "k", value, Some(&seen), options).unwrap();
+    }
+    world.advance(Duration::from_secs(5));
+    let spec = BucketSpec {
+        conflicts: Some(ConflictPolicy::LastWriteWins),
+        ..BucketSpec::default()
+    };
+    world
+        .ask(id("n1"), Request::DeclareBucket(Bucket::parse("b").unwrap(), spec))
+        .unwrap();
+    world.advance(3 * MINUTE);
+    let found = world.get(id("n1"), "k", Options::default()).unwrap();
+    assert_eq!(found.versions.len(), 1);
+    assert_eq!(found.versions[0].value, "endless");
+}
+
+#[test]
 fn a_clock_that_is_years_ahead_deletes_nothing() {
     // Two nodes cannot know whose clock is wrong. They keep the time on which they last agreed.
     for nodes in [3, 2] {
