@@ -294,7 +294,11 @@ fn show(links: &[Shown]) -> Result<(), Failure> {
     }
     table.print()?;
     for link in links {
-        for text in link.error.iter().chain(&link.warning) {
+        let task = link
+            .checking
+            .as_ref()
+            .map(|task| format!("it was told to {task}, and has not finished"));
+        for text in link.error.iter().chain(&link.warning).chain(&task) {
             output::line(format!("{}: {text}", link.name))?;
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use annulus_client::{AccountSettings, Client, Condition, JsonKey, Keep, Link, LinkSettings, May, Right};
+use annulus_client::{AccountSettings, Client, Condition, JsonKey, Keep, Link, LinkSettings, May, Right, Verified};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
@@ -39,17 +39,35 @@ impl Repair {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let (client, name) = (self.target.client()?, &self.name);
         let link = match self.keep {
-            Kept::Source => finish(&client, client.repair_link(name, Keep::Source).await?, None).await?,
+            Kept::Source => self.resolve(&client, Keep::Source).await?,
             Kept::Both => {
                 let source = Source::of(&client, &client.link(name).await?, &self.source).await?;
                 let links = source.client.links().await?;
-                finish(&client, client.repair_link(name, Keep::Both).await?, None).await?;
+                self.resolve(&client, Keep::Both).await?;
                 let brought = self.bring_home(&client, &source, &links).await;
                 brought.map_err(|failure| failure.and("this bucket keeps what it has; run the command again"))?;
                 finish(&client, client.verify_link(name).await?, None).await?
             }
         };
         report(&link, &self.target)
+    }
+
+    /// Lets the link resolve the differences. If it cannot do so now, it must not do so later, when the source may have another state.
+    async fn resolve(&self, client: &Client, keep: Keep) -> Result<Link, Failure> {
+        let link = match finish(client, client.repair_link(&self.name, keep).await?, None).await {
+            Ok(link) => link,
+            Err(failure) => {
+                return Err(failure.and(match client.verify_link(&self.name).await {
+                    Ok(_) => "the repair has ended, and may have changed some keys",
+                    Err(_) => "the repair may go on later; `annulus link verify` ends it",
+                }));
+            }
+        };
+        let repaired = verification(&link)?.repaired;
+        if !self.target.json {
+            output::line(format!("keys repaired: {repaired}"))?;
+        }
+        Ok(link)
     }
 
     /// Lets the source take what only this bucket has. Unless the source follows this bucket anyway, it does so for a moment.
@@ -145,14 +163,16 @@ pub(super) fn report(link: &Link, target: &Target) -> Result<(), Failure> {
     output::line(equal(link)?)
 }
 
+fn verification(link: &Link) -> Result<&Verified, Failure> {
+    link.verified.as_ref().ok_or_else(|| {
+        let why = link.error.as_deref().unwrap_or("it was changed meanwhile");
+        Failure::new(format!("link {} has not compared all keys: {why}", link.name))
+    })
+}
+
 /// Says that the link's last verification has found no difference. Fails otherwise.
 pub(super) fn equal(link: &Link) -> Result<String, Failure> {
-    let Some(verified) = &link.verified else {
-        return Err(Failure::new(format!(
-            "link {} was changed before it had compared all keys",
-            link.name
-        )));
-    };
+    let verified = verification(link)?;
     let (compared, different) = (verified.compared, verified.different);
     if different == 0 {
         return Ok(format!("no key differs; compared: {compared}"));

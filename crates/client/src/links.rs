@@ -125,6 +125,8 @@ pub struct Verified {
     pub at: String,
     /// The keys that either side has.
     pub compared: u64,
+    /// Those that a repair has changed.
+    pub repaired: u64,
     /// Those that differ.
     pub different: u64,
     /// The first 20 of them.

@@ -121,6 +121,8 @@ pub struct Verified {
     pub at_ms: u64,
     /// The keys that either side has.
     pub compared: u64,
+    /// Those that the repair before it has changed.
+    pub repaired: u64,
     /// Those that differ, although the link has caught up.
     pub different: u64,
     /// The first of them, at most [`Verified::MAX_KEYS`].

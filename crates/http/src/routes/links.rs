@@ -292,6 +292,7 @@ impl<'v> LinkJson<'v> {
 struct VerifiedJson {
     at: String,
     compared: u64,
+    repaired: u64,
     different: u64,
     keys: Vec<Value>,
 }
@@ -301,6 +302,7 @@ impl VerifiedJson {
         Self {
             at: response::time(verified.at_ms),
             compared: verified.compared,
+            repaired: verified.repaired,
             different: verified.different,
             keys: verified.keys.iter().map(|key| json_bytes(key.as_bytes())).collect(),
         }

@@ -98,7 +98,7 @@ impl Core {
         if let Some(warning) = self.warning_about_writes(progress) {
             return Some(warning);
         }
-        if progress.source.lacks_bucket && !progress.is_copying {
+        if progress.source.lacks_bucket && (!progress.is_copying || progress.checks.difference.is_some()) {
             return Some(format!(
                 "the source has no bucket {}; if the name is wrong, remove the link and add it again",
                 progress.source_bucket

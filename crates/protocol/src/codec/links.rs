@@ -104,6 +104,7 @@ wire_struct!(LinkOrder { version, task });
 wire_struct!(Verified {
     at_ms,
     compared,
+    repaired,
     different,
     keys
 });

@@ -92,6 +92,7 @@ fn progress() -> LinkProgress {
             verified: Some(Verified {
                 at_ms: 1_800_000_000_000,
                 compared: 7,
+                repaired: 2,
                 different: 1,
                 keys: vec![Key::parse("eve").unwrap()],
             }),

@@ -187,7 +187,12 @@ impl Runner {
     pub(super) fn on_merged(&mut self, tools: &mut Tools<'_>, mut page: Box<Applying>, number: u64, reply: Reply) {
         let merged = page.merging.remove(&number);
         match reply {
-            Ok(Answer::Merged(effect)) => self.count(tools, effect),
+            Ok(Answer::Merged(effect)) => {
+                if let (Some(check), Some(_)) = (&mut self.check, page.caution.keep) {
+                    check.tally.repaired += u64::from(effect != MergeEffect::Known);
+                }
+                self.count(tools, effect);
+            }
             Ok(Answer::NotMerged(why)) => page.refused.extend(merged.map(|(key, _)| (key, why))),
             other => {
                 page.waiting.extend(merged);

@@ -97,7 +97,8 @@ impl Runner {
         checks.hindrance = None;
         if let Aim::Repair(_) = check.aim {
             // The result of a repair is what a verification finds after it.
-            self.check = Some(Check::new(Aim::Verify, check.basis, Pass::BEGINNING));
+            let verification = self.check.insert(Check::new(Aim::Verify, check.basis, Pass::BEGINNING));
+            verification.tally.repaired = check.tally.repaired;
             return;
         }
         if check.first.is_none() {

@@ -1,6 +1,6 @@
 //! Decides whether the answer of a source may be applied.
 
-use annulus_coordinator::{Followed, NoPage};
+use annulus_coordinator::{Followed, LinkTask, NoPage};
 use annulus_protocol::{LinkPosition, LinkProgress};
 
 use super::{Errand, Runner};
@@ -91,7 +91,12 @@ impl Runner {
              `annulus link verify {name}` lets the link go on if no key differs, and `annulus link repair {name}` resolves those that do"
         );
         self.doubt();
-        self.progress.is_source_restored = true;
+        let is_news = !std::mem::replace(&mut self.progress.is_source_restored, true);
+        if is_news && matches!(self.task(), Some(LinkTask::Repair(_))) {
+            // The operator has decided about another state of the source.
+            self.progress.checks.verified = None;
+            self.finish_order();
+        }
         self.progress.checks.difference = Some(reason.clone());
         reason
     }
