@@ -7,10 +7,12 @@ use annulus_protocol::SourceRole;
 
 use super::Runner;
 use crate::core::Core;
-use crate::links::names::source_origins;
+use crate::links::names::{consumer_prefix, source_origins};
 
 /// A link remembers the reach of so many origins.
 const MAX_ORIGINS: usize = 128;
+/// Stands for a link of the source that is known to be removed. No link is created at this version.
+const REMOVED: u64 = 0;
 
 impl Runner {
     /// Takes an answer that may be applied, before any of its keys is.
@@ -51,13 +53,17 @@ impl Runner {
     }
 
     /// Why the link must not follow a source that was a standby of this bucket, and has removed that link. Its operator may empty it now.
-    pub(super) fn check_still_linked(&self, facts: Option<&SourceFacts>) -> Result<(), String> {
-        let Some((facts, (created, declared))) = facts.zip(self.progress.source.standby_link) else {
+    pub(super) fn check_still_linked(&mut self, core: &Core, followed: &Followed) -> Result<(), String> {
+        if followed.facts.is_none() && self.has_source_left(core, &followed.cluster) {
+            self.progress.source.standby_link = Some((REMOVED, self.link.declared));
+        }
+        let Some((created, declared)) = self.progress.source.standby_link else {
             return Ok(());
         };
+        let is_there = |facts: &SourceFacts| facts.links.iter().any(|link| link.created == created);
         if self.link.role == LinkRole::Standby
             || declared != self.link.declared
-            || facts.links.iter().any(|link| link.created == created)
+            || followed.facts.as_ref().map_or(created != REMOVED, is_there)
             || planted(Mutant::UnlinkedStandbyFollowed)
         {
             return Ok(());
@@ -67,6 +73,17 @@ impl Runner {
              nothing here; remove link {} too, or add it again to take all that the source has written and deleted since",
             self.progress.name
         ))
+    }
+
+    /// A source of the first version does not name its links. But a link that is removed deletes its consumer here.
+    fn has_source_left(&self, core: &Core, cluster: &str) -> bool {
+        let prefix = consumer_prefix(cluster, &self.link.source_bucket);
+        let mut consumers = core
+            .consumers
+            .iter()
+            .filter(|record| record.name.as_str().starts_with(&prefix));
+        self.link.role == LinkRole::Promoted
+            && consumers.any(|record| record.consumer.is_none() && record.version > self.declared)
     }
 
     /// The link has brought all that the source had at its time `wall_ms`, and so all that the source had of other origins.

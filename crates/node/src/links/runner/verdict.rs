@@ -18,7 +18,7 @@ pub(super) enum Verdict {
 impl Runner {
     pub(super) fn judge(&mut self, core: &mut Core, errand: Errand, followed: &Followed) -> Verdict {
         let fits = misfit(core, &self.progress, followed).map_or(Ok(()), Err);
-        if let Err(reason) = fits.and_then(|()| self.check_still_linked(followed.facts.as_ref())) {
+        if let Err(reason) = fits.and_then(|()| self.check_still_linked(core, followed)) {
             return Verdict::Refuse(reason);
         }
         if self.progress.source_cluster.replace(followed.cluster.clone()).is_none()
