@@ -42,17 +42,27 @@ impl Switch {
         self.say(format!(
             "the source refuses writes, and follows this cluster by its link {back}"
         ))?;
-        let promoted = async {
+        let drained = async {
             source.wait_until_settled(end).await?;
-            finish(&client, client.drain_link(&self.name).await?, Some(end)).await?;
-            // Another standby of the source may be switching at the same time.
-            if !is_standby_of_follower(&source).await? {
-                return Err(Failure::new("the source takes writes again"));
-            }
-            self.say("this cluster has all writes of the source")?;
-            Ok(client.promote_link(&self.name).await?)
+            finish(&client, client.drain_link(&self.name).await?, Some(end)).await
         };
-        let link = promoted.await.map_err(|failure| failure.and(&meanwhile))?;
+        drained.await.map_err(|failure| failure.and(&meanwhile))?;
+        // Another switch may run at the same time. Of two that both promote, at least one sees that afterwards.
+        check_still_standby(&source).await?;
+        self.say("this cluster has all writes of the source")?;
+        let promoted = client.promote_link(&self.name).await;
+        let link = promoted.map_err(|error| Failure::from(error).and(&meanwhile))?;
+        if let Ok(false) = is_standby_of_follower(&source).await {
+            let settings = LinkSettings {
+                from: link.from,
+                bucket: link.bucket,
+                source_bucket: Some(link.source_bucket),
+                standby: Some(true),
+                ..LinkSettings::default()
+            };
+            client.put_link(&self.name, &settings).await?;
+            return Err(overtaken());
+        }
         if self.target.json {
             return output::json(&link);
         }
@@ -116,6 +126,20 @@ async fn check_can_hand_over(source: &Source) -> Result<(), Failure> {
         return Err(Failure::new(format!("the source has no bucket {bucket}")));
     }
     Ok(())
+}
+
+async fn check_still_standby(source: &Source) -> Result<(), Failure> {
+    match is_standby_of_follower(source).await {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(overtaken()),
+        Err(failure) => Err(failure.and("this bucket stays a standby, and the source may refuse writes too")),
+    }
+}
+
+fn overtaken() -> Failure {
+    Failure::new(
+        "somebody has promoted the source meanwhile, so this bucket stays a standby; see `annulus link list` on both sides",
+    )
 }
 
 /// Whether the source refuses writes. Fails if it is the standby of a third cluster, which would go on taking them.
