@@ -1,33 +1,10 @@
-//! The changes that turn the present state of a counter, set or map into the archived one. What makes a key smaller comes first, so
+//! The changes that turn the present state of a set or a map into the archived one. What makes a key smaller comes first, so
 //! that it stays within its limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_client::{Change, JsonKey};
 use bytes::Bytes;
-
-/// The most increments that restore one counter.
-const INCREMENTS: usize = 100;
-
-/// A single increment is at most an `i64`. A counter can be larger. `present` is `None` if the key is missing.
-pub(super) fn counter(archived: i128, present: Option<i128>) -> Result<Vec<i64>, String> {
-    if (archived, present) == (0, None) {
-        return Ok(vec![1, -1]);
-    }
-    let present = present.unwrap_or_default();
-    let too_far = || format!("the counter is at {present}, too far from {archived} to restore it");
-    let mut rest = archived.checked_sub(present).ok_or_else(too_far)?;
-    let mut changes = Vec::new();
-    while rest != 0 {
-        if changes.len() == INCREMENTS {
-            return Err(too_far());
-        }
-        let by = i64::try_from(rest).unwrap_or(if rest < 0 { i64::MIN } else { i64::MAX });
-        changes.push(by);
-        rest -= i128::from(by);
-    }
-    Ok(changes)
-}
 
 pub(super) fn set(archived: Vec<JsonKey>, present: Vec<JsonKey>) -> Vec<Change> {
     let elements = |list: Vec<JsonKey>| list.into_iter().map(|element| element.0).collect::<BTreeSet<_>>();
@@ -68,12 +45,6 @@ mod tests {
 
     #[test]
     fn only_differences_are_restored() {
-        assert_eq!(counter(5, Some(7)), Ok(vec![-2]));
-        assert_eq!(counter(5, Some(5)), Ok(vec![]));
-        assert_eq!(counter(0, None), Ok(vec![1, -1]));
-        assert_eq!(counter(i128::from(i64::MAX) + 1, Some(-1)), Ok(vec![i64::MAX, 2]));
-        assert!(counter(i128::MAX, Some(-1)).is_err());
-        assert!(counter(i128::MAX, None).is_err());
         let changes = set(keys(&["a", "b"]), keys(&["b", "c"]));
         assert_eq!(changes, [Change::Remove("c".into()), Change::Add("a".into())]);
         let document = |fields: &[&str], value: &str| -> BTreeMap<String, JsonKey> {

@@ -1,8 +1,6 @@
 //! Restores counters, sets and maps. However often that is repeated or interrupted, nothing counts twice.
 
-use std::time::Duration;
-
-use annulus_client::{Change, Conflicts, Options, Quorum, Read, Value};
+use annulus_client::{Change, Conflicts, Read, Value};
 use serde::de::DeserializeOwned;
 
 use super::{Entry, Load, Stored, difference, plan::Target};
@@ -10,8 +8,7 @@ use super::{Entry, Load, Stored, difference, plan::Target};
 impl Load {
     pub(super) async fn merge(&self, bucket: &str, entry: &Entry, target: Target) -> Result<(), String> {
         match target.conflicts {
-            Conflicts::Counter if target.resets => self.reset(bucket, entry).await,
-            Conflicts::Counter => self.add_difference(bucket, entry).await,
+            Conflicts::Counter => self.reset(bucket, entry).await,
             conflicts => self.change_entries(bucket, entry, conflicts).await,
         }
     }
@@ -33,33 +30,6 @@ impl Load {
         for total in totals {
             let (to, expires) = (total.parsed()?, total.expires.as_deref());
             self.learn(client.reset_counter(bucket, key, to, expires, &self.options()).await)?;
-        }
-        Ok(())
-    }
-
-    /// Restores a counter of one part on nodes that cannot reset it. An increment of an earlier import may have reached a single owner. So this
-    /// reads from all owners, and leaves no increment with a fallback.
-    async fn add_difference(&self, bucket: &str, entry: &Entry) -> Result<(), String> {
-        let (key, total) = (&entry.key.0, &entry.totals()[0]);
-        let options = || Options {
-            r: Some(Quorum::All),
-            sloppy: Some(false),
-            ..self.options()
-        };
-        let read = self.learn(self.client.get(bucket, key, &options()).await)?;
-        let mut present = read.values().first().map(Stored::from);
-        // Increments cannot change when a counter expires.
-        if present
-            .take_if(|present| present.expires.is_some() || total.expires.is_some())
-            .is_some()
-        {
-            self.learn(self.client.delete(bucket, key, Some(read.context()), &options()).await)?;
-        }
-        for by in difference::counter(total.parsed()?, present.as_ref().map(Stored::parsed).transpose()?)? {
-            let ttl = total.lifetime().unwrap_or(Duration::MAX);
-            if !ttl.is_zero() {
-                self.learn(self.client.increment(bucket, key, by, Some(ttl), &options()).await)?;
-            }
         }
         Ok(())
     }

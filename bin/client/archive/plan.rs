@@ -24,8 +24,6 @@ pub(super) struct Target {
     pub(super) conflicts: Conflicts,
     /// Whether values that do not name their expiry get one.
     pub(super) has_ttl: bool,
-    /// Whether all nodes can reset counters. Earlier versions can only add to them.
-    pub(super) resets: bool,
 }
 
 pub(super) struct Plan {
@@ -67,10 +65,12 @@ impl Plan {
                 bucket.check_takes_writes(client).await?;
             }
             let conflicts = conflicts_of(declaration);
+            if conflicts == Conflicts::Counter {
+                bucket.check_resets(client).await?;
+            }
             let target = Target {
                 conflicts,
                 has_ttl: declaration.is_some_and(|declaration| declaration.ttl.is_some()),
-                resets: conflicts == Conflicts::Counter && bucket.resets(client).await?,
             };
             targets.insert(bucket.name.to_owned(), target);
             declarations.extend(new.map(|new| (bucket.name.to_owned(), new)));
@@ -250,20 +250,20 @@ impl Archived<'_> {
         Ok(())
     }
 
-    /// Whether the nodes can reset counters. Fails if they cannot, and increments would not do.
-    async fn resets(&self, client: &Client) -> Result<bool, Failure> {
+    /// Fails if the nodes cannot reset counters. With increments, two imports at the same time would add up.
+    async fn check_resets(&self, client: &Client) -> Result<(), Failure> {
         let Some(Needs { parts, .. }) = self.needs else {
-            return Ok(false);
+            return Ok(());
         };
         let is_unknown = match client.reset_counter(self.name, &parts.key, 0, None, &trial()).await {
             Err(error) if error.status() != Some(400) => return Err(error.into()),
             tried => tried.is_err_and(|error| !error.problem().is_some_and(is_about_w)),
         };
-        if is_unknown && parts.number > 1 {
-            let why = "its parts expire at different times, and some nodes have an earlier version";
+        if is_unknown && parts.number > 0 {
+            let why = "it is a counter, and some nodes have an earlier version, which could count it twice";
             return self.refuse(&parts.key, why, "Upgrade all nodes first.");
         }
-        Ok(!is_unknown)
+        Ok(())
     }
 }
 
