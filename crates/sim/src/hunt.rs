@@ -8,7 +8,7 @@ use annulus_mutants::{Mutant, plant};
 
 use crate::campaign::run_safely;
 use crate::oracles::Violation;
-use crate::plan::linked::Shape;
+use crate::plan::linked::{Mishap, Shape};
 use crate::plan::{Plan, Scope};
 use crate::run::Readable;
 
@@ -49,10 +49,9 @@ pub fn hunt(mutants: &[Mutant], first: u64, jobs: usize, on_result: &(dyn Fn(&Hu
 fn hunt_one(mutant: Mutant, first: u64) -> Hunted {
     let begun = Instant::now();
     let scope = scope(mutant);
-    // The lag that reads report is checked only in some runs.
-    let can_show =
-        |plan: &Plan| mutant != Mutant::RestartForgetsLag || (plan.only_regions_go_away() && !plan.is_quiet());
-    let plans = (first..u64::MAX).map(|seed| Plan::draw(seed, &scope)).filter(can_show);
+    let plans = (first..u64::MAX)
+        .map(|seed| Plan::draw(seed, &scope))
+        .filter(|plan| can_show(mutant, plan));
     let found = plans.take(SEEDS as usize).find_map(|plan| {
         let report = run_safely(&plan, Readable::No);
         report
@@ -65,6 +64,26 @@ fn hunt_one(mutant: Mutant, first: u64) -> Hunted {
         mutant,
         found,
         took: begun.elapsed(),
+    }
+}
+
+/// Whether a plan has what a bug needs.
+fn can_show(mutant: Mutant, plan: &Plan) -> bool {
+    // After `KeepSource`, the standby may drop anything.
+    let has = |what| {
+        plan.linked
+            .as_ref()
+            .is_some_and(|links| links.has(what) && !links.has(Mishap::KeepSource))
+    };
+    match mutant {
+        // The lag that reads report is checked only in some runs.
+        Mutant::RestartForgetsLag => plan.only_regions_go_away() && !plan.is_quiet(),
+        Mutant::ClosedSpanBelieved => has(Mishap::LossWhileUnlinked) && plan.replicas == 1,
+        Mutant::LossNotAnnounced => has(Mishap::SourceLosesDisk),
+        Mutant::LostTotalCountsTwice => {
+            has(Mishap::SourceRestored) && crate::linked::buckets_of(plan)[1].0 == "counters"
+        }
+        _ => true,
     }
 }
 

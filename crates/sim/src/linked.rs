@@ -64,13 +64,17 @@ struct Run<'a> {
 
 type Stage = Result<(), Violation>;
 
+/// The two buckets of a run.
+pub(crate) fn buckets_of(plan: &Plan) -> [(&'static str, ConflictPolicy); 2] {
+    [BUCKETS[0], BUCKETS[1 + (plan.seed / 16) as usize % (BUCKETS.len() - 1)]]
+}
+
 pub(crate) fn run(plan: &Plan, links: &PlannedLinks, readable: Readable) -> Report {
-    let second = 1 + (plan.seed / 16) as usize % (BUCKETS.len() - 1);
     let mut run = Run {
         plan,
         links,
         clusters: Clusters::new(plan, links, readable),
-        clients: Clients::new(links.shape, [BUCKETS[0], BUCKETS[second]]),
+        clients: Clients::new(links.shape, buckets_of(plan)),
         mishaps: Mishaps::default(),
         planned: Queue::new(),
     };

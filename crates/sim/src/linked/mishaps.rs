@@ -64,6 +64,14 @@ impl Run<'_> {
             Mishap::SourceLosesDisk | Mishap::StandbyLosesDisk => {
                 faults::cut(world, self_and_peers(world.count(), node))
             }
+            Mishap::LossWhileUnlinked => {
+                world.kill(node, Death::Killed);
+                world.lose(node, Disk::wipe);
+                world.start(node);
+                self.clients.may_return = true;
+                self.clients.standbys.clear();
+                self.command((1, node), |bucket| removal(0, bucket));
+            }
             Mishap::SourceRestored | Mishap::StandbyRestored => {
                 let disks = world.processes.iter().map(|process| process.disk.after_power_loss());
                 self.mishaps.backups.insert(index, disks.collect());
@@ -79,7 +87,9 @@ impl Run<'_> {
         world.trace.note(world.now, || format!("{:?} ends", mishap.what));
         match mishap.what {
             Mishap::Verify | Mishap::Drain | Mishap::KeepBoth | Mishap::KeepSource => return,
-            Mishap::Relink | Mishap::Drill => return self.command((1, node), |bucket| link(0, bucket, Some(true))),
+            Mishap::Relink | Mishap::Drill | Mishap::LossWhileUnlinked => {
+                return self.command((1, node), |bucket| link(0, bucket, Some(true)));
+            }
             Mishap::WrongTime => return self.shift_clocks(cluster, -jump(mishap.dice)),
             Mishap::SourceLosesDisk | Mishap::StandbyLosesDisk => {
                 world.kill(node, Death::Killed);
@@ -106,7 +116,7 @@ impl Run<'_> {
     fn place_of(&self, index: usize) -> (usize, usize) {
         let mishap = self.links.mishaps[index];
         let cluster = match mishap.what {
-            Mishap::SourceLosesDisk | Mishap::SourceRestored => 0,
+            Mishap::SourceLosesDisk | Mishap::LossWhileUnlinked | Mishap::SourceRestored => 0,
             Mishap::WrongTime => (mishap.dice >> 16) as usize % 2,
             _ => 1,
         };

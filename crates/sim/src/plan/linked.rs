@@ -145,6 +145,8 @@ pub(crate) enum Mishap {
     SourceLosesDisk,
     /// The same at the standby.
     StandbyLosesDisk,
+    /// A node of the source loses its disk while the links are removed, and they stay away for so long that the source closes over that.
+    LossWhileUnlinked,
     /// All nodes of the source go back to copies of their disks.
     SourceRestored,
     StandbyRestored,
@@ -153,7 +155,7 @@ pub(crate) enum Mishap {
 }
 
 impl Mishap {
-    const ALL: [Mishap; 11] = [
+    const ALL: [Mishap; 12] = [
         Mishap::Verify,
         Mishap::Drain,
         Mishap::Relink,
@@ -162,6 +164,7 @@ impl Mishap {
         Mishap::KeepBoth,
         Mishap::SourceLosesDisk,
         Mishap::StandbyLosesDisk,
+        Mishap::LossWhileUnlinked,
         Mishap::SourceRestored,
         Mishap::StandbyRestored,
         Mishap::WrongTime,
@@ -234,10 +237,16 @@ impl Plan {
             _ => vec![Mishap::Verify],
         };
         let mishaps = (0..rng.random_range(0..2 * kinds.len() + 2)).filter_map(|_| {
+            let what = *kinds.choose(rng)?;
+            let least = if what == Mishap::LossWhileUnlinked {
+                25 * SECOND
+            } else {
+                SECOND
+            };
             Some(PlannedMishap {
                 at: rng.random_range(0..self.length),
-                lasts: rng.random_range(SECOND..10 * SECOND),
-                what: *kinds.choose(rng)?,
+                lasts: rng.random_range(least..least + 9 * SECOND),
+                what,
                 dice: rng.random(),
             })
         });
@@ -246,6 +255,11 @@ impl Plan {
 }
 
 impl PlannedLinks {
+    #[cfg(feature = "mutants")]
+    pub(crate) fn has(&self, what: Mishap) -> bool {
+        self.mishaps.iter().any(|mishap| mishap.what == what)
+    }
+
     pub(super) fn is_sound(&self) -> bool {
         self.distance > 0 && self.outages.iter().all(|outage| outage.link < self.shape.links().len())
     }
