@@ -67,11 +67,13 @@ impl BucketPatch {
         let regions = self.regions_after(present.regions.as_ref())?;
         // With regions, `n` is only their sum.
         let has_own_n = regions.is_none() && present.regions.is_none();
+        // A level that is the default follows it if the bucket gets or loses its regions.
+        let chosen = |level| Some(level).filter(|level| *level != Level::default_of(config.placement));
         Ok(BucketSpec {
             n: self.n.over(has_own_n.then_some(present.n)),
             regions,
-            r: self.r.over(Some(config.r)),
-            w: self.w.over(Some(config.w)),
+            r: self.r.over(chosen(config.r)),
+            w: self.w.over(chosen(config.w)),
             mode: self.mode.over(Some(config.mode)),
             durability: self.durability.over(Some(config.durability)),
             conflicts: Some(self.conflicts.over(Some(config.conflicts)).unwrap_or_default()),

@@ -58,6 +58,15 @@ pub enum Counted {
 }
 
 impl Level {
+    /// The level of a bucket that declares none.
+    pub fn default_of(placement: Placement) -> Level {
+        if placement.is_regional() {
+            Level::LocalQuorum
+        } else {
+            Level::Quorum
+        }
+    }
+
     /// The levels that have a name. A level's place here is its code between nodes, so add new ones at the end.
     pub const NAMED: [(&str, Level); 5] = [
         ("one", Level::One),

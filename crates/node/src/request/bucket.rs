@@ -31,11 +31,7 @@ const RETRY: Duration = Duration::from_millis(100);
 
 /// The configuration of buckets that are not declared.
 pub(crate) fn default_config(placement: Placement) -> BucketConfig {
-    let level = if placement.is_regional() {
-        Level::LocalQuorum
-    } else {
-        Level::Quorum
-    };
+    let level = Level::default_of(placement);
     BucketConfig {
         placement,
         r: level,

@@ -137,3 +137,15 @@ fn conflicts_change_between_siblings_and_lww_if_they_are_named() {
     world.ask(id("n2"), declare(Some(ConflictPolicy::Siblings))).unwrap();
     assert_eq!(world.get(id("n3"), "k", strict()).unwrap().versions.len(), 2);
 }
+
+#[test]
+fn levels_that_are_the_default_follow_it_when_a_bucket_gets_regions() {
+    let mut world = crate::regions::two_regions();
+    let node = world.nodes()[0];
+    world
+        .ask(node, patch(|patch| patch.w = Patch::Set(Level::All)))
+        .unwrap();
+    let regions = Patch::Set([("here".to_owned(), 1), ("there".to_owned(), 1)].into());
+    let config = config_in(world.ask(node, patch(|patch| patch.regions = regions)));
+    assert_eq!((config.r, config.w), (Level::LocalQuorum, Level::All));
+}
