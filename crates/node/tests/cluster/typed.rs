@@ -316,10 +316,12 @@ fn a_removal_covers_an_addition_that_only_one_owner_has() {
         let mut world = typed(3, ConflictPolicy::Set);
         let (owners, _) = world.preference("k");
         for owner in &owners {
-            world
-                .watch
-                .deaf
-                .extend(["Write", "CaughtUp"].map(|kind| (*owner, kind)));
+            let kinds = ["Write", "CaughtUp", "Hint"];
+            world.watch.deaf.extend(kinds.map(|kind| (*owner, kind)));
+            // Otherwise the first owner would coordinate the addition.
+            if *owner != owners[place] {
+                world.cut(*owner, owners[place]);
+            }
         }
         let one = Options {
             r: Some(Level::One),
@@ -329,6 +331,8 @@ fn a_removal_covers_an_addition_that_only_one_owner_has() {
         world.ask(owners[place], post("k", add("e"), None, one)).unwrap();
         let found = world.get(owners[place], "k", one).unwrap();
         assert_eq!(text(&found).as_deref(), Some(r#"["e"]"#));
+        world.heal();
+        world.advance(SECOND / 10);
         world
             .ask(owners[0], post("k", remove("e"), Some(&found.token), one))
             .unwrap();
