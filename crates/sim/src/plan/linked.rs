@@ -255,7 +255,6 @@ impl Plan {
 }
 
 impl PlannedLinks {
-    #[cfg(feature = "mutants")]
     pub(crate) fn has(&self, what: Mishap) -> bool {
         self.mishaps.iter().any(|mishap| mishap.what == what)
     }
