@@ -291,3 +291,47 @@ fn verifying_equal_keys_sends_few_bytes_for_each() {
     println!("{each:.1} bytes for each of {keys} keys");
     assert!(each <= 64.0, "{each}");
 }
+
+#[test]
+fn the_standby_after_a_drilled_one_stops_until_it_is_repaired_too() {
+    let [first, middle, last] = [(); 3].map(|()| Cluster::start(1));
+    first.write("b/k", "real");
+    middle.follow("near", "b", &first, json!({"standby": true}));
+    last.follow("far", "b", &middle, json!({"standby": true}));
+    last.await_value("b/k", Some("real"));
+    assert!(middle.command("link promote near").contains("takes writes"));
+    middle.write("b/k", "test");
+    last.await_value("b/k", Some("test"));
+    middle.follow("near", "b", &first, json!({"standby": true}));
+    middle.command("link repair near --keep source");
+    last.await_difference("far");
+    last.command("link repair far --keep source");
+    assert_eq!(last.contents("b"), first.contents("b"));
+}
+
+#[test]
+fn a_primary_that_was_restored_after_a_switch_keeps_its_backup_if_the_operator_says_so() {
+    let (old, mut new) = (Cluster::start(1), Cluster::start(1));
+    let (data, backup) = (new.path().join("n1/data"), new.path().join("backup"));
+    old.write("b/k", "good");
+    new.follow("dr", "b", &old, json!({"standby": true}));
+    new.await_following("dr");
+    new.command("link switch dr");
+    new.kill(0);
+    copy_directory(&data, &backup);
+    new.restart(0);
+    new.write("b/k", "bad");
+    old.await_value("b/k", Some("bad"));
+    new.kill(0);
+    std::fs::remove_dir_all(&data).unwrap();
+    copy_directory(&backup, &data);
+    new.restart(0);
+    old.await_difference("dr");
+    old.command_ending(1, "link verify dr");
+    old.command("link repair dr --keep source");
+    new.await_following("dr");
+    assert_eq!(
+        [&old, &new].map(|cluster| cluster.get(0, "/v1/kv/b/k").text()),
+        ["good"; 2]
+    );
+}

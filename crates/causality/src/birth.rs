@@ -24,12 +24,20 @@ pub struct Birth {
     pub dot: Dot,
 }
 
+/// Between an origin and that of the copies of its versions.
+const COPY_DISTANCE: u64 = 1 << 62;
+
 impl Birth {
     /// The birth of the copy that replaces a version which its origin has lost. The origin takes the copy for a foreign version, and every
     /// cluster makes the same one. So it counts once, however often it is made.
     pub(crate) fn of_copy(self) -> Birth {
-        const DISTANCE: u64 = 1 << 62;
-        let origin = Origin(self.origin.0.wrapping_add(DISTANCE));
+        let origin = Origin(self.origin.0.wrapping_add(COPY_DISTANCE));
+        Birth { origin, ..self }
+    }
+
+    /// The inverse of [`Birth::of_copy`]. If this is no copy, no version has that birth.
+    pub(crate) fn of_original(self) -> Birth {
+        let origin = Origin(self.origin.0.wrapping_sub(COPY_DISTANCE));
         Birth { origin, ..self }
     }
 
@@ -80,7 +88,7 @@ impl Births {
         other.0.iter().for_each(|(origin, dots)| self.add(*origin, dots));
     }
 
-    pub(crate) fn remove(&mut self, other: &Self) {
+    fn remove(&mut self, other: &Self) {
         self.0.retain(|origin, mine| {
             if let Some(theirs) = other.0.get(origin) {
                 *mine = mine.difference(theirs);
@@ -133,6 +141,8 @@ pub struct Replaced {
     /// The entry of [`Origin::NOBODY`] is different. It has this cluster's dots of the versions that a repair has [revived](Replaced::revive).
     pub(crate) births: Births,
     /// Covers the births that were replaced outside their origin. It has whole ranges, to stay small, so intersect it with `births`.
+    ///
+    /// Only an export has an entry of [`Origin::NOBODY`]: the dots of the births that its sender has revived.
     abroad: Births,
 }
 
@@ -180,6 +190,20 @@ impl Replaced {
     pub(crate) fn is_revived(&self, dot: Dot) -> bool {
         let origin = Origin::NOBODY;
         self.births.contains(Birth { origin, dot })
+    }
+
+    /// Tells the receiver of an export that these births live again.
+    pub(crate) fn announce_revived(&mut self, revived: &Births) {
+        self.births.remove(revived);
+        self.take(Origin::NOBODY);
+        for dots in revived.0.values() {
+            self.abroad.add(Origin::NOBODY, dots);
+        }
+    }
+
+    pub(crate) fn is_announced(&self, birth: Birth) -> bool {
+        let origin = Origin::NOBODY;
+        self.abroad.contains(Birth { origin, ..birth })
     }
 
     pub(crate) fn union(&mut self, other: &Self) {

@@ -22,6 +22,8 @@ pub struct Caution {
     pub source: Option<Origin>,
     /// How much the two sides must have in common.
     pub demand: Demand,
+    /// Whether clients cannot write to the bucket.
+    pub is_standby: bool,
     /// Whose closed spans prove nothing.
     pub doubt: Doubt,
     /// The source has had these versions, and may have forgotten their deletes.
@@ -83,6 +85,8 @@ pub enum Difference {
     LostThere,
     /// The source has a version that this bucket has lost, or may have deleted long ago.
     LostHere,
+    /// A repair at the source has brought back a version that is dead here.
+    Revived,
     /// A counter has a total that the source has lost, and another total there may include a part of it.
     Uncountable,
     /// Only a closed span says that the source has replaced a version that is here.
@@ -242,6 +246,8 @@ impl<'a> Sides<'a> {
         let why = |birth: Birth, version: &Version| {
             if birth.origin == own {
                 why_own(birth)
+            } else if caution.is_standby && here.has_replaced(birth) && self.there.replaced.is_announced(birth) {
+                Some(Difference::Revived)
             } else if here.replaced().is_some_and(|replaced| replaced.is_abroad(birth)) {
                 must_equal.then_some(Difference::WrittenHere)
             } else if here.has_replaced(birth) {
@@ -251,6 +257,9 @@ impl<'a> Sides<'a> {
                     && !self.there.replaced.births.is_closed(birth);
                 let is_checked = caution.demand > Demand::Nothing || is_reopened;
                 (must_equal || (is_of_source && is_checked)).then_some(Difference::LostThere)
+            } else if !held.contains(&birth.of_original()) && self.is_proven_dead_here(birth.of_original()) {
+                // A follower that was behind has brought it back to its origin.
+                Some(Difference::LostThere)
             } else {
                 caution
                     .past_here
@@ -276,6 +285,12 @@ impl<'a> Sides<'a> {
             Some(Stray { birth, version, why })
         });
         strays.collect()
+    }
+
+    fn is_proven_dead_here(&self, birth: Birth) -> bool {
+        self.here.replaced().is_some_and(|replaced| {
+            replaced.is_abroad(birth) || (replaced.births.contains(birth) && !replaced.births.is_closed(birth))
+        })
     }
 
     /// The versions of the source that have not expired, and are not hidden by one that has.
@@ -304,6 +319,7 @@ impl<'a> Sides<'a> {
     }
 
     fn keep_source(&self, only_here: &[Stray<(Dot, &Version)>], only_there: &[Stray<()>], decided: &mut Admitted) {
+        let own = self.receiver.origin;
         for Stray {
             version: (dot, version),
             ..
@@ -316,8 +332,15 @@ impl<'a> Sides<'a> {
         }
         let births = only_there.iter().map(|stray| stray.birth);
         decided.revived = births
-            .filter(|birth| birth.origin == self.receiver.origin || self.here.has_replaced(*birth))
+            .filter(|birth| birth.origin == own || self.here.has_replaced(*birth))
             .collect();
+        // A write that the source has lost may have replaced any of its versions. One that a later write of the same node follows stays dead.
+        let staying = self.here.born(own).filter(|(dot, ..)| !decided.dropped.contains(*dot));
+        let writers: BTreeSet<_> = staying.map(|(_, birth, _)| writer(birth)).collect();
+        let dead_here = self.live_there().map(|(birth, _)| birth).filter(|birth| {
+            (birth.origin == own || self.here.has_replaced(*birth)) && !writers.contains(&writer(*birth))
+        });
+        decided.revived.extend(dead_here);
     }
 
     /// Versions of this bucket and of third ones stay as they are, because the source can take them.
@@ -357,10 +380,20 @@ impl<'a> Sides<'a> {
     /// Whether a total of the source may include increments of a lost one. A node adds only to its own totals, and to those of its earlier
     /// incarnations only once they are closed.
     fn may_overlap(&self, lost: Birth, why: Difference) -> bool {
-        let mut of_node = self
-            .live_there()
-            .filter(|(birth, _)| birth.origin == lost.origin && birth.dot.actor.node == lost.dot.actor.node);
-        of_node.any(|(birth, _)| why == Difference::Unproven || self.here.has_replaced(birth))
-            && !planted(Mutant::LostTotalCountsTwice)
+        let is_held = |birth| self.here.born(self.receiver.origin).any(|(_, held, _)| held == birth);
+        let overlaps = |birth: Birth| {
+            let original = birth.of_original();
+            if writer(original) == writer(lost) {
+                // Another follower has brought it back, and may have been ahead of this one.
+                return !is_held(birth) && !is_held(original) && !self.is_proven_dead_here(original);
+            }
+            writer(birth) == writer(lost) && (why == Difference::Unproven || self.here.has_replaced(birth))
+        };
+        self.live_there().any(|(birth, _)| overlaps(birth)) && !planted(Mutant::LostTotalCountsTwice)
     }
+}
+
+/// The bucket and the node that have written a version.
+fn writer(birth: Birth) -> (Origin, u64) {
+    (birth.origin, birth.dot.actor.node)
 }

@@ -84,8 +84,7 @@ impl Object {
                 revived.insert(birth);
             }
         }
-        replaced.births.remove(&revived);
-        replaced.take(Origin::NOBODY);
+        replaced.announce_revived(&revived);
         let born = |(dot, mut version): (Dot, Version)| {
             let birth = version.birth.take().map_or(Birth { origin: own, dot }, |birth| *birth);
             (birth, version)

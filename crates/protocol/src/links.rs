@@ -122,6 +122,8 @@ pub struct LinkChecks {
     pub verified: Option<Verified>,
     /// Why a check or an order gets no further, while the link does.
     pub hindrance: Option<String>,
+    /// The token that the link had when its source was restored. It keeps a link in the other direction stopped, until the differences are resolved.
+    pub lost_token: Option<String>,
 }
 
 /// The events that make a check necessary.

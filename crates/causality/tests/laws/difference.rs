@@ -51,7 +51,10 @@ impl Side {
         let (replaced, values): (CausalContext, _) = chosen
             .map(|((dot, version), _)| (*dot, version.modified.millis))
             .unzip();
-        let (dot, value) = (self.next_dot(), (choice % 3 > 0).then(|| version("v", number)));
+        let (dot, value) = (
+            self.next_dot(),
+            (!choice.is_multiple_of(3)).then(|| version("v", number)),
+        );
         self.object = self.object.write(dot, value, Some(&replaced), ConflictPolicy::Siblings);
         values
     }
@@ -193,4 +196,21 @@ fn an_expired_write_that_hides_the_value_of_the_source_is_a_difference() {
         .unwrap();
     let repaired = here.merge(FOLLOWER, admitted, || follower.next_dot()).object;
     assert_eq!(repaired.visible(9, policy).len(), 1);
+}
+
+#[test]
+fn a_copy_from_a_follower_that_was_behind_ends_at_the_one_that_has_seen_the_delete() {
+    let (mut source, mut behind, mut ahead) = (Side::new(SOURCE), Side::new(FOLLOWER), Side::new(Origin(3)));
+    source.write(1, 1);
+    behind.follow(&source, Demand::Nothing, None).unwrap();
+    ahead.follow(&source, Demand::Nothing, None).unwrap();
+    source.write(2, u8::MAX);
+    ahead.follow(&source, Demand::Nothing, None).unwrap();
+    source.restart(Object::default());
+    behind.follow(&source, Demand::Equal, Some(Keep::Both)).unwrap();
+    source.follow(&behind, Demand::Nothing, None).unwrap();
+    assert_eq!(ahead.follow(&source, Demand::Nothing, None), Err(Difference::LostThere));
+    ahead.follow(&source, Demand::Equal, Some(Keep::Both)).unwrap();
+    source.follow(&ahead, Demand::Nothing, None).unwrap();
+    assert!(source.values().is_empty() && ahead.values().is_empty());
 }

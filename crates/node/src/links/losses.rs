@@ -81,12 +81,12 @@ impl Core {
     }
 
     /// Lets a ballot close incarnations, unless a follower still needs to see the last loss. Returns whether it may.
-    pub(crate) fn give_up_losses(&mut self) -> bool {
+    pub(crate) fn try_allow_closing(&mut self) -> bool {
         let losses = self.losses.of_cluster;
         let is_needed = self
             .consumers
             .iter()
-            .any(|record| self.has_yet_to_check(record, losses.last));
+            .any(|record| self.has_yet_to_check(record, losses));
         if is_needed || self.losses.pending.is_some() {
             return false;
         }
@@ -95,15 +95,18 @@ impl Core {
         true
     }
 
-    /// Whether a consumer is a link that has not compared its keys since this loss. One that was removed a short time ago may be added again.
-    fn has_yet_to_check(&self, record: &ConsumerRecord, loss: u64) -> bool {
+    /// Whether a consumer is a link that has not compared its keys since the last loss. One that was removed a short time ago may be added again.
+    fn has_yet_to_check(&self, record: &ConsumerRecord, losses: Losses) -> bool {
         let age = Duration::from_millis(self.now.wall_millis.saturating_sub(record.updated_ms()));
+        let is_link = record.name.as_str().starts_with(LINK_CONSUMER_PREFIX);
         let Some(consumer) = &record.consumer else {
-            return record.name.as_str().starts_with(LINK_CONSUMER_PREFIX) && age < self.settings.link_delete_lifetime;
+            return is_link && age < self.settings.link_delete_lifetime;
         };
         let token = consumer.token.as_ref();
         let position = token.and_then(|token| self.open_feed_token(&consumer.bucket, token).ok());
+        // A link of the first version cannot check. It would delete what was lost.
+        let is_unaware = is_link && losses.certain > losses.hidden;
         let checked = position.and_then(|position| position.checked_loss);
-        checked.is_some_and(|checked| checked < loss) && age < self.settings.consumer_lifetime
+        checked.map_or(is_unaware, |checked| checked < losses.last) && age < self.settings.consumer_lifetime
     }
 }

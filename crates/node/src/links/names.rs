@@ -1,7 +1,7 @@
 //! The names by which linked clusters know each other: origins, and the consumers that stand for links.
 
 use annulus_causality::Origin;
-use annulus_coordinator::{Consumer, ConsumerName, Failure, LINK_CONSUMER_PREFIX, LinkName};
+use annulus_coordinator::{Consumer, ConsumerName, Failure, LINK_CONSUMER_PREFIX, Link, LinkName};
 use annulus_membership::ClusterId;
 use annulus_protocol::LinkProgress;
 use annulus_ring::{Bucket, MAX_NAME_BYTES, Placement};
@@ -22,6 +22,12 @@ impl Core {
             .iter()
             .filter_map(|record| Some((record.name.as_str(), record.consumer.as_ref()?)));
         all.filter(move |(name, consumer)| name.starts_with(LINK_CONSUMER_PREFIX) && consumer.bucket == *bucket)
+    }
+
+    /// Whether the source of a link, in `cluster`, has a consumer here, for a link in the other direction.
+    pub(super) fn is_followed_by(&self, link: &Link, cluster: &str) -> bool {
+        let prefix = consumer_prefix(cluster, &link.source_bucket);
+        self.followers(&link.bucket).any(|(name, _)| name.starts_with(&prefix))
     }
 
     /// With another placement, the bucket is another origin. It could not tell a follower any more that the keys of the former one were deleted.

@@ -1,5 +1,6 @@
 //! Operators' requests about links. A change goes to all nodes at once, like a bucket's declaration.
 
+use annulus_causality::Keep;
 use annulus_coordinator::{
     Answer, Failure, Link, LinkName, LinkOrder, LinkRequest, LinkRole, LinkSpec, LinkTask, Reply, SourceRequest,
 };
@@ -116,8 +117,17 @@ impl Core {
     }
 
     fn order_link(&mut self, name: LinkName, task: LinkTask) -> Result<LinkRecord, Failure> {
-        let link = self.existing_link(&name)?.1.clone();
-        if !self.do_all_know_checks() {
+        let (record, link) = self.existing_link(&name)?;
+        let progress = self.links.progress_of(record);
+        if task == LinkTask::Repair(Keep::Source) && progress.is_some_and(|progress| progress.source.lacks_bucket) {
+            let (parameter, bucket) = ("keep", &link.source_bucket);
+            let detail = format!(
+                "the source has no bucket {bucket}, so this would delete all keys; if you want that, declare the bucket there first"
+            );
+            return Err(Failure::Invalid { parameter, detail });
+        }
+        let link = link.clone();
+        if !self.all_nodes_support_checks() {
             let reason = "a link can compare keys only once all nodes of this cluster run this version; upgrade the others first".to_owned();
             return Err(Failure::NotReady { reason });
         }
@@ -172,7 +182,7 @@ impl Core {
     }
 
     /// Whether no node would merge a key without the [caution](annulus_causality::Caution) that a link asks for.
-    pub(super) fn do_all_know_checks(&self) -> bool {
+    pub(super) fn all_nodes_support_checks(&self) -> bool {
         let is_older = |node| {
             self.membership
                 .protocol_of(node)

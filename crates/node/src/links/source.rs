@@ -23,7 +23,7 @@ impl Node {
         if let Err(failure) = self.core.check_all_know_links() {
             return self.requests.reply(&mut self.core, requester, Err(failure));
         }
-        let request = if self.core.do_all_know_checks() {
+        let request = if self.core.all_nodes_support_checks() {
             request
         } else {
             request.in_first_version()

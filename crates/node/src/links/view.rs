@@ -51,9 +51,16 @@ impl Core {
             state,
             differs: progress.is_some_and(|progress| progress.checks.difference.is_some()),
             task,
-            waits_for: progress
-                .filter(|_| task.is_some())
-                .and_then(|progress| progress.error.clone().or_else(|| progress.checks.hindrance.clone())),
+            waits_for: progress.zip(task).and_then(|(progress, task)| {
+                let checks = &progress.checks;
+                let difference = checks.difference.as_ref().filter(|_| task == LinkTask::Drain);
+                progress
+                    .error
+                    .as_ref()
+                    .or(checks.hindrance.as_ref())
+                    .or(difference)
+                    .cloned()
+            }),
             verified: progress
                 .filter(|_| matches!(task, None | Some(LinkTask::Drain)))
                 .and_then(|progress| progress.checks.verified.clone()),
@@ -91,7 +98,7 @@ impl Core {
     /// Whether the bucket must equal its source, and no check has shown that since the link was declared.
     fn is_yet_to_be_compared(&self, record: &LinkRecord, progress: &LinkProgress) -> bool {
         let due = record.link.as_ref().and_then(|link| self.equal_as(link, progress));
-        due.is_some() && due != progress.checks.basis.equal_as && self.do_all_know_checks()
+        due.is_some() && due != progress.checks.basis.equal_as && self.all_nodes_support_checks()
     }
 
     pub(super) fn link_warning(&self, progress: &LinkProgress) -> Option<String> {

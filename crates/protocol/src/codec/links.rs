@@ -55,6 +55,7 @@ impl Wire for Reach {
 wire_struct!(Caution {
     source,
     demand,
+    is_standby,
     doubt,
     past_there,
     past_here,
@@ -84,6 +85,7 @@ wire_enum!(Difference {
     2 => LostHere,
     3 => Uncountable,
     4 => Unproven,
+    5 => Revived,
 });
 
 wire_enum!(LinkTask {
@@ -120,7 +122,8 @@ wire_struct!(LinkChecks {
     basis,
     order,
     verified,
-    hindrance
+    hindrance,
+    lost_token
 });
 wire_struct!(KnownSource {
     origin,

@@ -97,6 +97,7 @@ fn progress() -> LinkProgress {
                 keys: vec![Key::parse("eve").unwrap()],
             }),
             hindrance: None,
+            lost_token: None,
         },
         source: KnownSource {
             origin: Some(Origin(1)),

@@ -214,7 +214,7 @@ impl Runner {
     fn finish(&mut self, tools: &mut Tools<'_>, page: Applying) {
         let core = &mut *tools.core;
         match page.question.errand {
-            Errand::Follow if !page.refused.is_empty() && !core.do_all_know_checks() => {
+            Errand::Follow if !page.refused.is_empty() && !core.all_nodes_support_checks() => {
                 let error = "the bucket may differ from its source; to find out, upgrade all nodes of this cluster";
                 self.set_error(core, Some(error.to_owned()));
                 return self.pause(core, None);

@@ -278,7 +278,7 @@ impl Check {
     fn is_certain(&self, now: Instant, found: Instant, why: Difference, evidence: Evidence) -> bool {
         match (why, evidence) {
             (_, Evidence::Partial) if matches!(self.aim, Aim::Repair(_)) => false,
-            (Difference::WrittenHere, _) => true,
+            (Difference::WrittenHere, _) if self.basis.equal_as.is_some() => true,
             (_, Evidence::Partial) => false,
             (Difference::Unproven, Evidence::WholeButAhead) => found + SETTLE <= self.caught_up_at,
             _ => found + SETTLE <= now,

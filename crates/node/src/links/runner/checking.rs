@@ -14,9 +14,13 @@ use crate::io::Severity;
 impl Core {
     /// [`Link::declared`], if the bucket must equal the link's source: nothing else writes to it, and the source does not follow it.
     pub(in crate::links) fn equal_as(&self, link: &Link, progress: &LinkProgress) -> Option<u64> {
-        let is_only = || self.links.of_bucket(&link.bucket).count() == 1;
-        let must_equal = link.role == LinkRole::Standby && !progress.source.follows_back && is_only();
-        (must_equal && !planted(Mutant::StandbyNotCompared)).then_some(link.declared)
+        (self.is_sole_standby(link) && !progress.source.follows_back).then_some(link.declared)
+    }
+
+    fn is_sole_standby(&self, link: &Link) -> bool {
+        link.role == LinkRole::Standby
+            && self.links.of_bucket(&link.bucket).count() == 1
+            && !planted(Mutant::StandbyNotCompared)
     }
 }
 
@@ -63,7 +67,7 @@ impl Runner {
         if let Some(check) = self.check.take_if(|check| check.is_finished()) {
             self.conclude(core, check);
         }
-        if self.check.is_some() || self.progress.source_cluster.is_none() || !core.do_all_know_checks() {
+        if self.check.is_some() || self.progress.source_cluster.is_none() || !core.all_nodes_support_checks() {
             return;
         }
         let (checks, basis) = (&self.progress.checks, self.basis(core));
@@ -86,7 +90,7 @@ impl Runner {
     pub(super) fn begin_copy(&mut self, core: &Core, is_bucket_empty: bool) {
         self.progress.checks.is_doubted &= !is_bucket_empty;
         self.progress.checks.is_due = true;
-        if self.check.as_ref().is_none_or(|check| check.aim == Aim::Guard) && core.do_all_know_checks() {
+        if self.check.as_ref().is_none_or(|check| check.aim == Aim::Guard) && core.all_nodes_support_checks() {
             self.check = Some(Check::new(Aim::Guard, self.basis(core), Pass::WithCopy));
         }
     }
@@ -95,6 +99,9 @@ impl Runner {
         let checks = &mut self.progress.checks;
         checks.is_doubted = check.has_unproven || (checks.is_doubted && check.first.is_some());
         checks.hindrance = None;
+        if check.first.is_none() || matches!(check.aim, Aim::Repair(_)) {
+            checks.lost_token = None;
+        }
         if let Aim::Repair(_) = check.aim {
             // The result of a repair is what a verification finds after it.
             let verification = self.check.insert(Check::new(Aim::Verify, check.basis, Pass::BEGINNING));
@@ -128,12 +135,13 @@ impl Runner {
                 Difference::WrittenHere => "it was written or deleted here, and the source lacks that",
                 Difference::LostThere => "the source has lost a write that this bucket has",
                 Difference::LostHere => "the source has a value that this bucket has lost, or has deleted long ago",
+                Difference::Revived => "a repair at the source has brought back a value that is deleted here",
                 Difference::Uncountable => "the source has lost increments, and keeping both could count others twice",
                 Difference::Unproven => "the source has lost or deleted a value that this bucket has, and cannot prove which",
             };
             format!(
                 "the bucket differs from its source at key \"{key:.100}\": {what}; the link has stopped, and has deleted nothing; \
-                 `annulus link verify {name}` counts such keys, and `annulus link repair {name}` resolves them"
+                 `annulus link verify {name}` counts such keys, and `annulus link repair {name} --keep …` resolves them"
             )
         });
         let before = std::mem::replace(&mut self.progress.checks.difference, text);
@@ -150,9 +158,11 @@ impl Runner {
 
     /// What the link requires of the keys of a page. `reach` is that of the source.
     pub(super) fn caution(&self, core: &Core, has_present_state: bool, reach: &Reach) -> Caution {
+        // An operator asks whether the two are equal now, not whether a link in the other direction may yet make them so.
+        let is_ordered = self.check.as_ref().is_some_and(|check| check.aim != Aim::Guard);
         let demand = if !has_present_state || self.check.is_none() {
             Demand::Nothing
-        } else if core.equal_as(&self.link, &self.progress).is_some() {
+        } else if core.is_sole_standby(&self.link) && (is_ordered || !self.progress.source.follows_back) {
             Demand::Equal
         } else if self.link.role == LinkRole::Standby {
             Demand::BothIntact
@@ -178,6 +188,7 @@ impl Runner {
         Caution {
             source: self.progress.source.origin,
             demand,
+            is_standby: self.link.role == LinkRole::Standby,
             doubt: Doubt::About(doubted.filter_map(|other| other.source.origin).collect()),
             past_there: far_ahead(reach, &here, demand != Demand::Nothing),
             past_here: far_ahead(&here, reach, demand != Demand::Equal),

@@ -38,7 +38,9 @@ impl Runner {
         }
         self.hear(followed);
         if errand != Errand::Review && followed.facts.is_none() {
-            self.progress.source.follows_back = followed.witnessed.is_some();
+            // A removed link has a token too.
+            self.progress.source.follows_back =
+                followed.witnessed.is_some() && core.is_followed_by(&self.link, &followed.cluster);
         }
         match (errand, &followed.page) {
             (Errand::Follow, _) if matches!(self.progress.position, LinkPosition::Checking(_)) => {}
@@ -79,6 +81,7 @@ impl Runner {
         progress.is_source_restored = earlier.is_source_restored;
         progress.checks.basis.source_loss = checks.basis.source_loss;
         progress.checks.is_doubted = checks.is_doubted;
+        progress.checks.lost_token.clone_from(&checks.lost_token);
         // The earlier link may have had another role, so this one may find no difference.
         progress.checks.difference.clone_from(&checks.difference);
         true
@@ -88,9 +91,12 @@ impl Runner {
         let name = &self.progress.name;
         let reason = format!(
             "the source was restored from an old backup, so it may have lost writes that this cluster has; nothing is merged; \
-             `annulus link verify {name}` lets the link go on if no key differs, and `annulus link repair {name}` resolves those that do"
+             `annulus link verify {name}` lets the link go on if no key differs, and `annulus link repair {name} --keep …` resolves those that do"
         );
         self.doubt();
+        if let Some(token) = self.progress.position.token() {
+            self.progress.checks.lost_token = Some(token.to_owned());
+        }
         let is_news = !std::mem::replace(&mut self.progress.is_source_restored, true);
         if is_news && matches!(self.task(), Some(LinkTask::Repair(_))) {
             // The operator has decided about another state of the source.
@@ -132,11 +138,13 @@ fn misfit(core: &Core, progress: &LinkProgress, followed: &Followed) -> Option<S
     } else if followed
         .witnessed
         .as_ref()
+        // If both were restored, one of them must be repaired first.
+        .filter(|_| progress.checks.lost_token.is_none())
         .and_then(|token| core.open_feed_token(bucket, token).ok())
         .is_some_and(|position| core.is_position_ahead_of_log(&position))
     {
         "this cluster was restored from an old backup: the source has writes that it has lost; nothing is merged, because that would delete \
-         keys; run `annulus link verify` or `annulus link repair` at the source, for its link from this bucket"
+         keys; run `annulus link verify` and, if keys differ, `annulus link repair` at the source, for its link from this bucket"
             .to_owned()
     } else {
         return None;
