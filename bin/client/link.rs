@@ -115,6 +115,11 @@ impl Link {
                     return output::json(&link);
                 }
                 say_who_takes_writes(&client, &link).await?;
+                for follower in followers(&client, &link.bucket).await.unwrap_or_default() {
+                    eprintln!(
+                        "annulus: another cluster follows this bucket, and gets its writes (consumer {follower})"
+                    );
+                }
                 match (&link.current_at, link.state) {
                     _ if link.differs => output::line("it differs from its source; `annulus link list` says how"),
                     (_, LinkState::Following) => output::line(
@@ -173,7 +178,12 @@ impl Add {
         } else {
             show(std::slice::from_ref(&link))?;
         }
-        if has_other_keys && !link.standby {
+        if has_other_keys && link.standby {
+            eprintln!(
+                "annulus: bucket {} had keys already; the link stops if the source lacks any of them",
+                link.bucket
+            );
+        } else if has_other_keys {
             eprintln!(
                 "annulus: bucket {} had keys already, and keeps them beside those of the source; imported ones become siblings, or count twice",
                 link.bucket

@@ -6,12 +6,13 @@ use annulus_client::{AccountSettings, Client, Condition, JsonKey, Keep, Link, Li
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    finish, read_text,
-    source::{Credentials, Source},
+    FIRST_ANSWER, finish, read_text,
+    source::{Credentials, Source, working},
+    watch,
 };
-use crate::client::{failure::Failure, output, target::Target};
+use crate::client::{failure::Failure, output, target::Target, until_interrupted};
 
-/// The account of a temporary link expires after this time, in case the command is interrupted.
+/// The account of a temporary link expires after this time, in case the command is killed.
 const ACCOUNT_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
 #[derive(clap::Args)]
@@ -37,24 +38,45 @@ enum Kept {
 
 impl Repair {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let (client, name) = (self.target.client()?, &self.name);
+        let client = self.target.client()?;
         let link = match self.keep {
             Kept::Source => self.resolve(&client, Keep::Source).await?,
-            Kept::Both => {
-                let source = Source::of(&client, &client.link(name).await?, &self.source).await?;
-                let links = source.client.links().await?;
-                self.resolve(&client, Keep::Both).await?;
-                let brought = self.bring_home(&client, &source, &links).await;
-                brought.map_err(|failure| failure.and("this bucket keeps what it has; run the command again"))?;
-                finish(&client, client.verify_link(name).await?, None).await?
-            }
+            Kept::Both => self.keep_both(&client).await?,
         };
         report(&link, &self.target)
     }
 
+    async fn keep_both(&self, client: &Client) -> Result<Link, Failure> {
+        let source = Source::of(client, &client.link(&self.name).await?, &self.source).await?;
+        let links = source.client.links().await?;
+        let link = self.resolve(client, Keep::Both).await?;
+        let (verified, temporary) = (verification(&link)?, self.temporary_name(client).await?);
+        // The writes of a bucket that takes some are no differences, but the source must get them too.
+        let is_equal = link.standby && verified.repaired + verified.different == 0;
+        if is_equal && links.iter().all(|other| other.name != temporary) {
+            return Ok(link);
+        }
+        let is_back = |back: &&Link| source.leads_back(back) && back.name != temporary;
+        let brought = match links.iter().find(is_back) {
+            Some(back) => drain(&source, &back.name).await,
+            None => self.bring_home(client, &link, &source, &temporary).await,
+        };
+        brought.map_err(|failure| {
+            failure.and("this bucket keeps what it has, and a link from it at the source brings that there")
+        })?;
+        until_interrupted(finish(client, client.verify_link(&self.name).await?, None)).await
+    }
+
+    /// It is the same each time, so that a repeated command clears up after one that was killed.
+    async fn temporary_name(&self, client: &Client) -> Result<String, Failure> {
+        let identity = format!("{:?}", (client.cluster().await?.cluster, &self.name));
+        Ok(format!("repair-{:08x}", xxh3_64(identity.as_bytes()) as u32))
+    }
+
     /// Lets the link resolve the differences. If it cannot do so now, it must not do so later, when the source may have another state.
     async fn resolve(&self, client: &Client, keep: Keep) -> Result<Link, Failure> {
-        let link = match finish(client, client.repair_link(&self.name, keep).await?, None).await {
+        let ordered = client.repair_link(&self.name, keep).await?;
+        let link = match until_interrupted(finish(client, ordered, None)).await {
             Ok(link) => link,
             Err(failure) => {
                 return Err(failure.and(match client.verify_link(&self.name).await {
@@ -70,26 +92,24 @@ impl Repair {
         Ok(link)
     }
 
-    /// Lets the source take what only this bucket has. Unless the source follows this bucket anyway, it does so for a moment.
-    async fn bring_home(&self, client: &Client, source: &Source, links: &[Link]) -> Result<(), Failure> {
-        // The same name each time, so that a repeated command clears up after an interrupted one.
-        let identity = format!("{:?}", (client.cluster().await?.cluster, &self.name));
-        let temporary = format!("repair-{:08x}", xxh3_64(identity.as_bytes()) as u32);
-        if let Some(back) = links
-            .iter()
-            .find(|back| source.leads_back(back) && back.name != temporary)
-        {
-            return drain(source, &back.name).await;
+    /// Lets the source follow this bucket for a moment, by a link of this name.
+    async fn bring_home(&self, client: &Client, link: &Link, source: &Source, temporary: &str) -> Result<(), Failure> {
+        let is_other = |other: &&Link| other.bucket == link.bucket && other.name != link.name;
+        if let Some(other) = client.links().await?.iter().find(is_other) {
+            return Err(Failure::new(format!(
+                "the source got nothing, because it would also get all keys of link {}",
+                other.name
+            )));
         }
         let needs_account = client.security().await?.tls;
         let mut settings = source.back.clone();
         if needs_account {
-            self.grant(client, &temporary, &mut settings).await?;
+            self.grant(client, temporary, &mut settings).await?;
         }
-        let brought = match source.add_link(&temporary, &settings).await {
+        let brought = match source.add_link(temporary, &settings).await {
             Ok(Ok(_)) => {
-                let drained = drain(source, &temporary).await;
-                let removed = source.client.remove_link(&temporary).await;
+                let drained = drain(source, temporary).await;
+                let removed = source.client.remove_link(temporary).await;
                 drained.and(removed.map_err(Failure::from))
             }
             Ok(Err(why)) => Err(Failure::new(format!(
@@ -99,12 +119,12 @@ impl Repair {
         };
         // The source leaves without waiting for an answer, and needs the account for that.
         for consumer in client.consumers().await? {
-            if consumer.name.ends_with(&temporary) {
+            if consumer.name.ends_with(temporary) {
                 let _ = client.delete_consumer(&consumer.name).await;
             }
         }
         if needs_account {
-            client.delete_account(&temporary).await?;
+            client.delete_account(temporary).await?;
         }
         brought
     }
@@ -136,8 +156,19 @@ impl Repair {
 }
 
 async fn drain(source: &Source, name: &str) -> Result<(), Failure> {
-    let drained = async { finish(&source.client, source.client.drain_link(name).await?, None).await };
-    drained
+    let client = &source.client;
+    let drained = async {
+        match client.drain_link(name).await {
+            // A source of `4bfe135` cannot drain. The verification shows whether everything has arrived.
+            Err(error) if matches!(error.status(), Some(400 | 405)) => {
+                tokio::time::sleep(2 * FIRST_ANSWER).await;
+                let link = watch(client, client.link(name).await?, ACCOUNT_LIFETIME, |_| false).await;
+                working(link).map_err(Failure::new)
+            }
+            link => finish(client, link?, None).await,
+        }
+    };
+    until_interrupted(drained)
         .await
         .map(drop)
         .map_err(|failure| failure.and("that link is at the source"))
@@ -160,7 +191,12 @@ pub(super) fn report(link: &Link, target: &Target) -> Result<(), Failure> {
     for key in link.verified.iter().flat_map(|verified| &verified.keys) {
         output::line(output::key(&key.0))?;
     }
-    output::line(equal(link)?)
+    output::line(equal(link)?)?;
+    if !link.standby {
+        let name = &link.name;
+        eprintln!("annulus: link {name} is no standby, so what clients have written or deleted here does not count");
+    }
+    Ok(())
 }
 
 fn verification(link: &Link) -> Result<&Verified, Failure> {
