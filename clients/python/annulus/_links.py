@@ -60,7 +60,7 @@ class Link:
     concurrent: int
     """How many of them met a concurrent write."""
     differs: bool = False
-    """Whether the link has stopped because the bucket has data that its source lacks. See `repair_link`."""
+    """Whether the link has stopped because the bucket differs from its source. See `repair_link`."""
     checking: Literal["verify", "keep-source", "keep-both", "drain"] | None = None
     """The verification, repair or drain that was asked for, until it has ended."""
     verified: Verification | None = None

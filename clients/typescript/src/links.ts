@@ -73,7 +73,7 @@ export interface Link {
   applied: number;
   /** How many of them met a concurrent write. */
   concurrent: number;
-  /** Whether the link has stopped because the bucket has data that its source lacks. Earlier nodes do not say. */
+  /** Whether the link has stopped because the bucket differs from its source. Earlier nodes do not say. */
   differs?: boolean | undefined;
   /** The verification, repair or drain that was asked for, until it has ended. */
   checking?: "verify" | "keep-source" | "keep-both" | "drain" | undefined;

@@ -142,7 +142,7 @@ interface Link {
   received: number;
   applied: number;
   concurrent: number;
-  /** The link has stopped because the bucket has data that its source lacks. Missing if the node cannot verify. */
+  /** The link has stopped because the bucket differs from its source. Missing if the node cannot verify. */
   differs?: boolean;
   /** The verification or repair that was asked for, until it has ended. */
   checking?: "verify" | "keep-source" | "keep-both" | "drain";

@@ -91,7 +91,7 @@ function LinkView({ link }) {
   const progress = {
     State: status(TONES[state], state),
     Behind: link.current_at ? duration(link.behind_seconds) : "no full copy yet",
-    Differs: differs && "has data that its source lacks",
+    Differs: differs && "differs from its source",
     Checking: checking,
     Verified:
       verified && `${date(verified.at)}: ${count(verified.different)} of ${count(verified.compared)} keys differ`,

@@ -99,7 +99,7 @@ test("a link shows what differs, and is repaired only after a confirmation", () 
     const verified = { at: "2027-01-31T18:00:00Z", compared: 60_000, different: 2, keys };
     Object.assign(shown, { differs: true, checking: undefined, verified });
     await see(link, "2 of 60,000 keys differ");
-    await see(link, "has data that its source lacks");
+    await see(link, "differs from its source");
     await keep(page, "links-phone-differs");
 
     await press(page, "Repair…");

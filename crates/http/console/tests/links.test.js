@@ -97,7 +97,7 @@ test("a standby with a write of its own is verified and repaired", () =>
     await press(page, "Verify");
     await see(link, /1 of \d+ keys differ/);
     await see(link, "drill");
-    await see(link, "has data that its source lacks");
+    await see(link, "differs from its source");
     await keep(page, "link-differs");
 
     await press(page, "Repair…");
