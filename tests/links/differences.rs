@@ -184,7 +184,8 @@ fn a_new_link_from_a_restored_source_deletes_nothing() {
 
 #[test]
 fn a_value_whose_delete_was_forgotten_is_neither_kept_silently_nor_passed_on() {
-    let [origin, relay, unlinked] = [(); 3].map(|()| Cluster::start_with(1, &["--link-delete-lifetime", "2s"]));
+    // With the length of a heartbeat, each pass could begin just before the report that it needs.
+    let [origin, relay, unlinked] = [(); 3].map(|()| Cluster::start_with(1, &["--link-delete-lifetime", "3s"]));
     origin.write("b/k", "v");
     for follower in [&relay, &unlinked] {
         follower.follow("direct", "b", &origin, json!({}));
