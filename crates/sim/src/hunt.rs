@@ -7,9 +7,11 @@ use std::time::{Duration, Instant};
 use annulus_mutants::{Mutant, plant};
 
 use crate::campaign::run_safely;
+use crate::faults::{self, Dice};
 use crate::oracles::Violation;
 use crate::plan::linked::{Mishap, Shape};
 use crate::plan::{Plan, Scope};
+use crate::queue::SECOND;
 use crate::run::Readable;
 
 /// Each planted bug must be found within this many seeds.
@@ -79,12 +81,29 @@ fn can_show(mutant: Mutant, plan: &Plan) -> bool {
         // The lag that reads report is checked only in some runs.
         Mutant::RestartForgetsLag => plan.only_regions_go_away() && !plan.is_quiet(),
         Mutant::ClosedSpanBelieved => has(Mishap::LossWhileUnlinked) && plan.replicas == 1,
+        Mutant::OldEpochAccepted => pauses_joiner_during_change(plan),
         Mutant::LossNotAnnounced => has(Mishap::SourceLosesDisk),
         Mutant::LostTotalCountsTwice => {
             has(Mishap::SourceRestored) && crate::linked::buckets_of(plan)[1].0 == "counters"
         }
         _ => true,
     }
+}
+
+/// Whether a node outside the ring sleeps through a change of it.
+fn pauses_joiner_during_change(plan: &Plan) -> bool {
+    let named = |name| {
+        plan.faults
+            .iter()
+            .filter(move |planned| faults::ALL[planned.fault].name() == name)
+    };
+    named("pause").any(|pause| {
+        let (node, end) = (
+            Dice::of(pause.dice).index(plan.nodes + plan.joiners),
+            pause.at + pause.lasts,
+        );
+        node >= plan.nodes && named("ring-change").any(|change| pause.at < change.at && change.at + 2 * SECOND < end)
+    })
 }
 
 /// Most bugs are found with random faults and workloads. Those that need a rare sequence of events get a narrower choice.

@@ -184,7 +184,11 @@ impl Dice {
     }
 
     pub(crate) fn node(&mut self, world: &World) -> usize {
-        self.0.random_range(0..world.count())
+        self.index(world.count())
+    }
+
+    pub(crate) fn index(&mut self, count: usize) -> usize {
+        self.0.random_range(0..count)
     }
 
     /// Two different nodes.
