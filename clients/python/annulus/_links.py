@@ -26,6 +26,8 @@ class Verification:
     """How many of them differ."""
     keys: list[Key]
     """Up to 20 of the keys that differ."""
+    repaired: int = 0
+    """How many keys a repair has changed."""
 
 
 @dataclass(frozen=True)
@@ -200,4 +202,5 @@ def link_of(members: Mapping[str, Any]) -> Link:
 
 def verification_of(members: Mapping[str, Any]) -> Verification:
     keys = [text_or_bytes(key) for key in members["keys"]]
-    return Verification(time_of(members["at"]), members["compared"], members["different"], keys)
+    repaired = members.get("repaired", 0)
+    return Verification(time_of(members["at"]), members["compared"], members["different"], keys, repaired)

@@ -30,6 +30,8 @@ export interface Verification {
   at: Date;
   /** How many keys were compared. */
   compared: number;
+  /** How many of them a repair has changed. */
+  repaired: number;
   /** How many of them differ. */
   different: number;
   /** Up to 20 of the keys that differ. */

@@ -251,7 +251,7 @@ test("a verification finds a write of the standby, and a repair drops it", async
   await arrives("verified", "theirs", 1);
   await links.verify("dr");
   const equal = await result();
-  assert.deepEqual(equal, { at: equal?.at, compared: 1, different: 0, keys: [] });
+  assert.deepEqual(equal, { at: equal?.at, compared: 1, repaired: 0, different: 0, keys: [] });
 
   await ours.put("drill", 2);
   await links.put("dr", { ...(await links.get("dr")), standby: true });
