@@ -230,7 +230,9 @@ const FOLDERS: [&str; 10] = [
 ];
 
 /// The commands whose options the documents may name. `config check` has the same options as `serve`.
-const COMMANDS: [&str; 21] = [
+const COMMANDS: [&str; 23] = [
+    "bucket set",
+    "ring add",
     "account add",
     "cert cluster",
     "serve",
@@ -254,8 +256,8 @@ const COMMANDS: [&str; 21] = [
     "export",
 ];
 
-/// Options of cargo and systemctl, and common to all programs, that the documents may name.
-const OTHER_OPTIONS: [&str; 4] = ["--help", "--now", "--test", "--workspace"];
+/// Options of cargo, systemctl and `tests/released`, and common to all programs, that the documents may name.
+const OTHER_OPTIONS: [&str; 5] = ["--changed", "--help", "--now", "--test", "--workspace"];
 
 /// The files that declare the options of the other tools in this repository.
 const TOOLS: [&str; 3] = [
