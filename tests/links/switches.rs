@@ -95,3 +95,20 @@ fn adding_a_failing_link_says_so_and_fails_only_with_check() {
     follower.command_ending(1, &format!("{add} --check"));
     assert_eq!(follower.link("l")["link"], "l");
 }
+
+#[test]
+fn a_switch_finishes_if_nobody_reads_its_output() {
+    let (old, new) = (Cluster::start(1), Cluster::start(1));
+    old.write("b/k", "v");
+    new.follow("dr", "b", &old, json!({"standby": true}));
+    new.await_following("dr");
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let mut switch = std::process::Command::new(env!("CARGO_BIN_EXE_annulus"));
+    switch.args(["link", "switch", "dr", "--url", &new.urls()]);
+    assert!(switch.stdout(writer).status().unwrap().success());
+    assert_eq!(
+        [&old, &new].map(|side| side.put(0, "/v1/kv/b/k", b"w").status),
+        [409, 204]
+    );
+}

@@ -87,7 +87,8 @@ impl Repair {
         };
         let repaired = verification(&link)?.repaired;
         if !self.target.json {
-            output::line(format!("keys repaired: {repaired}"))?;
+            // The repair goes on if nobody reads its output.
+            let _ = output::line(format!("keys repaired: {repaired}"));
         }
         Ok(link)
     }

@@ -41,7 +41,7 @@ impl Switch {
         );
         self.say(format!(
             "the source refuses writes, and follows this cluster by its link {back}"
-        ))?;
+        ));
         let drained = async {
             source.wait_until_settled(end).await?;
             finish(&client, client.drain_link(&self.name).await?, Some(end)).await
@@ -49,7 +49,7 @@ impl Switch {
         drained.await.map_err(|failure| failure.and(&meanwhile))?;
         // Another switch may run at the same time. Of two that both promote, at least one sees that afterwards.
         check_still_standby(&source).await?;
-        self.say("this cluster has all writes of the source")?;
+        self.say("this cluster has all writes of the source");
         let promoted = client.promote_link(&self.name).await;
         let link = promoted.map_err(|error| Failure::from(error).and(&meanwhile))?;
         if let Ok(false) = is_standby_of_follower(&source).await {
@@ -98,14 +98,17 @@ impl Switch {
         let source = Source::of(client, link, &self.source).await?;
         check_can_hand_over(&source).await?;
         let link = finish(client, client.verify_link(&link.name).await?, None).await?;
-        self.say(repair::equal(&link)?)?;
+        self.say(repair::equal(&link)?);
         // That may have taken a long time.
         check_can_hand_over(&source).await?;
         Ok(source)
     }
 
-    fn say(&self, text: impl std::fmt::Display) -> Result<(), Failure> {
-        if self.target.json { Ok(()) } else { output::line(text) }
+    /// The switch goes on if nobody reads its output. Otherwise neither side would take writes.
+    fn say(&self, text: impl std::fmt::Display) {
+        if !self.target.json {
+            let _ = output::line(text);
+        }
     }
 }
 
