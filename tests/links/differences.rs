@@ -260,7 +260,7 @@ fn counting_proxy(host: &str, to: String, bytes: Arc<AtomicUsize>) -> String {
     address
 }
 
-/// Set `ANNULUS_KEYS=1000000` and pass `--nocapture` for the figure in `docs/links.md`.
+/// Set `ANNULUS_KEYS=50000` and pass `--nocapture` for the figure in `docs/links.md`.
 #[test]
 fn verifying_equal_keys_sends_few_bytes_for_each() {
     let keys: usize = std::env::var("ANNULUS_KEYS").map_or(5000, |keys| keys.parse().unwrap());

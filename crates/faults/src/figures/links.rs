@@ -152,7 +152,7 @@ async fn switch(arguments: &Figures, source: &Stage, standby: &Stage, measured: 
         0.0,
     );
     measured.plain(
-        "planned switch: time without a primary".to_owned(),
+        "planned switch: time of the whole command".to_owned(),
         took?.as_secs_f64(),
         Unit::Seconds,
     );
