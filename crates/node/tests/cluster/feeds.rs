@@ -9,6 +9,8 @@ use annulus_coordinator::{
     Answer, BucketSpec, ChangesPage, ChangesRequest, Event, Failure, KeyEvent, KeyState, Level, Options, Part, Removal,
     Request, Since, Values,
 };
+use annulus_node::Input;
+use annulus_protocol::{Message, Refusal};
 use annulus_ring::NodeId;
 
 use crate::ring_changes::{KEYS, add, begin, change, join, latest, remove};
@@ -511,4 +513,30 @@ fn a_request_for_the_present_shares_no_page_that_was_read_before_it() {
     };
     reader.take(&page);
     assert_eq!(reader.events, [format!("{key}=v")]);
+}
+
+/// One node's backup may be younger than the reader's place, and another one's older.
+#[test]
+fn a_source_that_was_restored_is_heard_after_another_one_has_refused() {
+    let mut world = World::with(3, |settings| settings.replicas = 1);
+    let token = ask(&mut world, id("n1"), request(Since::Now)).unwrap().token;
+    world.watch.lose.push("Changes");
+    let client = world.send(id("n1"), Request::Changes(request(Since::Token(token))));
+    world.advance(SECOND / 10);
+    let (_, request) = *world.watch.requests.last().unwrap();
+    for (from, refusal) in [("n2", Refusal::Trimmed), ("n3", Refusal::Restored)] {
+        let message = Message::Changed {
+            request,
+            result: Err(refusal),
+        };
+        world.input(
+            id("n1"),
+            Input::Message {
+                from: id(from),
+                message,
+            },
+        );
+    }
+    world.advance(SECOND / 10);
+    assert!(matches!(world.reply(client), Some(Err(Failure::FeedRestored))));
 }

@@ -33,7 +33,7 @@ pub(crate) struct Traffic {
     pub(crate) deaf: Vec<(NodeId, &'static str)>,
     /// The number of messages sent, by kind.
     pub(crate) sent: BTreeMap<&'static str, usize>,
-    /// The kind and request number of each write and forward that was sent.
+    /// The kind and request number of each write, forward and request for changes that was sent.
     pub(crate) requests: Vec<(&'static str, u64)>,
     pub(crate) log: Vec<String>,
 }
@@ -48,7 +48,9 @@ impl Watch for Traffic {
                     let kind = message.kind();
                     *self.sent.entry(kind).or_default() += 1;
                     match message {
-                        Message::Write(PeerWrite { request, .. }) => self.requests.push((kind, *request)),
+                        Message::Write(PeerWrite { request, .. }) | Message::Changes { request, .. } => {
+                            self.requests.push((kind, *request))
+                        }
                         Message::Forward(PeerForward { id, .. }) => self.requests.push((kind, id.number)),
                         _ => {}
                     }

@@ -3,7 +3,7 @@
 //! A page begins at a [`FeedPosition`]. If its sources can go on, they do so exactly where they stopped. Otherwise other nodes continue,
 //! each from the place up to which the client has seen everything that this node had. See ADR 26 for the proof.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,6 +41,8 @@ pub(crate) struct ChangesWork {
     wait_until: Instant,
     pub(super) sources: Sources,
     pub(super) answers: BTreeMap<NodeId, Pulled>,
+    /// The sources that have neither answered nor refused.
+    unheard: BTreeSet<NodeId>,
     /// Nodes that cannot serve this page.
     pub(super) refused: BTreeMap<NodeId, Refusal>,
     /// What some nodes cannot serve.
@@ -53,12 +55,11 @@ pub(crate) struct ChangesWork {
 
 impl ChangesWork {
     fn awaits(&self, peer: NodeId) -> bool {
-        self.sources.asked.contains_key(&peer) && !self.answers.contains_key(&peer)
+        self.unheard.contains(&peer)
     }
 
     fn awaited(&self) -> Vec<NodeId> {
-        let asked = self.sources.asked.keys().copied();
-        asked.filter(|node| self.awaits(*node)).collect()
+        self.unheard.iter().copied().collect()
     }
 
     fn is_complete(&self) -> bool {
@@ -126,6 +127,7 @@ impl DataPath {
             wait_until,
             sources: Sources::default(),
             answers: BTreeMap::new(),
+            unheard: BTreeSet::new(),
             refused: BTreeMap::new(),
             gaps: Gaps::default(),
             is_place_known: false,
@@ -163,6 +165,7 @@ impl DataPath {
             Err(failure) => return self.end_page(cx, *task, Err(failure)),
         }
         work.answers.clear();
+        work.unheard = work.sources.asked.keys().copied().collect();
         let (pulls, wait_until) = (pulls(cluster, work), work.wait_until);
         let id = self.requests.begin_task(cx.outbox, task.requester, "changes");
         task.id = id;
@@ -198,51 +201,51 @@ impl DataPath {
         if !work.awaits(from) {
             return self.keep_page(task.deadline, task);
         }
+        let mut ends_the_wait = true;
         match result {
             Ok(pulled) if !pulled.gaps.is_empty() => {
                 work.is_place_known = true;
                 work.note_gaps(from, pulled);
-                self.hurry(cluster, cx.outbox, id, work.awaited());
-                self.ask_sources(cx, task);
             }
             // Another node serves the page, or this one does in a moment.
             Ok(pulled) if is_irreplaceable(cluster, work, &pulled) && cluster.now() < task.started + PATIENCE => {
                 work.refused.insert(from, Refusal::Recovering);
-                self.hurry(cluster, cx.outbox, id, work.awaited());
-                self.ask_sources(cx, task);
             }
             Ok(pulled) => {
-                let ends_the_wait = !pulled.events.is_empty() || !pulled.is_complete;
+                ends_the_wait = !pulled.events.is_empty() || !pulled.is_complete;
                 work.answers.insert(from, pulled);
-                if work.is_complete() {
-                    let page = page_of(cluster, work);
-                    return self.end_page(cx, *task, page.map(Arc::new));
-                }
-                let others = if ends_the_wait { work.awaited() } else { Vec::new() };
-                self.keep_page(task.deadline, task);
-                self.hurry(cluster, cx.outbox, id, others);
+            }
+            Err(Refusal::Trimmed) => {
+                work.is_place_known = true;
+                work.refused.insert(from, Refusal::TooOld);
+            }
+            Err(refusal @ (Refusal::OldEpoch | Refusal::Restored | Refusal::Overloaded)) => {
+                self.hurry(cluster, cx.outbox, id, work.awaited());
+                let failure = match refusal {
+                    // Soon both nodes will have the same ring.
+                    Refusal::OldEpoch => return self.ask_again_later(cluster, cx.outbox, task),
+                    Refusal::Restored => Failure::FeedRestored,
+                    _ => Failure::Overloaded {
+                        detail: "too many requests wait for changes".to_owned(),
+                    },
+                };
+                return self.end_page(cx, *task, Err(failure));
             }
             Err(refusal) => {
-                self.hurry(cluster, cx.outbox, id, work.awaited());
-                match refusal {
-                    // Soon both nodes will have the same ring.
-                    Refusal::OldEpoch => self.ask_again_later(cluster, cx.outbox, task),
-                    Refusal::Restored => self.end_page(cx, *task, Err(Failure::FeedRestored)),
-                    Refusal::Overloaded => {
-                        let detail = "too many requests wait for changes".to_owned();
-                        self.end_page(cx, *task, Err(Failure::Overloaded { detail }));
-                    }
-                    Refusal::Trimmed => {
-                        work.is_place_known = true;
-                        work.refused.insert(from, Refusal::TooOld);
-                        self.ask_sources(cx, task);
-                    }
-                    _ => {
-                        work.refused.insert(from, refusal);
-                        self.ask_sources(cx, task);
-                    }
-                }
+                work.refused.insert(from, refusal);
             }
+        }
+        // Even if this round cannot make a page, each source is heard. One of them may know that the cluster was restored.
+        work.unheard.remove(&from);
+        if work.is_complete() {
+            let page = page_of(cluster, work);
+            self.end_page(cx, *task, page.map(Arc::new));
+        } else if work.unheard.is_empty() {
+            self.ask_sources(cx, task);
+        } else {
+            let others = if ends_the_wait { work.awaited() } else { Vec::new() };
+            self.keep_page(task.deadline, task);
+            self.hurry(cluster, cx.outbox, id, others);
         }
     }
 
@@ -252,6 +255,7 @@ impl DataPath {
 
     fn ask_later(&mut self, outbox: &mut Outbox, mut task: Box<Task<ChangesWork>>, at: Instant) {
         task.work.sources = Sources::default();
+        task.work.unheard.clear();
         task.id = self.requests.begin_task(outbox, task.requester, "pause");
         self.keep_page(at, task);
     }
