@@ -99,6 +99,8 @@ pub enum Mutant {
     LeavingNotAsked,
     /// When a change is cancelled, the old owners do not ask the new ones for writes that these took for them.
     NothingTakenBack,
+    /// When a change is cancelled while the new owners copy, they delete their copies, although the old owners may have lost theirs.
+    CopiesNotGivenBack,
     /// When a partition loses copies, the owners that stay do not ask those that leave.
     StayingTrusted,
     /// A node answers requests from epochs that all members have left.
@@ -163,7 +165,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Mutant; 76] = [
+    pub const ALL: [Mutant; 77] = [
         Mutant::AcknowledgeBeforeSync,
         Mutant::FailedSyncIgnored,
         Mutant::HintCountsForRead,
@@ -210,6 +212,7 @@ impl Mutant {
         Mutant::GainedAfterOne,
         Mutant::LeavingNotAsked,
         Mutant::NothingTakenBack,
+        Mutant::CopiesNotGivenBack,
         Mutant::StayingTrusted,
         Mutant::OldEpochAccepted,
         Mutant::TrimmedLogRead,

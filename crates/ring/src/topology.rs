@@ -29,6 +29,7 @@
 //! [`Stage::SharingClocks`] and [`Stage::SharingCounters`]. See [`Halving`].
 
 mod generation;
+mod giving_back;
 mod removal;
 mod voters;
 
@@ -445,10 +446,15 @@ impl Topology {
         let mut without = change.clone();
         without.lost.extend(nodes);
         let can_be_lost = |node: &NodeId| self.members().contains(node) && !self.needs(*node);
-        nodes
-            .iter()
-            .all(can_be_lost)
-            .then(|| self.with_stage(change.stage, &without))
+        if !nodes.iter().all(can_be_lost) {
+            return None;
+        }
+        // Nothing can be given back to a lost node. The change that removes it copies from the new owners.
+        Some(if self.gives_back() {
+            self.end(&without)
+        } else {
+            self.with_stage(change.stage, &without)
+        })
     }
 
     /// Whether the change in progress cannot go on without this node: it belongs to the new ring. If such a node is lost, use
@@ -470,7 +476,7 @@ impl Topology {
     }
 
     /// The next stage of the change, or its end. Use it only when all members have stored this topology and finished their work in
-    /// it. `None` if there is no change.
+    /// it, or those that [`Topology::awaited_to_give_back`] names. `None` if there is no change.
     pub fn advance(&self) -> Option<Topology> {
         let change = self.change.as_ref()?;
         let next = match change.stage {
@@ -486,6 +492,10 @@ impl Topology {
             Stage::WritingBoth => self.with_stage(Stage::ReadingNew, change),
             Stage::ReadingNew => self.end(change),
         };
+        // It may end before all members know of it.
+        if self.gives_back() {
+            return Some(next);
+        }
         Some(Topology {
             known_by_all: self.epoch,
             ..next
@@ -496,6 +506,7 @@ impl Topology {
     ///
     /// - If the new owners already take writes, they may have the only copies of some: they stood in for old owners that were away. So reads ask
     ///   the old owners again, and the next [`Topology::advance`] ends the change when the old owners have caught up with the new ones.
+    /// - If the new owners are still copying, they [give their copies back](Topology::gives_back) first.
     /// - If partitions have just been halved, they stay halved. The change ends when the halves are independent.
     /// - Otherwise the change ends at once.
     pub fn cancel(&self) -> Option<Topology> {
@@ -512,8 +523,10 @@ impl Topology {
         };
         cancelled.lost.extend(lost);
         Some(match change.stage {
-            Stage::Announced | Stage::Copying => self.end(&cancelled),
-            Stage::SharingClocks | Stage::SharingCounters => self.with_stage(change.stage, &cancelled),
+            Stage::Announced => self.end(&cancelled),
+            // The change that follows copies from the new owners.
+            Stage::Copying if self.removal_of_lost(&cancelled).is_some() => self.end(&cancelled),
+            Stage::Copying | Stage::SharingClocks | Stage::SharingCounters => self.with_stage(change.stage, &cancelled),
             Stage::WritingBoth | Stage::ReadingNew => self.with_stage(Stage::WritingBoth, &cancelled),
         })
     }

@@ -128,6 +128,12 @@ impl Cluster {
             .is_some_and(|topology| topology.is_holder(self.me, partition))
     }
 
+    /// Whether this node gets a partition in the change in progress.
+    pub(crate) fn gains(&self, partition: PartitionId) -> bool {
+        self.topology()
+            .is_some_and(|topology| topology.gains(self.me, partition))
+    }
+
     /// The other nodes that this one must catch up with if it may lack writes of a partition. See [`Topology::sources`].
     pub(crate) fn other_owners(&self, partition: PartitionId) -> Vec<NodeId> {
         let is_asked = |topology: &Topology, owner| !planted(Mutant::LeavingNotAsked) || topology.will_remain(owner);

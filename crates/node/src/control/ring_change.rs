@@ -3,6 +3,7 @@
 //! A client's request begins a change. From then on, the voters propose the next stage as soon as all members have stored the
 //! present one and finished their work in it.
 
+mod awaited;
 mod pin;
 mod placing;
 pub(crate) mod plan;
@@ -23,6 +24,7 @@ use bytes::Bytes;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
+use self::awaited::awaited;
 use self::plan::plan_change;
 use self::view::change_view;
 use crate::cluster::Cluster;
@@ -30,7 +32,6 @@ use crate::cluster::votes::{DueAnswer, answer_of};
 use crate::control::Control;
 use crate::control::declaring::Declaring;
 use crate::control::topology::{advertise, on_decided};
-use crate::data::store::Store;
 use crate::data::store::durable::Completion;
 use crate::requester::Requester;
 use crate::stored;
@@ -84,6 +85,16 @@ pub(crate) struct RingChanges {
     done: Option<(u64, Instant)>,
     /// Declarations of buckets that wait for the end of a change.
     placing: Vec<Declaring>,
+    /// Cancellations whose clients wait until the new owners have given their copies back.
+    cancelling: Vec<Cancelling>,
+}
+
+/// The client is answered when the change has ended, so that it can begin another one. If that takes too long, it learns what the change waits for.
+#[derive(Debug)]
+struct Cancelling {
+    requester: Requester,
+    id: u64,
+    deadline: Instant,
 }
 
 impl RingChanges {
@@ -358,8 +369,27 @@ impl RingChanges {
     /// Goes on with proposals and declarations that no longer wait. Called after each input.
     pub(super) fn resume(&mut self, control: &mut Control<'_>) {
         self.end_if_decided(control);
+        self.answer_cancellations(control);
         while let Some(declaring) = control.resumed.pop_front() {
             self.declare(control, declaring);
+        }
+    }
+
+    fn answer_cancellations(&mut self, control: &mut Control<'_>) {
+        if self.cancelling.is_empty() {
+            return;
+        }
+        let topology = control.cluster.topology().filter(|topology| topology.gives_back());
+        let awaited = topology.and_then(Topology::change).map(|change| change.id);
+        let now = control.cluster.now();
+        let is_due = |waiting: &mut Cancelling| awaited != Some(waiting.id) || waiting.deadline <= now;
+        for Cancelling { requester, id, .. } in self.cancelling.extract_if(.., is_due) {
+            let id = id.to_string();
+            let view = change_view(control.cluster, control.store, &id);
+            control.reply(
+                requester,
+                view.map(Answer::RingChange).ok_or(Failure::NoSuchRingChange { id }),
+            );
         }
     }
 
@@ -391,9 +421,14 @@ impl RingChanges {
             Wish::Cancel(requester, id) => {
                 // The change entered its next stage instead. Cancel it there.
                 let still_runs = |topology: &&Topology| topology.change().is_some_and(|change| change.id == id);
-                let next = control.cluster.topology().filter(still_runs).and_then(Topology::cancel);
-                match next.filter(|_| !is_mine) {
+                let running = control.cluster.topology().filter(still_runs);
+                match running.and_then(Topology::cancel).filter(|_| !is_mine) {
                     Some(topology) => self.propose(control, Wish::Cancel(requester, id), &topology),
+                    None if running.is_some_and(Topology::gives_back) => self.cancelling.push(Cancelling {
+                        requester,
+                        id,
+                        deadline: attempt.deadline,
+                    }),
                     None => self.cancel(control, requester, &id.to_string()),
                 }
             }
@@ -434,7 +469,8 @@ impl RingChanges {
         {
             self.propose(control, Wish::Advance, &next);
         }
-        if self.attempt.is_some() || !is_stage_done(control.cluster, control.store) {
+        let is_done = || awaited(control.cluster, control.store).is_empty() || planted(Mutant::StageTooEarly);
+        if self.attempt.is_some() || !control.cluster.is_ring_changing() || !is_done() {
             return;
         }
         let epoch = control.cluster.epoch();
@@ -569,23 +605,4 @@ fn has_decided(cluster: &Cluster, epoch: u64, encoded: &Bytes) -> bool {
             .is_some_and(|began| began.id == change.id && began.next == change.next)
     };
     topology.change().is_some_and(is_same)
-}
-
-/// Whether all members have stored this epoch and finished their work in it.
-fn is_stage_done(cluster: &Cluster, store: &Store) -> bool {
-    let Some(topology) = cluster.topology().filter(|topology| topology.change().is_some()) else {
-        return false;
-    };
-    let is_done = |node: &NodeId| {
-        if *node == cluster.me() {
-            cluster.durable_topology().epoch == cluster.epoch() && store.unfinished(cluster) == 0
-        } else {
-            cluster
-                .advertised_now(*node)
-                .is_some_and(|advertised| advertised.unfinished == 0)
-        }
-    };
-    let is_awaited = |node: &NodeId| !is_done(node);
-    let awaited: Vec<NodeId> = topology.members().into_iter().filter(is_awaited).collect();
-    awaited.iter().all(|node| cluster.absent().contains(node)) || planted(Mutant::StageTooEarly)
 }

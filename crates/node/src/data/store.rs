@@ -7,6 +7,7 @@ pub(crate) mod confirmation;
 pub(crate) mod damage;
 pub(crate) mod durable;
 mod frozen;
+mod giving_back;
 pub(crate) mod heard;
 pub(crate) mod history;
 pub(crate) mod late;
@@ -31,6 +32,7 @@ use self::confirmation::Confirmation;
 use self::damage::Recovery;
 use self::durable::{Completion, Durable};
 use self::frozen::Frozen;
+use self::giving_back::Doubt;
 use self::heard::HeardClocks;
 use self::losses::{KnownLosses, Loss};
 use self::objects::HANDOFF_INTERVAL;
@@ -62,6 +64,7 @@ pub(crate) struct Store {
 
     pub(super) confirmation: Confirmation,
     pub(super) recovery: Recovery,
+    doubt: Doubt,
     pub(super) witness: Witness,
     assumed_ring: Option<AssumedRing>,
     pub(super) losses: KnownLosses,
@@ -124,6 +127,7 @@ impl Store {
             engine_damaged: false,
             confirmation: Confirmation::default(),
             recovery: Recovery::default(),
+            doubt: Doubt::default(),
             witness,
             assumed_ring,
             losses,

@@ -14,6 +14,7 @@ mod failures;
 mod feeds;
 mod forged;
 mod full_disks;
+mod giving_back;
 mod handoff;
 mod identity;
 mod interleavings;

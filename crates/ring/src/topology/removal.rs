@@ -14,16 +14,17 @@ use crate::ring::Ring;
 impl Topology {
     /// The change that follows a cancelled one and removes the lost nodes. `None` if it is not needed, or if no other node remains.
     ///
-    /// It is needed if members of the new ring were lost, or if the new owners have already stood in for lost members of the old ring. Then they
-    /// may have the only copies of some writes, and they must not delete them before others have them.
+    /// It is needed if members of the new ring were lost, or if the new owners have stood in for lost members of the old ring, or copied from them.
+    /// Then they may have the only copies of some writes, and they must not delete them before others have them.
     pub(super) fn removal_of_lost(&self, cancelled: &RingChange) -> Option<RingChange> {
         let loses_any = |ring: &Ring| {
             ring.members()
                 .iter()
                 .any(|member| cancelled.lost.contains(&member.id()))
         };
-        let stood_in = cancelled.stage >= Stage::WritingBoth && loses_any(&self.ring);
-        if cancelled.cancelled.is_empty() && !loses_any(&cancelled.next) && !stood_in {
+        let may_have_theirs = cancelled.stage >= Stage::WritingBoth || self.has_lost_while_copying(cancelled);
+        let has_last_copies = may_have_theirs && loses_any(&self.ring);
+        if cancelled.cancelled.is_empty() && !loses_any(&cancelled.next) && !has_last_copies {
             return None;
         }
         let next = self.ring_without_lost(cancelled)?;
@@ -47,6 +48,16 @@ impl Topology {
             },
             cancelled: rings,
         })
+    }
+
+    /// Whether members were declared lost after the new owners had begun to copy, or are being declared lost now.
+    fn has_lost_while_copying(&self, cancelled: &RingChange) -> bool {
+        let Some(change) = self.change.as_ref().filter(|change| change.stage == Stage::Copying) else {
+            return false;
+        };
+        // Each declaration begins a new epoch in the same stage.
+        let began = change.id.max(self.known_by_all + 1);
+        change.lost != cancelled.lost || (!change.is_cancelled && self.epoch > began)
     }
 
     /// The ring after the removal. `None` if no node remains.

@@ -86,7 +86,6 @@ fn cancelling_takes_two_steps_once_new_owners_take_writes() {
     let new = plan(Some(&old), members(&["a", "b", "d"]), partitions(16), 3).unwrap();
     let first = Topology::first(old);
     let copying = first.begin(new, BTreeSet::new(), Moves::default()).unwrap();
-    assert!(copying.cancel().unwrap().change().is_none());
     let writing = copying.advance().unwrap();
     let reading = writing.advance().unwrap();
     assert_eq!(reading.change().unwrap().stage, Stage::ReadingNew);
@@ -94,6 +93,42 @@ fn cancelling_takes_two_steps_once_new_owners_take_writes() {
         assert_eq!(back.change().unwrap().stage, Stage::WritingBoth);
         assert_eq!(back.cancel(), None);
         assert_eq!(back.advance().unwrap().ring(), first.ring());
+    }
+}
+
+#[test]
+fn copies_are_given_back_once_the_old_owners_or_the_new_ones_are_done() {
+    let members = |names: &[&str]| names.iter().map(|name| member(name, "a", 1.0)).collect::<Vec<_>>();
+    let old = plan(None, members(&["a", "b", "c"]), partitions(16), 3).unwrap();
+    let new = plan(Some(&old), members(&["a", "b", "d"]), partitions(16), 3).unwrap();
+    let first = Topology::first(old);
+    let copying = first.begin(new, BTreeSet::new(), Moves::default()).unwrap();
+    let back = copying.cancel().unwrap();
+    assert!(back.gives_back() && back.other_ring().is_none());
+    let [a, b, c, d] = ["a", "b", "c", "d"].map(|name| NodeId::of(&NodeName::parse(name).unwrap()));
+    let awaited = |done: &[NodeId]| back.awaited_to_give_back(&done.iter().copied().collect());
+    assert_eq!(awaited(&[a, b, c]), BTreeSet::new());
+    assert_eq!(awaited(&[a, b, d]), BTreeSet::new());
+    assert_eq!(awaited(&[a, b]), BTreeSet::from([c, d]));
+    let ended = back.advance().unwrap();
+    assert_eq!((ended.change(), ended.ring()), (None, first.ring()));
+    assert_eq!(ended.known_by_all(), first.known_by_all(), "members may have been down");
+}
+
+#[test]
+fn what_was_copied_from_a_lost_node_is_not_given_back() {
+    let members = |names: &[&str]| names.iter().map(|name| member(name, "a", 1.0)).collect::<Vec<_>>();
+    let old = plan(None, members(&["a", "b", "c"]), partitions(16), 1).unwrap();
+    let new = plan(Some(&old), members(&["a", "b", "d"]), partitions(16), 1).unwrap();
+    let copying = Topology::first(old).begin(new.clone(), BTreeSet::new(), Moves::default());
+    let copying = copying.unwrap();
+    let lost = BTreeSet::from([NodeId::of(&NodeName::parse("c").unwrap())]);
+    let lost_first = copying.declare_lost(&lost).unwrap().cancel().unwrap();
+    let cancelled_first = copying.cancel().unwrap().declare_lost(&lost).unwrap();
+    for next in [lost_first, cancelled_first] {
+        let removal = next.change().unwrap();
+        assert!(!removal.is_cancelled);
+        assert_eq!(removal.cancelled, std::slice::from_ref(&new));
     }
 }
 
@@ -131,7 +166,7 @@ fn cancelling_the_removal_of_a_lost_node_begins_another_one_once_new_owners_take
     let new = plan(Some(&old), members(&["a", "c"]), partitions(16), 2).unwrap();
     let lost = BTreeSet::from([NodeId::of(&NodeName::parse("b").unwrap())]);
     let copying = Topology::first(old).begin(new.clone(), lost, Moves::default()).unwrap();
-    assert!(copying.cancel().unwrap().change().is_none());
+    assert!(copying.cancel().unwrap().advance().unwrap().change().is_none());
     let writing = copying.advance().unwrap();
     let reading = writing.advance().unwrap();
     for cancelled in [writing, reading].map(|stage| stage.cancel().unwrap()) {

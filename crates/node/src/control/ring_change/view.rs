@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use annulus_api as api;
 use annulus_ring::{Moves, NodeId, RingChange, Stage, Topology};
 
+use super::awaited::{awaited, unfinished_at};
 use crate::cluster::Cluster;
 use crate::data::store::Store;
 
@@ -43,13 +44,10 @@ fn current_view(cluster: &Cluster, store: &Store, topology: &Topology, change: &
         Stage::Announced | Stage::SharingClocks | Stage::SharingCounters => ("copying", 0.0),
         Stage::WritingBoth | Stage::ReadingNew => ("joint", 1.0),
     };
-    let waiting_for = topology.members().into_iter().filter_map(|member| {
-        let why = why_waiting(cluster, store, member)?;
-        Some(api::Waiting {
-            node: cluster.name_of(member),
-            reachable: cluster.is_reachable(member),
-            why,
-        })
+    let waiting_for = awaited(cluster, store).into_iter().map(|member| api::Waiting {
+        node: cluster.name_of(member),
+        reachable: cluster.is_reachable(member),
+        why: why_waiting(cluster, store, member),
     });
     api::RingChangeStatus {
         waiting_for: waiting_for.collect(),
@@ -57,36 +55,26 @@ fn current_view(cluster: &Cluster, store: &Store, topology: &Topology, change: &
     }
 }
 
-/// How many partitions a member must still copy, and how many hints it must deliver. `None` if it cannot be reached, or does not know this epoch yet.
-fn unfinished_at(cluster: &Cluster, store: &Store, member: NodeId) -> Option<u64> {
-    if member == cluster.me() {
-        Some(store.unfinished(cluster))
-    } else {
-        cluster.advertised_now(member).map(|advertised| advertised.unfinished)
-    }
-}
-
-fn why_waiting(cluster: &Cluster, store: &Store, member: NodeId) -> Option<String> {
-    if cluster.absent().contains(&member) {
-        return None;
-    }
+fn why_waiting(cluster: &Cluster, store: &Store, member: NodeId) -> String {
     if !cluster.is_reachable(member) {
-        return Some(format!(
+        return format!(
             "it cannot be reached; start it; only if it will never return, use `annulus ring remove --lost {}`, which loses writes that \
              only it has",
             cluster.name_of(member)
-        ));
+        );
     }
     if cluster.would_lose_writes(member) {
-        let why = "it runs an earlier version, which does not copy the writes of owners that leave; upgrade it, or cancel the change";
-        return Some(why.to_owned());
+        return "it runs an earlier version, which does not copy the writes of owners that leave; upgrade it, or cancel the change".to_owned();
     }
     match unfinished_at(cluster, store, member) {
-        None => Some("it has not stored the current stage yet".to_owned()),
-        Some(0) => None,
-        Some(left) => Some(format!(
+        None => "it has not stored the current stage yet".to_owned(),
+        Some(left) if cluster.topology().is_some_and(Topology::gives_back) => format!(
+            "the new owners may have the last copies of writes in {left} of its partitions, because an old owner is down, has restarted or \
+             has lost data"
+        ),
+        Some(left) => format!(
             "it must still copy data or deliver hints ({left} left); if this number does not fall, look at its log"
-        )),
+        ),
     }
 }
 

@@ -122,6 +122,7 @@ impl Store {
     /// count yet. This function is called again in the next round.
     pub(crate) fn record_caught_up(&mut self, cluster: &Cluster, peer: NodeId, partition: PartitionId) {
         self.narrow_gap(cluster, peer, partition);
+        self.narrow_doubt(cluster, peer, partition);
         let knows_epoch = |known: Advertised| known.epoch >= cluster.epoch();
         if self.confirmation.is_confirmed(partition)
             || !cluster.membership().advertised_by(peer).is_some_and(knows_epoch)
@@ -144,7 +145,7 @@ impl Store {
         if has_all || planted(Mutant::TrustedAfterOne) || is_too_early {
             self.confirmation.unconfirmed.remove(&partition);
             self.replica.finish_recovery(partition);
-        } else if gains(cluster, partition) && self.has_caught_up_without_absent(cluster, partition) {
+        } else if cluster.gains(partition) && self.has_caught_up_without_absent(cluster, partition) {
             // It has all that the owners had whose place it takes, so it counts as they would. It stays unconfirmed until it has caught up with the
             // absent ones too.
             let leaving = cluster
@@ -231,10 +232,4 @@ impl Store {
             && !self.replica.is_recovering(partition)
             && (self.confirmation.is_confirmed(partition) || planted(Mutant::ClosedWithoutRegion))
     }
-}
-
-fn gains(cluster: &Cluster, partition: PartitionId) -> bool {
-    cluster
-        .topology()
-        .is_some_and(|topology| topology.gains(cluster.me(), partition))
 }

@@ -72,6 +72,7 @@ impl Store {
         );
         outbox.warn_once("damaged", text);
         self.note_loss(Loss::Certain);
+        self.doubt_data(cluster);
         self.recover(cluster, outbox, partition);
         Failure::Damaged {
             detail: error.to_string(),
@@ -149,6 +150,7 @@ impl Store {
         self.replica.recover_all();
         self.recovery.has_begun_for_all = true;
         self.note_loss(Loss::Certain);
+        self.doubt_data(cluster);
         self.history_from = cluster.incarnation();
         records::put_history_from(&mut self.replica, cluster.incarnation());
         outbox.counters.recoveries += 1;

@@ -104,6 +104,9 @@ impl Store {
         let Some(topology) = cluster.topology().filter(|topology| topology.change().is_some()) else {
             return 0;
         };
+        if topology.gives_back() {
+            return self.not_given_back(cluster, topology);
+        }
         let is_open = |partition| {
             let is_open = self.is_recovering(partition) || !self.confirmation.is_confirmed(partition);
             cluster.holds(partition) && is_open && !self.has_caught_up_without_absent(cluster, partition)

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use annulus_causality::Instant;
 use annulus_protocol::{Caught, CaughtObject, CaughtPart, Message, SUB_RANGES, StreamWant, Want};
-use annulus_ring::{NodeId, PartitionId, Placement};
+use annulus_ring::{NodeId, PartitionId, Placement, Topology};
 use annulus_storage::{ApplyError, StreamRequest, Streamed, StreamedPart, Supplied};
 
 use crate::cluster::Cluster;
@@ -117,11 +117,15 @@ impl CatchUp {
         let due: Vec<PartitionId> = due.take(4 * MAX_WANTS).collect();
         let (mut selected, mut writes) = (Vec::new(), 0_u64);
         let is_far = cluster.distance_to(peer) == Distance::OtherRegion;
+        let gives_back = cluster.topology().is_some_and(Topology::gives_back);
         for partition in due {
             let clock = store.replica.clock(partition);
             let wanted = self.wanted(peer, partition);
             if !wanted.is_some_and(|wanted| wanted.streamed || !wanted.clock.is_subset(clock)) {
                 self.on_fetched(cluster, store, peer, partition);
+            } else if gives_back && cluster.gains(partition) {
+                // Its change was cancelled, and waits until the old owners have all that this node has.
+                self.reschedule(peer, partition, now + RETRY);
             } else if self.is_busy(partition, peer) {
                 self.reschedule(peer, partition, now + PAUSE);
             } else if wanted.is_some_and(|wanted| self.awaits_near_owner(cluster, partition, peer, wanted.since)) {

@@ -1,0 +1,33 @@
+//! The members that a change waits for before it can enter its next stage, or end.
+
+use std::collections::BTreeSet;
+
+use annulus_mutants::{Mutant, planted};
+use annulus_ring::NodeId;
+
+use crate::cluster::Cluster;
+use crate::data::store::Store;
+
+/// The members that have not stored this epoch or finished their work in it, and without which the change cannot go on.
+pub(super) fn awaited(cluster: &Cluster, store: &Store) -> BTreeSet<NodeId> {
+    let Some(topology) = cluster.topology() else {
+        return BTreeSet::new();
+    };
+    let is_done =
+        |member: &NodeId| unfinished_at(cluster, store, *member) == Some(0) && !cluster.would_lose_writes(*member);
+    let (done, others): (BTreeSet<NodeId>, BTreeSet<NodeId>) = topology.members().into_iter().partition(is_done);
+    match topology.gives_back() {
+        true if planted(Mutant::CopiesNotGivenBack) => BTreeSet::new(),
+        true => topology.awaited_to_give_back(&done),
+        false => &others - cluster.absent(),
+    }
+}
+
+/// How many partitions a member must still copy, and how many hints it must deliver. `None` if it cannot be reached, or has not stored this epoch yet.
+pub(super) fn unfinished_at(cluster: &Cluster, store: &Store, member: NodeId) -> Option<u64> {
+    if member == cluster.me() {
+        (cluster.durable_topology().epoch == cluster.epoch()).then(|| store.unfinished(cluster))
+    } else {
+        cluster.advertised_now(member).map(|advertised| advertised.unfinished)
+    }
+}

@@ -1,0 +1,61 @@
+//! What this node says before a change ends that was cancelled while its new owners were copying. [`Topology::gives_back`] has the rule.
+
+use std::collections::BTreeSet;
+
+use annulus_ring::{NodeId, PartitionId, Stage, Topology};
+
+use crate::cluster::Cluster;
+use crate::data::store::Store;
+
+/// Whether this node may have lost writes that the new owners of a change have copied from it.
+#[derive(Debug, Default)]
+pub(crate) struct Doubt {
+    /// The last epoch in which this node has started or lost data.
+    epoch: u64,
+    /// The new owners that it has caught up with since.
+    caught: BTreeSet<(PartitionId, NodeId)>,
+}
+
+impl Store {
+    /// This node has lost data, or has started with a disk that may be an old copy.
+    pub(crate) fn doubt_data(&mut self, cluster: &Cluster) {
+        self.doubt = Doubt {
+            epoch: cluster.epoch(),
+            caught: BTreeSet::new(),
+        };
+    }
+
+    fn is_in_doubt(&self, cluster: &Cluster) -> bool {
+        let change = cluster.topology().and_then(Topology::change);
+        let copying = change.filter(|change| change.stage == Stage::Copying);
+        copying.is_some_and(|change| change.id <= self.doubt.epoch || !cluster.is_epoch_confirmed())
+    }
+
+    /// This node has everything that a peer had of a partition.
+    pub(super) fn narrow_doubt(&mut self, cluster: &Cluster, peer: NodeId, partition: PartitionId) {
+        if !self.is_in_doubt(cluster) {
+            self.doubt.caught.clear();
+        } else if cluster.topology().is_some_and(|ring| ring.gains(peer, partition)) {
+            self.doubt.caught.insert((partition, peer));
+        }
+    }
+
+    /// The number of this node's partitions whose new owners may have writes that the old ones lack.
+    pub(super) fn not_given_back(&self, cluster: &Cluster, topology: &Topology) -> u64 {
+        let is_in_doubt = self.is_in_doubt(cluster);
+        let must_take = |partition| {
+            let mut new = topology.gaining_owners(partition);
+            is_in_doubt && cluster.owns(partition) && new.any(|new| !self.doubt.caught.contains(&(partition, new)))
+        };
+        let must_give = |partition| {
+            let old = cluster.other_owners(partition).into_iter();
+            let heard = old.filter_map(|old| self.heard.get(old, partition));
+            let lacking = heard.fold(self.replica.clock(partition).clone(), |ours, theirs| {
+                ours.difference(theirs)
+            });
+            !lacking.is_empty()
+        };
+        let is_open = |partition| must_take(partition) || (cluster.gains(partition) && must_give(partition));
+        cluster.partitions_where(is_open).len() as u64
+    }
+}

@@ -1,0 +1,117 @@
+//! A change is cancelled while its new owners copy. They must not delete the last copies, and nobody waits for a node without need.
+
+use annulus_api as api;
+use annulus_coordinator::{Answer, Failure, Request};
+
+use crate::ring_changes::{add, await_state, begin, change, join, latest, names, read_all, remove, write_all};
+use crate::testbed::{MINUTE, SECOND, World, id};
+
+/// Each key has one copy. `n4` has copied all keys of `n1`, and the change waits for `n5`, which is down.
+fn copied_from_n1() -> World {
+    let mut world = World::with(3, |settings| settings.replicas = 1);
+    write_all(&mut world, id("n1"), "v");
+    join(&mut world, &["n4", "n5"]);
+    let spec = api::RingChange {
+        replace: [("n1".to_owned(), "n4".to_owned()), ("n3".to_owned(), "n5".to_owned())].into(),
+        ..api::RingChange::default()
+    };
+    begin(&mut world, &spec).unwrap();
+    world.kill(id("n5"));
+    world.advance(20 * SECOND);
+    assert_eq!(latest(&mut world).state, "copying");
+    world
+}
+
+/// The nodes that the cancellation still waits for when it is answered.
+fn cancel(world: &mut World) -> Result<Vec<String>, Failure> {
+    let change = latest(world).id;
+    match world.ask(id("n2"), Request::CancelRingChange(change))? {
+        Answer::RingChange(view) => Ok(view.waiting_for.into_iter().map(|waiting| waiting.node).collect()),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn lose(name: &str) -> api::RingChange {
+    api::RingChange {
+        lost: names(&[name]),
+        ..api::RingChange::default()
+    }
+}
+
+#[test]
+fn new_owners_that_are_down_do_not_delay_it() {
+    let mut world = copied_from_n1();
+    world.kill(id("n4"));
+    assert_eq!(cancel(&mut world).unwrap(), names(&[]));
+    change(&mut world, &remove(&["n3"]));
+    read_all(&mut world, "v");
+}
+
+#[test]
+fn an_old_owner_that_is_down_does_not_delay_it_while_others_have_its_data() {
+    let mut world = World::formed(4);
+    write_all(&mut world, id("n1"), "v");
+    join(&mut world, &["n5"]);
+    world.kill(id("n3"));
+    world.advance(20 * SECOND);
+    begin(&mut world, &add(&["n5"])).unwrap();
+    world.advance(20 * SECOND);
+    assert_eq!(cancel(&mut world).unwrap(), names(&[]));
+    change(&mut world, &lose("n3"));
+    read_all(&mut world, "v");
+}
+
+#[test]
+fn the_last_copies_return_to_an_old_owner_that_has_lost_its_disk() {
+    for is_new_owner_down in [false, true] {
+        let mut world = copied_from_n1();
+        world.kill(id("n1"));
+        world.wipe(id("n1"));
+        if is_new_owner_down {
+            world.kill(id("n4"));
+            world.start(id("n1"));
+            world.advance(20 * SECOND);
+        }
+        let mut awaited = cancel(&mut world).unwrap();
+        awaited.sort();
+        assert_eq!(awaited, ["n1", "n4"]);
+        world.advance(MINUTE);
+        world.start(id(if is_new_owner_down { "n4" } else { "n1" }));
+        world.advance(MINUTE);
+        assert_eq!(world.node(id("n2")).topology().unwrap().change(), None);
+        world.kill(id("n4"));
+        read_all(&mut world, "v");
+    }
+}
+
+#[test]
+fn an_old_owner_that_has_restarted_need_not_meet_the_new_ones_twice() {
+    let mut world = copied_from_n1();
+    world.kill(id("n1"));
+    world.start(id("n1"));
+    world.advance(20 * SECOND);
+    world.kill(id("n4"));
+    assert_eq!(cancel(&mut world).unwrap(), names(&[]));
+}
+
+#[test]
+fn the_last_copies_go_to_the_other_nodes_if_the_old_owner_is_lost() {
+    for is_cancelled_first in [false, true] {
+        let mut world = copied_from_n1();
+        world.start(id("n5"));
+        world.kill(id("n1"));
+        world.watch.lose.push("CaughtUp");
+        world.advance(20 * SECOND);
+        if is_cancelled_first {
+            assert!(cancel(&mut world).unwrap().contains(&"n1".to_owned()));
+        }
+        begin(&mut world, &lose("n1")).unwrap();
+        if !is_cancelled_first {
+            let refusal = cancel(&mut world).unwrap_err().to_string();
+            assert!(refusal.contains("the only copies of writes for n1"), "{refusal}");
+        }
+        world.watch.lose.clear();
+        await_state(&mut world, "settled");
+        read_all(&mut world, "v");
+    }
+}
