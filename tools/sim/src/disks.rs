@@ -2,7 +2,7 @@
 
 use annulus_causality::TokenKey;
 use annulus_node::Node;
-use annulus_ring::{NodeId, Partitions, Stage, Topology};
+use annulus_ring::{NodeId, Partitions, Topology};
 use annulus_storage::Replica;
 use bytes::Bytes;
 
@@ -74,12 +74,6 @@ impl World {
         };
         self.epoch = (topology.epoch(), self.now);
         let topology = topology.clone();
-        let stage = topology.change().map(|change| change.stage);
-        let was_copying = std::mem::replace(&mut self.stage, stage) == Some(Stage::Copying);
-        if was_copying && stage.is_none() && topology.past().last().is_some_and(|past| past.is_cancelled) {
-            let disks = self.processes.iter().map(|process| &process.disk);
-            self.losses.cancel_copies(disks, &topology);
-        }
         for ring in [topology.ring()].into_iter().chain(topology.other_ring()) {
             self.fewest_copies = self.fewest_copies.min(ring.copies() as u8);
             let nodes_in = |region: &str| ring.members().iter().filter(|member| member.region == region).count() as u8;

@@ -147,6 +147,7 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::ExpiredTotalAddedTo | Mutant::WindowProlonged => (&["slow-link"], &["tallies"], None),
         Mutant::GainedAfterOne | Mutant::LeavingNotAsked => (&["lone-writes"], &["registers", "own-keys"], Some(5)),
         Mutant::NothingTakenBack => (&["undone"], &["registers", "own-keys"], Some(7)),
+        Mutant::CopiesNotGivenBack => (&["last-copies"], &["registers", "own-keys"], Some(5)),
         Mutant::StayingTrusted => (&["fewer-copies"], &["own-keys", "registers"], Some(6)),
         Mutant::GainedTrusted => (
             &["ring-change", "isolate", "no-catch-up"],

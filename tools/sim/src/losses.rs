@@ -34,8 +34,6 @@ pub(crate) struct Losses {
     everywhere: Dots,
     /// Those of them whose last copy was on a node that was declared lost. Such a node keeps its disk.
     abandoned: Dots,
-    /// What the disks held that faults have changed.
-    struck: Dots,
 }
 
 /// The dots that one disk holds durably.
@@ -59,34 +57,6 @@ impl Losses {
         let left = others.map(Disk::after_power_loss).chain([disk.copy()]);
         let left: Vec<Held> = left.map(|disk| Held::on(disk, partitions, Damage::Excluded)).collect();
         self.count += 1;
-        self.record(&before, &left);
-        for (part, dots) in before.all() {
-            self.struck.entry(*part).or_default().union(dots);
-        }
-    }
-
-    /// Records the writes of lost disks that only new owners had copied. Their change was cancelled before they counted as owners.
-    pub(crate) fn cancel_copies<'a>(&mut self, disks: impl Iterator<Item = &'a Disk>, topology: &Topology) {
-        if self.struck.is_empty() {
-            return;
-        }
-        let (mut left, mut copied) = (Vec::new(), Dots::new());
-        for disk in disks {
-            let all = Held::on(disk.copy(), topology.ring().partitions().original(), Damage::Excluded);
-            for (part, dots) in all.owned {
-                if !topology.is_holder(disk.owner(), topology.ring().partitions().containing(part)) {
-                    copied.entry(part).or_default().union(&dots);
-                }
-            }
-            left.push(Held::in_ring(disk, topology));
-        }
-        for (part, dots) in &mut copied {
-            *dots = dots.difference(&without(dots, self.struck.get(part)));
-        }
-        let before = Held {
-            owned: copied,
-            ..Held::default()
-        };
         self.record(&before, &left);
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use annulus_coordinator::Reply;
 use annulus_node::{Call, Effect, Input, Node, Now, Settings, Severity, Usage};
 use annulus_protocol::{Heartbeat, Message};
-use annulus_ring::{NodeId, NodeName, Partitions, Stage, Topology};
+use annulus_ring::{NodeId, NodeName, Partitions, Topology};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -153,8 +153,6 @@ pub(crate) struct World {
     operations: u64,
     /// The latest epoch that a node uses, and since when.
     pub(crate) epoch: (u64, Nanos),
-    /// The stage of the change in that epoch.
-    pub(crate) stage: Option<Stage>,
     /// The smallest number of copies in any ring so far.
     pub(crate) fewest_copies: u8,
     /// The smallest number of copies of a bucket in any region so far.
@@ -202,7 +200,6 @@ impl World {
             cut_off: Vec::new(),
             operations: 0,
             epoch: (0, 0),
-            stage: None,
             fewest_copies: u8::MAX,
             fewest_in_region: u8::MAX,
             is_calm: true,

@@ -17,6 +17,7 @@ mod crossed;
 mod declared_lost;
 mod disk_full;
 mod isolate;
+mod last_copies;
 mod lone_hints;
 mod lone_writes;
 mod lost_answer;
@@ -115,7 +116,7 @@ pub(crate) trait Fault: Sync {
     fn end(&self, _world: &mut World, _dice: Dice) {}
 }
 
-pub(crate) const ALL: [&dyn Fault; 51] = [
+pub(crate) const ALL: [&dyn Fault; 52] = [
     &administrators::Administrators,
     &astray::Astray,
     &bit_rot::BitRot,
@@ -134,6 +135,7 @@ pub(crate) const ALL: [&dyn Fault; 51] = [
     &reshaped::FEWER_COPIES,
     &ring_change::Halving,
     &isolate::ISOLATE,
+    &last_copies::LastCopies,
     &lone_hints::LoneHints,
     &lone_writes::LoneWrites,
     &lost_answer::LostAnswer,
