@@ -1,12 +1,12 @@
 //! Starts and stops node processes, on loopback addresses that no other test uses.
 
 use std::fs;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
+use annulus_harness::{Ports, Process};
 use tempfile::TempDir;
 
 use super::{Connection, Response};
@@ -26,11 +26,11 @@ pub(crate) fn eventually(what: &str, mut done: impl FnMut() -> bool) {
     }
 }
 
-struct Process {
+struct Node {
     name: String,
     http: String,
     arguments: Vec<String>,
-    child: Option<Child>,
+    child: Option<Process>,
     log: PathBuf,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct Cluster {
     host: String,
     /// The value of `--join`.
     founders: String,
-    processes: Vec<Process>,
+    processes: Vec<Node>,
 }
 
 impl Cluster {
@@ -166,7 +166,7 @@ impl Cluster {
             .flat_map(|(flag, value)| [(*flag).to_owned(), (*value).to_owned()]);
         let arguments = own.chain(flags).collect();
         let log = self.directory.path().join(format!("{name}.log"));
-        self.processes.push(Process {
+        self.processes.push(Node {
             name,
             http: http.to_owned(),
             arguments,
@@ -256,15 +256,9 @@ impl Cluster {
 
     pub(crate) fn launch(&mut self, index: usize) {
         let process = &mut self.processes[index];
-        let log = fs::OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(&process.log)
-            .unwrap();
         let mut command = Command::new(BINARY);
-        command.arg("serve").args(&process.arguments).stdin(Stdio::null());
-        command.stdout(log.try_clone().unwrap()).stderr(log);
-        process.child = Some(command.spawn().unwrap());
+        command.arg("serve").args(&process.arguments);
+        process.child = Some(Process::start_attached(&mut command, &process.log).unwrap());
     }
 
     pub(crate) fn await_ready(&self, index: usize) {
@@ -282,9 +276,7 @@ impl Cluster {
 
     /// Kills a node with SIGKILL.
     pub(crate) fn kill(&mut self, index: usize) {
-        let mut child = self.processes[index].child.take().unwrap();
-        child.kill().unwrap();
-        child.wait().unwrap();
+        drop(self.processes[index].child.take().unwrap());
     }
 
     /// Sends a signal by name, such as `TERM`.
@@ -305,7 +297,9 @@ impl Cluster {
 
     /// Waits until a node exits, and returns its exit status.
     pub(crate) fn await_exit(&mut self, index: usize) -> Option<i32> {
-        self.processes[index].child.take().unwrap().wait().unwrap().code()
+        let mut child = self.processes[index].child.take().unwrap();
+        eventually("the node to exit", || child.status().is_some());
+        child.status()?.code()
     }
 
     pub(crate) fn restart(&mut self, index: usize) {
@@ -318,7 +312,7 @@ impl Cluster {
     }
 
     fn try_connect(&self, index: usize) -> std::io::Result<Connection> {
-        let Process { http, arguments, .. } = &self.processes[index];
+        let Node { http, arguments, .. } = &self.processes[index];
         if arguments.iter().any(|argument| argument == "--certificate") {
             Connection::open_tls(http, &self.certificate("ca.pem"), Some(&self.certificate("admin.pem")))
         } else {
@@ -372,10 +366,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for process in &mut self.processes {
-            if let Some(child) = &mut process.child {
-                let _ = child.kill();
-                let _ = child.wait();
-            }
+            process.child = None;
             if std::thread::panicking() {
                 eprintln!(
                     "--- {}\n{}",
@@ -389,10 +380,11 @@ impl Drop for Cluster {
 
 /// Returns free ports of an address.
 pub(crate) fn free_ports(host: &str, count: usize) -> Vec<u16> {
-    let listeners: Vec<TcpListener> = (0..count).map(|_| TcpListener::bind((host, 0)).unwrap()).collect();
-    listeners
-        .iter()
-        .map(|listener| listener.local_addr().unwrap().port())
+    let Ports { peer, http } = Ports::free(host, count.div_ceil(2)).unwrap();
+    peer.iter()
+        .chain(&http)
+        .map(|address| address.port())
+        .take(count)
         .collect()
 }
 
