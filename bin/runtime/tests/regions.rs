@@ -187,18 +187,19 @@ fn a_full_connection_to_another_region_stays_up_and_leaves_out_copies() {
         a.connections.connect(anyone(thin_path_to(c.port).await));
         a.arrives(|inputs| ups(inputs) == 2).await;
         let value = Message::Topology(incompressible(1 << 20));
+        let begun = std::time::Instant::now();
         for _ in 0..40 {
             a.connections.send(b.id(), &value);
             a.connections.send(c.id(), &value);
         }
         let told = a.arrives(|inputs| !inputs.is_empty()).await;
-        assert!(
-            matches!(told[..], [Input::ConnectionFull { peer, pause }] if peer == c.id() && pause > Duration::from_millis(500)),
-            "{told:?}"
-        );
+        let is_about_c = |input: &Input| matches!(input, Input::ConnectionFull { peer, pause } if *peer == c.id() && *pause > Duration::from_millis(500));
+        // The node is told again if the pause ends while this test still sends.
+        let pauses = 1 + begun.elapsed().as_millis() as usize / 500;
+        assert!(told.iter().all(is_about_c) && told.len() <= pauses, "{told:?}");
         assert!(
             a.connections.send(b.id(), &write(None)) > 0,
-            "only links to other regions do this"
+            "only connections to other regions do this"
         );
         assert_eq!(a.connections.send(c.id(), &write(None)), 0);
         assert!(
