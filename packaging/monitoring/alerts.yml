@@ -81,7 +81,7 @@ groups:
         annotations:
           summary: "More than 1% of the reads and writes at {{ $labels.job }} take longer than a second."
           description: >-
-            Look for a slow disk or a full link between regions: see "Time per sync" and "Wait for the link" on the dashboard.
+            Look for a slow disk or a full connection between regions: see "Time per sync" and "Wait for the network" on the dashboard.
 
       # --- nodes and regions -----------------------------------------------------------------------------------------
 
@@ -131,7 +131,7 @@ groups:
         annotations:
           summary: "Nodes of {{ $labels.job }} reach no node in region {{ $labels.region }}."
           description: >-
-            Requests with each_quorum fail. Check the region and the link to it. If it is down, send its clients to another
+            Requests with each_quorum fail. Check the region and the network to it. If it is down, send its clients to another
             region. It catches up by itself when it returns.
 
       # --- copies ----------------------------------------------------------------------------------------------------
@@ -173,7 +173,7 @@ groups:
           summary: "Region {{ $labels.region }} of {{ $labels.job }} is {{ $value | humanizeDuration }} behind."
           description: >-
             If another region is lost now, its writes of this time may be lost. Run `annulus regions`. If MISSING grows, the
-            link or --region-bandwidth carries less than clients write.
+            network or --region-bandwidth carries less than clients write.
 
       # --- links from other clusters ---------------------------------------------------------------------------------
 

@@ -97,7 +97,7 @@ fn regions<'a>(facts: &'a Facts, items: &mut Items) -> BTreeSet<&'a String> {
             items.add(Critical, "region-away", nodes, what, advice);
         } else if region.behind >= FAR_BEHIND {
             let what = format!("Region {name} is {} behind.", roughly(region.behind));
-            let advice = "If the lag does not shrink, the link to that region has too little bandwidth, or the region's disks are full. `annulus regions` has the figures.";
+            let advice = "If the lag does not shrink, the network to that region has too little bandwidth, or the region's disks are full. `annulus regions` has the figures.";
             items.add(Warning, "region-behind", &[], what, advice);
         }
     }
