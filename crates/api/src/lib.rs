@@ -22,20 +22,18 @@ mod replication;
 mod ring_change;
 pub mod routes;
 
-pub use account::{
-    Account, AccountChange, AccountLimits, AccountSettings, AccountSpec, Accounts, LimitsSpec, May, Right, RightSpec,
-};
-pub use bucket::{Bucket, Conflicts, Declaration, Declarations};
-pub use certificate::{AllowPlain, Revocation, Revocations, Security, SecurityReport};
-pub use cluster::{Cluster, Liveness, Location, Member, Region, RegionState, Regions, Ring, Status};
-pub use consumer::{ConsumerSpec, StoredConsumer, StoredConsumers};
-pub use explanation::{Explanation, Hint, OwnerCopy, StoredVersion};
-pub use key::{EncodedKey, JsonKey};
-pub use link::{Link, LinkSettings, LinkState, Links, Verified};
-pub use options::{Durability, InvalidQuorum, Quorum};
-pub use overview::{Attention, HintsFor, Load, NodeOverview, NodeReport, Overview};
-pub use replication::{BucketTraffic, PartitionLag, PeerLag, Replication, Storage, Traffic};
-pub use ring_change::{MemberSettings, Moves, NodeMoves, RingChange, RingChangeStatus, RingChanges, RingPlan, Waiting};
+pub use account::*;
+pub use bucket::*;
+pub use certificate::*;
+pub use cluster::*;
+pub use consumer::*;
+pub use explanation::*;
+pub use key::*;
+pub use link::*;
+pub use options::*;
+pub use overview::*;
+pub use replication::*;
+pub use ring_change::*;
 
 /// The OpenAPI description that nodes serve.
 pub const OPENAPI: &str = include_str!("../openapi.json");

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::changes::{Asked, Follower, HeldKeys, MAX_CHANGES};
 use crate::consumer::{ConsumerName, ConsumerSpec};
-use crate::request::Request;
+use crate::table::Request;
 
 /// The media type of both bodies.
 pub const FOLLOW_MEDIA_TYPE: &str = "application/vnd.annulus.follow";

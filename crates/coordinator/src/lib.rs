@@ -21,6 +21,7 @@ mod report;
 mod request;
 mod rights;
 mod session;
+mod table;
 mod timeline;
 mod traffic;
 mod write;
@@ -52,12 +53,12 @@ pub use recording::{EventKind, RecordedEvent, Recording};
 pub use region::RegionView;
 pub use report::{Load, NodeReport};
 pub use request::{
-    Answer, BucketConfig, BucketSpec, BucketView, BucketsView, Condition, Counted, Durability, FOREVER, Found,
-    KeyRequest, Level, LevelError, ListRequest, MAX_PAGE, Mode, NewValue, Operation, Options, Page, Reply, Request,
-    Seen, Written, is_forever,
+    BucketConfig, BucketSpec, BucketView, BucketsView, Condition, Counted, Durability, FOREVER, Found, KeyRequest,
+    Level, LevelError, ListRequest, MAX_PAGE, Mode, NewValue, Operation, Options, Page, Seen, Written, is_forever,
 };
 pub use rights::{May, Right, Rights};
 pub use session::{MAX_SESSION_BYTES, Session, Spread};
+pub use table::{Answer, Policy, Reply, Request};
 pub use timeline::{Micros, Step, Timeline};
 pub use traffic::{Traffic, TrafficView};
 pub use write::{FurtherOwners, Participants, WriteRound, WriteStep};

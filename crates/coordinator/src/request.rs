@@ -1,32 +1,15 @@
-//! Client requests and their answers as plain values. The HTTP server exchanges them with the node, and nodes forward
+//! Requests about keys and buckets, and their results, as plain values. The HTTP server exchanges them with the node, and nodes forward
 //! them to each other.
 
 use std::fmt;
 use std::str::FromStr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_api as api;
-use annulus_causality::{
-    CausalContext, Caution, Change, ConflictPolicy, Count, Difference, Export, MergeEffect, Version,
-};
+use annulus_causality::{CausalContext, Caution, Change, ConflictPolicy, Count, Export, Version};
 use annulus_ring::{Bucket, Key, Placement, Regions};
 use bytes::Bytes;
 
-use crate::account::{AccessAnswer, AccessRequest};
-use crate::changes::{ChangesPage, ChangesRequest};
-use crate::consumer::{ConsumerName, ConsumerSpec, ConsumerView};
-use crate::explanation::Explanation;
-use crate::failure::Failure;
-use crate::follow::{FollowRequest, Followed};
-use crate::link::{LinkRequest, LinkView};
-use crate::patch::BucketPatch;
-use crate::recording::Recording;
-use crate::region::RegionView;
-use crate::rights::Rights;
 use crate::session::Spread;
-use crate::timeline::Timeline;
-use crate::traffic::TrafficView;
 
 /// How many owners must answer a read (`?r=`) or a write (`?w=`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -379,84 +362,6 @@ pub struct BucketsView {
     pub is_complete: bool,
 }
 
-/// Everything a client can ask of a node.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Request {
-    /// GET, HEAD, PUT, POST or DELETE of a key.
-    Key(KeyRequest),
-    /// The same, in a session.
-    InSession {
-        /// The `Annulus-Session` header as it was sent, or `None` for a new session.
-        token: Option<String>,
-        /// The request.
-        request: KeyRequest,
-    },
-    /// A page of keys.
-    List(ListRequest),
-    /// `GET /v1/changes/{bucket}`.
-    Changes(ChangesRequest),
-    /// `PUT /v1/buckets/{bucket}`.
-    DeclareBucket(Bucket, BucketSpec),
-    /// `PATCH /v1/buckets/{bucket}`.
-    PatchBucket(Bucket, Box<BucketPatch>),
-    /// `DELETE /v1/buckets/{bucket}`.
-    DropBucket(Bucket),
-    /// `GET /v1/buckets/{bucket}`.
-    GetBucket(Bucket),
-    /// `GET /v1/buckets`.
-    ListBuckets,
-    /// `PUT /v1/consumers/{name}`.
-    PutConsumer(ConsumerName, ConsumerSpec),
-    /// `DELETE /v1/consumers/{name}`.
-    DeleteConsumer(ConsumerName),
-    /// `GET /v1/consumers/{name}`.
-    GetConsumer(ConsumerName),
-    /// `GET /v1/consumers`.
-    ListConsumers,
-    /// `/v1/links`.
-    Links(Box<LinkRequest>),
-    /// `POST /v1/follow/{bucket}`.
-    Follow(Box<FollowRequest>),
-    /// `GET /v1/cluster`.
-    Cluster,
-    /// `GET /v1/ring`.
-    Ring,
-    /// `GET /v1/ring/{bucket}/{key}`.
-    Locate(Bucket, Key),
-    /// `GET /v1/replication`.
-    Replication,
-    /// `POST /v1/repair`.
-    Repair,
-    /// `GET /v1/regions`.
-    Regions,
-    /// `GET /v1/traffic`.
-    Traffic,
-    /// `POST /v1/cluster/plan`.
-    PlanRing(api::RingChange),
-    /// `POST /v1/cluster/changes`.
-    ChangeRing(api::RingChange),
-    /// `GET /v1/cluster/changes`.
-    RingChanges,
-    /// `GET /v1/cluster/changes/{id}`.
-    RingChange(String),
-    /// `DELETE /v1/cluster/changes/{id}`.
-    CancelRingChange(String),
-    /// `GET /ready`.
-    Ready,
-    /// `/v1/accounts` and `/v1/revocations`.
-    Access(Box<AccessRequest>),
-    /// A change of a consumer by a client with these rights. Only the node knows which keys the consumer reads.
-    WithRights(Box<(Rights, Request)>),
-    /// `GET /v1/explain/{bucket}/{key}`.
-    ExplainKey(Bucket, Key),
-    /// `GET /v1/overview`.
-    Overview,
-    /// `GET /v1/recording`.
-    Recording,
-    /// A request whose steps are wanted. Its reply comes in an [`Answer::Explained`].
-    Explained(Box<Request>),
-}
-
 /// The result of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
@@ -517,79 +422,3 @@ pub struct Page {
     /// The first key of the next page. `None` if this is the last page.
     pub next: Option<Bytes>,
 }
-
-/// The answer to a [`Request`].
-#[derive(Clone, Debug, PartialEq)]
-pub enum Answer {
-    /// The answer to a GET.
-    Found(Found),
-    /// The answer to a PUT, POST or DELETE.
-    Written(Written),
-    /// The answer to a request in a session.
-    InSession {
-        /// The `Annulus-Session` header to return.
-        token: String,
-        /// The answer.
-        answer: Box<Answer>,
-    },
-    /// The answer to a listing.
-    Page(Page),
-    /// A page of changes. Requests for the same changes may share it.
-    Changes(Arc<ChangesPage>),
-    /// A declared bucket.
-    Bucket(BucketView),
-    /// The buckets that are declared or hold keys.
-    Buckets(BucketsView),
-    /// A consumer.
-    Consumer(ConsumerView),
-    /// All consumers, sorted by name.
-    Consumers(Vec<ConsumerView>),
-    /// A link.
-    Link(Box<LinkView>),
-    /// All links, sorted by name.
-    Links(Vec<LinkView>),
-    /// The answer to a [`Request::Follow`].
-    Followed(Box<Followed>),
-    /// The answer to an [`Operation::Merge`].
-    Merged(MergeEffect),
-    /// The answer to an [`Operation::Merge`] that has written nothing, because its caution forbids that.
-    NotMerged(Difference),
-    /// A consumer, a link or the declaration of a bucket was removed.
-    Dropped,
-    /// The answer to `/v1/cluster`.
-    Cluster(api::Cluster),
-    /// The answer to `/v1/ring`.
-    Ring(api::Ring),
-    /// The answer to `/v1/ring/{bucket}/{key}`.
-    Located(api::Location),
-    /// The answer to `/v1/replication` and `/v1/repair`.
-    Replication(api::Replication),
-    /// The answer to `/v1/regions`, sorted by name.
-    Regions(Vec<RegionView>),
-    /// The answer to `/v1/traffic`.
-    Traffic(TrafficView),
-    /// What a change of the ring would do, or does.
-    RingPlan(api::RingPlan),
-    /// The state of a change.
-    RingChange(api::RingChangeStatus),
-    /// All changes, latest first.
-    RingChanges(Vec<api::RingChangeStatus>),
-    /// The answer to a [`Request::Access`].
-    Access(Box<AccessAnswer>),
-    /// The answer to `/v1/explain/{bucket}/{key}`.
-    Explanation(Box<Explanation>),
-    /// The answer to `/v1/overview`. Requests at about the same time share it.
-    Overview(Arc<api::Overview>),
-    /// The answer to `/v1/recording`.
-    Recording(Box<Recording>),
-    /// A reply with the steps that led to it. The answer to a [`Request::Explained`], and to some requests that were slow.
-    Explained(Box<(Timeline, Reply)>),
-    /// The node is ready to serve requests.
-    Ready {
-        /// What its operator should know.
-        warning: Option<String>,
-    },
-}
-
-/// The answer to a request, or why there is none.
-pub type Reply = Result<Answer, Failure>;

@@ -1,14 +1,11 @@
-//! Decides what a client may ask, and what it may see of the answer.
-//!
-//! [`Rights::permit`] and [`Rights::filter_answer`] name every request and every answer, so a new one does not compile until somebody has decided who
-//! may use it. A refusal depends only on the request and the rights, never on which keys exist.
+//! Decides what a client may ask. A refusal depends only on the request and the rights, never on which keys exist.
 
 use annulus_ring::Bucket;
 use bytes::Bytes;
 
 use crate::consumer::Consumer;
 use crate::failure::Failure;
-use crate::request::{Answer, Reply, Request};
+use crate::table::{Needs, Request};
 
 /// What a right allows. Writing includes reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,83 +54,16 @@ impl Rights {
     /// # Errors
     /// [`Failure::Forbidden`] names the right that is missing.
     pub fn permit(&self, request: Request) -> Result<Request, Failure> {
-        match &request {
-            Request::Key(request) | Request::InSession { request, .. } => {
-                let writes = request.operation.writes();
-                let may = if writes { May::Write } else { May::Read };
-                self.need_key(may, &request.bucket, request.key.as_bytes())
-            }
-            Request::Locate(bucket, key) | Request::ExplainKey(bucket, key) => self.need_key(May::Read, bucket, key.as_bytes()),
-            Request::List(request) => self.need_prefix(&request.bucket, &request.prefix),
-            Request::Changes(request) => self.need_prefix(&request.bucket, &request.prefix),
-            Request::Follow(request) => self.need_prefix(&request.bucket, b""),
-            Request::Links(request) if !request.writes() => self.need_monitor(),
-            Request::GetBucket(bucket) => need(self.sees(bucket), || format!("a right in bucket {bucket}")),
-            Request::PutConsumer(..) | Request::DeleteConsumer(_) if !self.is_admin => {
-                return Ok(Request::WithRights(Box::new((self.clone(), request))));
-            }
-            // `filter_answer` leaves out what the client may not see.
-            Request::ListBuckets | Request::ListConsumers | Request::GetConsumer(_) => Ok(()),
-            // Client libraries need these to find the owners of keys.
-            Request::Cluster | Request::Ring | Request::Regions | Request::Ready => Ok(()),
-            Request::Overview | Request::Replication | Request::Traffic | Request::RingChanges | Request::RingChange(_) => {
-                self.need_monitor()
-            }
-            Request::PutConsumer(..)
-            | Request::DeleteConsumer(_)
-            | Request::DeclareBucket(..)
-            | Request::PatchBucket(..)
-            | Request::DropBucket(_)
-            | Request::Repair
-            | Request::PlanRing(_)
-            | Request::ChangeRing(_)
-            | Request::CancelRingChange(_)
-            | Request::Access(_)
-            | Request::Links(_)
-            // Its log lines can name keys.
-            | Request::Recording
-            // These are made after the check.
-            | Request::WithRights(_)
-            | Request::Explained(_) => self.need_admin(),
+        match request.policy().needs {
+            Needs::Nothing => Ok(()),
+            Needs::Key(may, bucket, key) => self.need_key(may, bucket, key.as_bytes()),
+            Needs::Prefix(bucket, prefix) => self.need_prefix(bucket, prefix),
+            Needs::Bucket(bucket) => need(self.sees(bucket), || format!("a right in bucket {bucket}")),
+            Needs::Consumer if !self.is_admin => return Ok(Request::WithRights(Box::new((self.clone(), request)))),
+            Needs::Monitor => self.need_monitor(),
+            Needs::Consumer | Needs::Admin => self.need_admin(),
         }?;
         Ok(request)
-    }
-
-    /// What the client may see of the answer to a request that [`Rights::permit`] has allowed.
-    pub fn filter_answer(&self, mut answer: Answer) -> Reply {
-        match &mut answer {
-            Answer::Buckets(all) => all.buckets.retain(|view| self.sees(&view.bucket)),
-            Answer::Consumers(all) => all.retain_mut(|view| self.filter_consumer(&mut view.consumer).is_ok()),
-            Answer::Consumer(view) => self.filter_consumer(&mut view.consumer)?,
-            Answer::Explained(both) => return self.filter_answer(both.1.clone()?),
-            Answer::Explanation(_)
-            | Answer::Overview(_)
-            | Answer::Recording(_)
-            | Answer::Found(_)
-            | Answer::Written(_)
-            | Answer::InSession { .. }
-            | Answer::Page(_)
-            | Answer::Changes(_)
-            | Answer::Bucket(_)
-            | Answer::Link(_)
-            | Answer::Links(_)
-            | Answer::Followed(_)
-            | Answer::Merged(_)
-            | Answer::NotMerged(_)
-            | Answer::Dropped
-            | Answer::Cluster(_)
-            | Answer::Ring(_)
-            | Answer::Located(_)
-            | Answer::Replication(_)
-            | Answer::Regions(_)
-            | Answer::Traffic(_)
-            | Answer::RingPlan(_)
-            | Answer::RingChange(_)
-            | Answer::RingChanges(_)
-            | Answer::Access(_)
-            | Answer::Ready { .. } => {}
-        }
-        Ok(answer)
     }
 
     /// A consumer belongs to all who may read its keys. The refusal does not say which these are.
@@ -147,7 +77,7 @@ impl Rights {
     }
 
     /// A monitor sees all consumers, but not their tokens: these can contain a key.
-    fn filter_consumer(&self, consumer: &mut Consumer) -> Result<(), Failure> {
+    pub(crate) fn filter_consumer(&self, consumer: &mut Consumer) -> Result<(), Failure> {
         let may_read = self.need_consumer(consumer);
         if may_read.is_err() && self.is_monitor {
             consumer.token = None;
@@ -194,7 +124,7 @@ impl Rights {
     }
 
     /// Whether the client may know of the bucket and its declaration.
-    fn sees(&self, bucket: &Bucket) -> bool {
+    pub(crate) fn sees(&self, bucket: &Bucket) -> bool {
         self.is_admin || self.is_monitor || self.in_bucket(bucket).next().is_some()
     }
 

@@ -205,3 +205,8 @@ pub(crate) const LAST_MILLISECOND_OF_9999: u64 = 253_402_300_799_999;
 fn at(millis: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(millis.min(LAST_MILLISECOND_OF_9999))
 }
+
+/// Rounded down to milliseconds.
+pub(crate) fn seconds(duration: Duration) -> f64 {
+    duration.as_millis() as f64 / 1000.0
+}

@@ -1,16 +1,20 @@
-//! Passes each request that shows or changes the cluster to its route.
+//! Turns each request that shows or changes the cluster into one for the node, and the node's answer into a response.
 
 use std::rc::Rc;
 
-use annulus_api::routes::{Resource, Verb};
-use annulus_coordinator::{LinkRequest, Request};
+use annulus_api::{
+    self as api,
+    routes::{Resource, Verb},
+};
+use annulus_coordinator::{Answer, LinkRequest, Request};
 use http::{StatusCode, request::Parts};
 
-use super::{accounts, answers::respond, buckets, certificates, consumers, inspect, links, ring_changes, unexpected};
+use super::{accounts, buckets, certificates, consumers, inspect, links, regions, ring_changes, unexpected};
 use crate::{
     body::RequestBody,
     parameters,
     problem::Handled,
+    response::{self, Body, json},
     state::{Connection, Service},
     target::{Named, Target},
 };
@@ -56,4 +60,37 @@ pub(crate) async fn handle<S: Service>(
     };
     parameters::none(head.uri.query())?;
     respond(StatusCode::OK, connection.ask(request).await?)
+}
+
+/// Sends the answer's document with `status`, or `204` if it has none.
+pub(super) fn respond(status: StatusCode, answer: Answer) -> Handled {
+    Ok(match answer {
+        Answer::Dropped => response::new(StatusCode::NO_CONTENT, Body::empty()),
+        Answer::Cluster(document) => json(status, &document),
+        Answer::Ring(document) => json(status, &document),
+        Answer::Located(document) => json(status, &document),
+        Answer::Replication(document) => json(status, &document),
+        Answer::Overview(document) => json(status, &document),
+        Answer::RingPlan(document) => json(status, &document),
+        Answer::RingChange(document) => json(status, &document),
+        Answer::RingChanges(changes) => json(status, &api::RingChanges { changes }),
+        Answer::Bucket(view) => json(status, &buckets::document(&view)),
+        Answer::Buckets(view) => json(status, &buckets::list(&view)),
+        Answer::Consumer(view) => json(status, &consumers::document(view)),
+        Answer::Consumers(views) => {
+            let consumers = views.into_iter().map(consumers::document).collect();
+            json(status, &api::StoredConsumers { consumers })
+        }
+        Answer::Link(view) => json(status, &links::document(*view)),
+        Answer::Links(views) => {
+            let links = views.into_iter().map(links::document).collect();
+            json(status, &api::Links { links })
+        }
+        Answer::Regions(views) => {
+            let regions = views.into_iter().map(regions::document).collect();
+            json(status, &api::Regions { regions })
+        }
+        Answer::Traffic(view) => json(status, &regions::traffic(view)),
+        _ => return Err(unexpected()),
+    })
 }

@@ -11,7 +11,7 @@ use annulus_ring::{Bucket, Regions, RegionsError};
 use http::{HeaderMap, StatusCode, header, request::Parts};
 use serde_json::{Map, Value};
 
-use super::answers::respond;
+use super::admin::respond;
 use crate::{
     body::RequestBody,
     headers::unreadable_content_type,

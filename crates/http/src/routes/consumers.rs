@@ -8,7 +8,7 @@ use annulus_ring::Bucket;
 use bytes::Bytes;
 use http::{StatusCode, request::Parts};
 
-use super::{answers::respond, buckets::accept_json, feed};
+use super::{admin::respond, buckets::accept_json, feed};
 use crate::{
     body::RequestBody,
     parameters::{self, invalid},

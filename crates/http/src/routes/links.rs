@@ -12,15 +12,13 @@ use annulus_ring::Bucket;
 use http::{StatusCode, Uri, request::Parts};
 use serde_json::{Map, Value};
 
-use super::{
-    answers::{respond, seconds},
-    buckets::accept_json,
-};
+use super::{admin::respond, buckets::accept_json};
 use crate::{
     body::RequestBody,
     parameters::{self, invalid},
     problem::{Handled, INVALID_BUCKET, INVALID_JSON, Problem},
     response,
+    response::seconds,
     state::{Connection, Service},
     target::refuse_dots,
 };

@@ -2,7 +2,6 @@
 
 mod accounts;
 pub(crate) mod admin;
-mod answers;
 pub(crate) mod batch;
 pub(crate) mod buckets;
 mod certificates;
@@ -16,6 +15,7 @@ pub(crate) mod kv;
 mod links;
 pub(crate) mod list;
 pub(crate) mod operations;
+mod regions;
 mod ring_changes;
 pub(crate) mod touch;
 mod wait;

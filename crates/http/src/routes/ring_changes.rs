@@ -7,7 +7,7 @@ use annulus_coordinator::Request;
 use http::{StatusCode, request::Parts};
 use serde_json::{Map, Value};
 
-use super::{answers::respond, buckets::accept_json};
+use super::{admin::respond, buckets::accept_json};
 use crate::{
     body::RequestBody,
     parameters,

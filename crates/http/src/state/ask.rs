@@ -138,7 +138,7 @@ impl<S: Service> Connection<S> {
         }
         let trace = Rc::clone(&self.trace);
         // Boxed, so that nodes without accounts do not pay for the size of the checks.
-        let way = if self.caller.is_anybody() && !changes_cluster(&request) {
+        let way = if self.caller.is_anybody() && !request.policy().is_audited {
             Way::Direct(self.call(request))
         } else {
             Way::Checked(Box::pin(Rc::clone(self).check_and_ask(request)))
@@ -188,7 +188,7 @@ impl<S: Service> Connection<S> {
                     reply = self.call(Request::Changes(request.clone())) => reply,
                 }
             }
-            request if changes_cluster(&request) => {
+            request if request.policy().is_audited => {
                 let mut change = self.begin_change();
                 let mut reply = self.call(request).await;
                 self.trace.on_reply(&mut reply);
@@ -334,20 +334,6 @@ impl Drop for Change<'_> {
                 .and_then(Result::err)
                 .map(|failure| failure.to_string()),
         });
-    }
-}
-
-/// Whether the request belongs in the audit log.
-fn changes_cluster(request: &Request) -> bool {
-    match request {
-        Request::Access(request) => request.writes(),
-        Request::Links(request) => request.writes(),
-        Request::DeclareBucket(..)
-        | Request::PatchBucket(..)
-        | Request::DropBucket(_)
-        | Request::ChangeRing(_)
-        | Request::CancelRingChange(_) => true,
-        _ => false,
     }
 }
 

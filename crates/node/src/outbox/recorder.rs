@@ -118,7 +118,7 @@ impl Outbox {
         match input {
             Input::Client { id, request } => {
                 let number = Requester::Client(*id, self.now).number();
-                self.record(EventKind::Request, labels::of_request(request), number, 0);
+                self.record(EventKind::Request, request.policy().name, number, 0);
             }
             Input::Message { from, message } => self.record_message(EventKind::Received, *from, message),
             Input::ConnectionUp { hello } => self.record(EventKind::Link, "up", 0, hello.record.id().0),

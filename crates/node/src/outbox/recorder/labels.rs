@@ -1,34 +1,7 @@
-//! The words by which recordings and timelines describe requests, messages and replies.
+//! The words by which recordings and timelines describe messages and replies.
 
-use annulus_coordinator::{Answer, Failure, Operation, Outcome, Reply, Request};
+use annulus_coordinator::{Answer, Failure, Outcome, Reply};
 use annulus_protocol::{Asks, Known, Message, PeerRead, PeerWrite, Refusal};
-
-pub(super) fn of_request(request: &Request) -> &'static str {
-    match request {
-        Request::Key(request) | Request::InSession { request, .. } => match request.operation {
-            Operation::Get => "get",
-            Operation::Write { value: Some(_), .. } => "put",
-            Operation::Write { value: None, .. } => "delete",
-            Operation::Change { .. } => "operation",
-            Operation::Merge { .. } => "merge",
-        },
-        Request::Explained(request) => of_request(request),
-        Request::WithRights(both) => of_request(&both.1),
-        Request::List(_) => "list",
-        Request::Changes(_) => "changes",
-        Request::DeclareBucket(..) | Request::PatchBucket(..) => "declare bucket",
-        Request::DropBucket(_) => "drop bucket",
-        Request::PutConsumer(..) => "put consumer",
-        Request::DeleteConsumer(_) => "delete consumer",
-        Request::Follow(_) => "follow",
-        Request::Links(request) if request.writes() => "change link",
-        Request::Repair => "repair",
-        Request::ChangeRing(_) => "change ring",
-        Request::CancelRingChange(_) => "cancel ring change",
-        Request::Access(_) => "access",
-        _ => "question",
-    }
-}
 
 pub(super) fn of_reply(reply: &Reply) -> &'static str {
     match reply {
