@@ -168,7 +168,7 @@ impl Components {
             media_type: "application/problem+json",
             shape: Shape::Described("Problem"),
         };
-        let entry = self.response(refusal.about, &[], &[problem]);
+        let entry = self.response(refusal.about, refusal.headers, &[problem]);
         add(&mut self.responses, refusal.id, entry);
         reference("responses", refusal.id)
     }

@@ -22,6 +22,14 @@ pub struct Refusal {
     pub id: &'static str,
     /// What it means.
     pub about: &'static str,
+    /// Its own headers, without those of [all routes](EVERYWHERE).
+    pub headers: &'static [Header],
+}
+
+impl Refusal {
+    const fn with(self, headers: &'static [Header]) -> Refusal {
+        Refusal { headers, ..self }
+    }
 }
 
 const fn header(name: &'static str, about: &'static str, schema: &'static str) -> Header {
@@ -29,7 +37,12 @@ const fn header(name: &'static str, about: &'static str, schema: &'static str) -
 }
 
 const fn refusal(status: u16, id: &'static str, about: &'static str) -> Refusal {
-    Refusal { status, id, about }
+    Refusal {
+        status,
+        id,
+        about,
+        headers: &[],
+    }
 }
 
 /// What every response may have.
@@ -95,6 +108,12 @@ pub(super) const CONTENT_RANGE: Header = header(
     "Which bytes these are, and how long the value is",
     TEXT,
 );
+const RETRY_AFTER: Header = header(
+    "Retry-After",
+    "After how many seconds another attempt may succeed",
+    NUMBER,
+);
+const CHALLENGE: Header = header("WWW-Authenticate", "Which credentials the node accepts", TEXT);
 
 /// What every route may answer, unless it is public.
 pub const USUAL: &[Refusal] = &[
@@ -102,6 +121,8 @@ pub const USUAL: &[Refusal] = &[
     UNAUTHENTICATED,
     FORBIDDEN,
     OVERLOADED,
+    TARGET_TOO_LONG,
+    UNSUPPORTED_EXPECTATION,
     HEADERS_TOO_LARGE,
     UNAVAILABLE,
 ];
@@ -124,7 +145,8 @@ pub(super) const NOT_FOUND: Refusal = refusal(
     404,
     "NotFound",
     "There is no such thing. For a key, the response also has `Annulus-Context`",
-);
+)
+.with(&[CONTEXT]);
 pub(super) const CONFLICT: Refusal = refusal(
     409,
     "Conflict",
@@ -141,12 +163,15 @@ pub(super) const UNSUPPORTED_TYPE: Refusal = refusal(
     "UnsupportedType",
     "The `Content-Type` or `Content-Encoding` is not supported",
 );
+const TARGET_TOO_LONG: Refusal = refusal(414, "TargetTooLong", "The path and the query are too long");
+const UNSUPPORTED_EXPECTATION: Refusal = refusal(417, "UnsupportedExpectation", "`Expect` is not `100-continue`");
 pub(super) const HEADERS_TOO_LARGE: Refusal = refusal(431, "HeadersTooLarge", "The headers are too large");
 pub(super) const OVERLOADED: Refusal = refusal(
     429,
     "Overloaded",
     "The node has too much work, or the account has reached a limit. Nothing was done; retry after `Retry-After`",
-);
+)
+.with(&[RETRY_AFTER]);
 pub(super) const DAMAGED: Refusal = refusal(
     500,
     "Damaged",
@@ -156,13 +181,15 @@ pub(super) const UNAVAILABLE: Refusal = refusal(
     503,
     "Unavailable",
     "Too few replicas can answer, or the node is not ready. `outcome` says what became of a write",
-);
+)
+.with(&[RETRY_AFTER]);
 pub(super) const DEADLINE_PASSED: Refusal = refusal(
     504,
     "DeadlinePassed",
     "The deadline passed. The write may still take effect",
 );
-pub(super) const NOT_IN_RANGE: Refusal = refusal(416, "NotInRange", "The value has none of the bytes in `Range`");
+pub(super) const NOT_IN_RANGE: Refusal =
+    refusal(416, "NotInRange", "The value has none of the bytes in `Range`").with(&[CONTENT_RANGE]);
 pub(super) const TOKEN_TOO_OLD: Refusal = refusal(
     410,
     "TokenTooOld",
@@ -174,7 +201,8 @@ pub(super) const UNAUTHENTICATED: Refusal = refusal(
     401,
     "Unauthenticated",
     "The request has no valid credentials. Nothing was done",
-);
+)
+.with(&[CHALLENGE]);
 pub(super) const FORBIDDEN: Refusal = refusal(
     403,
     "Forbidden",

@@ -59,7 +59,8 @@ resources! {
                     text("multipart/mixed"),
                 ])
                     .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED]),
-                status(304, "The value still has the `ETag` in `If-None-Match`, also after `wait`", &[]),
+                status(304, "The value still has the `ETag` in `If-None-Match`, also after `wait`", &[])
+                    .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED, EXPIRES_AT]),
             ])
             .refuses(&[NOT_FOUND, CONDITION_FAILED, NOT_IN_RANGE, DAMAGED, DEADLINE_PASSED]),
         put("write", "Store a value")
