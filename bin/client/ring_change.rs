@@ -262,8 +262,14 @@ impl Options {
         if self.target.json {
             output::json(&begun)
         } else {
+            // The removal of a lost node often cannot be cancelled.
+            let undo = if change.lost.is_empty() {
+                ", `annulus ring cancel` cancels it"
+            } else {
+                ""
+            };
             output::line(format!(
-                "\nchange {id} has begun; `annulus ring changes` shows its progress, `annulus ring cancel` cancels it"
+                "\nchange {id} has begun; `annulus ring changes` shows its progress{undo}"
             ))
         }
     }

@@ -449,9 +449,8 @@ impl Topology {
         if !nodes.iter().all(can_be_lost) {
             return None;
         }
-        // Nothing can be given back to a lost node. The change that removes it copies from the new owners.
         Some(if self.gives_back() {
-            self.end(&without)
+            self.give_back_without(change, nodes)
         } else {
             self.with_stage(change.stage, &without)
         })
@@ -553,14 +552,6 @@ impl Topology {
 
     fn end(&self, change: &RingChange) -> Topology {
         let ring = if change.is_cancelled { &self.ring } else { &change.next };
-        let since = |node: NodeId| {
-            if change.lost.contains(&node) {
-                // If it returns, its data is outdated.
-                self.epoch + 1
-            } else {
-                self.since.get(&node).copied().unwrap_or(change.id)
-            }
-        };
         let past = self.past_with(PastChange {
             id: change.id,
             is_cancelled: change.is_cancelled,
@@ -569,15 +560,25 @@ impl Topology {
         Topology {
             epoch: self.epoch + 1,
             known_by_all: self.known_by_all,
-            since: ring
-                .members()
-                .iter()
-                .map(|member| (member.id(), since(member.id())))
-                .collect(),
+            since: self.since_in(ring, change),
             ring: ring.clone(),
             change: change.is_cancelled.then(|| self.removal_of_lost(change)).flatten(),
             past,
         }
+    }
+
+    /// When each member of `ring` was added, if the next epoch has that ring.
+    fn since_in(&self, ring: &Ring, change: &RingChange) -> BTreeMap<NodeId, u64> {
+        let since = |node: NodeId| {
+            if change.lost.contains(&node) {
+                // If it returns, its data is outdated.
+                self.epoch + 1
+            } else {
+                self.since.get(&node).copied().unwrap_or(change.id)
+            }
+        };
+        let members = ring.members().iter().map(Member::id);
+        members.map(|node| (node, since(node))).collect()
     }
 
     fn past_with(&self, ended: PastChange) -> Vec<PastChange> {

@@ -25,8 +25,21 @@ impl Cluster {
 
     /// Whether some member speaks only protocol 9. It cannot read compact tokens, and does not know that counters can expire.
     pub(crate) fn has_older_peers(&self) -> bool {
+        self.has_members_before(10)
+    }
+
+    /// Whether all members can say that a cancelled change would lose nothing. See [`annulus_ring::Topology::gives_back`].
+    pub(crate) fn all_members_give_back(&self) -> bool {
+        self.settings.newest_protocol >= PINS_SINCE && !self.has_members_before(PINS_SINCE)
+    }
+
+    fn has_members_before(&self, protocol: u16) -> bool {
         let members = self.topology().map(|topology| topology.members()).unwrap_or_default();
-        let is_older = |node| self.membership.protocol_of(node).is_some_and(|protocol| protocol < 10);
+        let is_older = |node| {
+            self.membership
+                .protocol_of(node)
+                .is_some_and(|spoken| spoken < protocol)
+        };
         members.into_iter().any(is_older)
     }
 

@@ -8,7 +8,10 @@ use crate::testbed::{MINUTE, SECOND, World, id};
 
 /// Each key has one copy. `n4` has copied all keys of `n1`, and the change waits for `n5`, which is down.
 fn copied_from_n1() -> World {
-    let mut world = World::with(3, |settings| settings.replicas = 1);
+    copied_in(World::with(3, |settings| settings.replicas = 1))
+}
+
+fn copied_in(mut world: World) -> World {
     write_all(&mut world, id("n1"), "v");
     join(&mut world, &["n4", "n5"]);
     let spec = api::RingChange {
@@ -114,4 +117,56 @@ fn the_last_copies_go_to_the_other_nodes_if_the_old_owner_is_lost() {
         await_state(&mut world, "settled");
         read_all(&mut world, "v");
     }
+}
+
+#[test]
+fn a_replaced_node_that_has_returned_stays_if_its_successor_is_lost() {
+    let mut world = World::formed(3);
+    write_all(&mut world, id("n1"), "v");
+    join(&mut world, &["n4"]);
+    world.kill(id("n3"));
+    world.advance(20 * SECOND);
+    let spec = api::RingChange {
+        replace: [("n3".to_owned(), "n4".to_owned())].into(),
+        ..api::RingChange::default()
+    };
+    begin(&mut world, &spec).unwrap();
+    world.kill(id("n4"));
+    world.kill(id("n2"));
+    world.start(id("n2"));
+    world.start(id("n3"));
+    world.advance(20 * SECOND);
+    assert!(cancel(&mut world).unwrap().contains(&"n4".to_owned()));
+    begin(&mut world, &lose("n4")).unwrap();
+    world.advance(MINUTE);
+    let view = latest(&mut world);
+    assert_eq!((view.state.as_str(), view.waiting_for.len()), ("cancelled", 0));
+    assert!(world.preference("k0").0.contains(&id("n3")));
+    read_all(&mut world, "v");
+}
+
+#[test]
+fn a_lost_new_owner_ends_the_wait_for_an_old_one() {
+    let mut world = copied_from_n1();
+    world.kill(id("n3"));
+    world.advance(20 * SECOND);
+    assert!(cancel(&mut world).unwrap().contains(&"n5".to_owned()));
+    begin(&mut world, &lose("n5")).unwrap();
+    while !latest(&mut world).waiting_for.is_empty() {
+        assert!(world.now() < 2 * MINUTE);
+        world.advance(SECOND / 10);
+    }
+    assert_eq!(world.node(id("n1")).topology().unwrap().change(), None);
+}
+
+#[test]
+fn nodes_of_the_last_release_do_not_say_that_nothing_would_be_lost() {
+    let mut world = copied_in(World::with(3, |settings| {
+        settings.replicas = 1;
+        if settings.name.as_str() == "n1" {
+            settings.newest_protocol = 10;
+        }
+    }));
+    world.kill(id("n4"));
+    assert!(cancel(&mut world).unwrap().contains(&"n4".to_owned()));
 }

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Stage, Topology};
+use super::{RingChange, Stage, Topology};
 use crate::member::NodeId;
 use crate::position::PartitionId;
 
@@ -44,5 +44,27 @@ impl Topology {
             }
         }
         awaited
+    }
+
+    /// The topology in which the cancellation no longer waits for these lost nodes.
+    ///
+    /// If old owners are among them, nothing can be given back to these. So another change removes them, and copies from the new owners.
+    pub(super) fn give_back_without(&self, change: &RingChange, nodes: &BTreeSet<NodeId>) -> Topology {
+        let is_old = |node: &NodeId| self.ring.member(*node).is_some();
+        // Old owners that the cancelled change would have removed stay. The operator may have cancelled it because they are back.
+        let earlier = change.lost.iter().filter(|node| !is_old(node));
+        let without = RingChange {
+            lost: earlier.chain(nodes).copied().collect(),
+            ..change.clone()
+        };
+        let readmitted = Topology {
+            since: self.since_in(&self.ring, change),
+            ..self.clone()
+        };
+        if nodes.iter().any(is_old) {
+            readmitted.end(&without)
+        } else {
+            readmitted.with_stage(change.stage, &without)
+        }
     }
 }

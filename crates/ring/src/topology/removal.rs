@@ -24,7 +24,9 @@ impl Topology {
         };
         let may_have_theirs = cancelled.stage >= Stage::WritingBoth || self.has_lost_while_copying(cancelled);
         let has_last_copies = may_have_theirs && loses_any(&self.ring);
-        if cancelled.cancelled.is_empty() && !loses_any(&cancelled.next) && !has_last_copies {
+        // Nodes that were being added leave anyway, and the others have given their copies back.
+        let loses_new_owner = loses_any(&cancelled.next) && !self.gives_back();
+        if cancelled.cancelled.is_empty() && !loses_new_owner && !has_last_copies {
             return None;
         }
         let next = self.ring_without_lost(cancelled)?;

@@ -16,10 +16,12 @@ pub(super) fn awaited(cluster: &Cluster, store: &Store) -> BTreeSet<NodeId> {
     let is_done =
         |member: &NodeId| unfinished_at(cluster, store, *member) == Some(0) && !cluster.would_lose_writes(*member);
     let (done, others): (BTreeSet<NodeId>, BTreeSet<NodeId>) = topology.members().into_iter().partition(is_done);
-    match topology.gives_back() {
-        true if planted(Mutant::CopiesNotGivenBack) => BTreeSet::new(),
-        true => topology.awaited_to_give_back(&done),
-        false => &others - cluster.absent(),
+    if topology.gives_back() && planted(Mutant::CopiesNotGivenBack) {
+        BTreeSet::new()
+    } else if topology.gives_back() && cluster.all_members_give_back() {
+        topology.awaited_to_give_back(&done)
+    } else {
+        &others - cluster.absent()
     }
 }
 

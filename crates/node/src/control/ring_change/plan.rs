@@ -273,10 +273,17 @@ fn declare_lost(
         return Err(invalid("lost", "no node of the ring would remain".to_owned()));
     }
     let names = spec.lost.join(", ");
+    let begins_removal =
+        must_cancel || next.change().map(|change| change.id) != topology.change().map(|change| change.id);
     let effect = if must_cancel {
         format!(
             "this cancels the change in progress, because its new ring includes {names}; a new change then removes the lost nodes; writes that \
              no other node has are lost; make sure that the processes of {names} have ended"
+        )
+    } else if begins_removal {
+        format!(
+            "the new owners cannot give their copies back to {names}, so a new change removes the lost nodes, and cannot be cancelled; writes \
+             that no other node has are lost; make sure that the processes of {names} have ended"
         )
     } else {
         format!(
@@ -286,10 +293,10 @@ fn declare_lost(
     };
     let mut warnings = vec![effect];
     warnings.extend(fewer_copies(remaining, topology.ring()));
-    let ring = next.change().filter(|_| must_cancel).map(|change| &change.next);
+    let ring = next.change().filter(|_| begins_removal).map(|change| &change.next);
     let is_left = |member: &&Member| !next.is_lost(member.id()) && next.member(member.id()).is_some();
     let left: Vec<Member> = topology.ring().members().iter().filter(is_left).cloned().collect();
-    if must_cancel && topology.ring().pin().among(&left) != *topology.ring().pin() {
+    if begins_removal && topology.ring().pin().among(&left) != *topology.ring().pin() {
         warnings.push("the ring is no longer pinned to regions in which no node remains".to_owned());
     }
     let view = describe_plan(
@@ -299,7 +306,7 @@ fn declare_lost(
         ring.unwrap_or(topology.ring()),
         warnings,
     );
-    let next = if must_cancel {
+    let next = if begins_removal {
         next.with_moves(moves(&view))
     } else {
         next

@@ -44,13 +44,22 @@ fn current_view(cluster: &Cluster, store: &Store, topology: &Topology, change: &
         Stage::Announced | Stage::SharingClocks | Stage::SharingCounters => ("copying", 0.0),
         Stage::WritingBoth | Stage::ReadingNew => ("joint", 1.0),
     };
-    let waiting_for = awaited(cluster, store).into_iter().map(|member| api::Waiting {
+    let waiting = |member, why| api::Waiting {
         node: cluster.name_of(member),
         reachable: cluster.is_reachable(member),
-        why: why_waiting(cluster, store, member),
-    });
+        why,
+    };
+    let awaited = awaited(cluster, store).into_iter();
+    let mut waiting_for: Vec<_> = awaited
+        .map(|member| waiting(member, why_waiting(cluster, store, member)))
+        .collect();
+    // An empty list would say that the cancellation has ended.
+    if change.is_cancelled && waiting_for.is_empty() {
+        let why = "a majority of the voters must still agree that the cancellation has ended";
+        waiting_for.extend(cluster.voters().into_iter().map(|voter| waiting(voter, why.to_owned())));
+    }
     api::RingChangeStatus {
-        waiting_for: waiting_for.collect(),
+        waiting_for,
         ..view(change.id, state, change.moves, moved)
     }
 }
