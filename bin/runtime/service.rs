@@ -136,34 +136,6 @@ impl Clients {
     }
 }
 
-fn writes(request: &Request) -> bool {
-    match request {
-        Request::Key(request) | Request::InSession { request, .. } => request.operation.writes(),
-        Request::DeclareBucket(..)
-        | Request::PatchBucket(..)
-        | Request::DropBucket(_)
-        | Request::PutConsumer(..)
-        | Request::DeleteConsumer(_) => true,
-        Request::Access(request) => request.writes(),
-        Request::Links(request) => request.writes(),
-        Request::WithRights(both) => writes(&both.1),
-        Request::Explained(request) => writes(request),
-        _ => false,
-    }
-}
-
-/// Whether the request may wait for a change. Thousands of idle readers must not make the node look busy.
-fn waits(request: &Request) -> bool {
-    match request {
-        Request::Changes(request) => !request.wait.is_zero(),
-        Request::Follow(request) => !request.wait.is_zero(),
-        Request::Explained(request) => waits(request),
-        // It waits for nodes that hang.
-        Request::Overview => true,
-        _ => false,
-    }
-}
-
 /// A request for the text of `/metrics`.
 pub(crate) type Scrape = oneshot::Sender<String>;
 
@@ -212,7 +184,7 @@ impl Service {
 
     /// Passes a request to the node and waits for its answer.
     pub(crate) fn ask(&self, request: Request) -> impl Future<Output = Reply> + 'static {
-        let writes = writes(&request);
+        let writes = request.policy().writes;
         let queued = self.queue(request);
         async move {
             let gone = |_| Err(closed(writes, "the node is stopping"));
@@ -226,10 +198,11 @@ impl Service {
             .as_mut()
             .map_err(|reason| Failure::NotReady { reason: reason.clone() })?;
         let (answer, answered) = oneshot::channel();
+        let policy = request.policy();
         let waiting = Waiting {
             answer,
-            writes: writes(&request),
-            _admitted: (!waits(&request)).then(|| self.admission.begin()),
+            writes: policy.writes,
+            _admitted: (!policy.waits).then(|| self.admission.begin()),
         };
         requests.push((request, waiting));
         self.queue.arrived.notify_one();
@@ -303,6 +276,21 @@ mod tests {
             options: Options::default(),
             seen: None,
         })
+    }
+
+    #[test]
+    fn a_change_of_the_ring_may_still_begin_after_the_node_has_closed() {
+        for request in [
+            Request::ChangeRing(Default::default()),
+            Request::CancelRingChange("2".to_owned()),
+        ] {
+            let (clients, service) = start();
+            clients.open();
+            let mut reply = service.queue(request).unwrap();
+            clients.take(&mut Vec::new());
+            clients.close("stopping");
+            assert_eq!(reply.try_recv().unwrap().unwrap_err().outcome(), Outcome::Unknown);
+        }
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! Every request to a node and every answer, and who may use them.
 //!
 //! [`Request::policy`] and [`Rights::filter_answer`] have no wildcard. So a new request does not compile until somebody has decided who may send
-//! it, and whether the audit log shows it.
+//! it, whether it writes, and whether the audit log shows it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use annulus_api as api;
 use annulus_causality::{Difference, MergeEffect};
@@ -101,6 +102,10 @@ pub struct Policy<'r> {
     pub name: &'static str,
     /// Whether it changes the cluster, so that it belongs in the audit log.
     pub is_audited: bool,
+    /// Whether it may take effect without an answer. If the node stops meanwhile, its outcome is unknown.
+    pub writes: bool,
+    /// Whether it may wait for long without work. Thousands of idle readers must not make the node look busy.
+    pub waits: bool,
     pub(crate) needs: Needs<'r>,
 }
 
@@ -121,18 +126,28 @@ pub(crate) enum Needs<'r> {
 }
 
 impl Request {
-    /// Who may send it, and how it is recorded.
+    /// Who may send it, what it can do, and how it is recorded.
     #[inline]
     pub fn policy(&self) -> Policy<'_> {
         let named = |name, needs| Policy {
             name,
             is_audited: false,
+            writes: false,
+            waits: false,
             needs,
         };
         let question = |needs| named("question", needs);
+        let write = |name, needs| Policy {
+            writes: true,
+            ..named(name, needs)
+        };
         let audited = |name| Policy {
             is_audited: true,
-            ..named(name, Needs::Admin)
+            ..write(name, Needs::Admin)
+        };
+        let feed = |name, needs, wait: Duration| Policy {
+            waits: !wait.is_zero(),
+            ..named(name, needs)
         };
         match self {
             Request::Key(request) | Request::InSession { request, .. } => {
@@ -143,29 +158,34 @@ impl Request {
                     Operation::Change { .. } => "operation",
                     Operation::Merge { .. } => "merge",
                 };
-                let may = if request.operation.writes() {
-                    May::Write
+                let key = |may| Needs::Key(may, &request.bucket, &request.key);
+                if request.operation.writes() {
+                    write(name, key(May::Write))
                 } else {
-                    May::Read
-                };
-                named(name, Needs::Key(may, &request.bucket, &request.key))
+                    named(name, key(May::Read))
+                }
             }
             Request::List(request) => named("list", Needs::Prefix(&request.bucket, &request.prefix)),
-            Request::Changes(request) => named("changes", Needs::Prefix(&request.bucket, &request.prefix)),
-            Request::Follow(request) => named("follow", Needs::Prefix(&request.bucket, b"")),
+            Request::Changes(request) => feed("changes", Needs::Prefix(&request.bucket, &request.prefix), request.wait),
+            Request::Follow(request) => feed("follow", Needs::Prefix(&request.bucket, b""), request.wait),
             Request::Locate(bucket, key) | Request::ExplainKey(bucket, key) => {
                 question(Needs::Key(May::Read, bucket, key))
             }
             Request::GetBucket(bucket) => question(Needs::Bucket(bucket)),
             Request::DeclareBucket(..) | Request::PatchBucket(..) => audited("declare bucket"),
             Request::DropBucket(_) => audited("drop bucket"),
-            Request::PutConsumer(..) => named("put consumer", Needs::Consumer),
-            Request::DeleteConsumer(_) => named("delete consumer", Needs::Consumer),
+            Request::PutConsumer(..) => write("put consumer", Needs::Consumer),
+            Request::DeleteConsumer(_) => write("delete consumer", Needs::Consumer),
             // `filter_answer` leaves out what the client may not see.
             Request::ListBuckets | Request::ListConsumers | Request::GetConsumer(_) => question(Needs::Nothing),
             // Client libraries need these to find the owners of keys.
             Request::Cluster | Request::Ring | Request::Regions | Request::Ready => question(Needs::Nothing),
-            Request::Overview | Request::Replication | Request::Traffic => question(Needs::Monitor),
+            // It waits for nodes that hang.
+            Request::Overview => Policy {
+                waits: true,
+                ..question(Needs::Monitor)
+            },
+            Request::Replication | Request::Traffic => question(Needs::Monitor),
             Request::RingChanges | Request::RingChange(_) => question(Needs::Monitor),
             Request::PlanRing(_) => question(Needs::Admin),
             Request::ChangeRing(_) => audited("change ring"),
@@ -178,8 +198,14 @@ impl Request {
             // Its log lines can name keys.
             Request::Recording => question(Needs::Admin),
             // These are made after the checks.
-            Request::WithRights(both) => named(both.1.policy().name, Needs::Admin),
-            Request::Explained(request) => named(request.policy().name, Needs::Admin),
+            Request::WithRights(both) => Policy {
+                needs: Needs::Admin,
+                ..both.1.policy()
+            },
+            Request::Explained(request) => Policy {
+                needs: Needs::Admin,
+                ..request.policy()
+            },
         }
     }
 }
