@@ -383,7 +383,8 @@ fn the_audit_log_says_who_has_changed_what_and_who_was_refused() {
         200
     );
     cluster.with_token(0, &token, "POST /v1/cluster/changes", r#"{"remove":["n9"]}"#);
-    cluster.with_token(0, &reader, "PUT /v1/kv/items/private-key", "private-value");
+    cluster.with_token(0, &token, "POST /v1/links/dr?op=repair&keep=source", "");
+    let refused = cluster.with_token(0, &reader, "PUT /v1/kv/items/private-key", "private-value");
     cluster.with_token(0, &reader, "DELETE /v1/accounts/ops", "");
     for _ in 0..100 {
         cluster.with_token(0, "annulus_wrong", "GET /v1/kv/items/private-key", "");
@@ -406,6 +407,8 @@ fn the_audit_log_says_who_has_changed_what_and_who_was_refused() {
     has(
         json!({"audit": "refused", "account": "reader", "reason": "this needs the right to write this key of bucket items"}),
     );
+    has(json!({"audit": "refused", "request_id": refused.header("x-request-id").unwrap()}));
+    has(json!({"request": "POST /v1/links/dr", "body": {"op": "repair", "keep": "source"}}));
     has(json!({"audit": "refused", "account": "reader", "request": "DELETE /v1/accounts/ops"}));
     eventually("each refusal is logged or counted", || {
         let count = |line: &serde_json::Value| {

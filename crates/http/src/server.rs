@@ -277,7 +277,7 @@ async fn handshake<S: Service>(open: &Connection<S>, stream: TcpStream) -> Optio
         }
         Err(HandshakeError::Io(_)) => None,
         Err(error) => {
-            open.log_refusal(None, error.to_string());
+            open.log_refusal(None, None, error.to_string());
             None
         }
     }

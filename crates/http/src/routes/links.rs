@@ -58,7 +58,13 @@ pub(crate) async fn one<S: Service>(
             let spec = parse(&name, &connection.read_document(body).await?)?;
             LinkRequest::Put(name, spec)
         }
-        Verb::Post => operation(name, head.uri.query())?,
+        Verb::Post => {
+            let [op, keep] = parameters::parse(head.uri.query(), ["op", "keep"])?;
+            let request = operation(name, op.as_deref(), keep.as_deref())?;
+            let [op, keep] = [&op, &keep].map(|word| word.as_deref().map(String::from_utf8_lossy));
+            connection.note_parameters(&serde_json::json!({ "op": op, "keep": keep }));
+            request
+        }
         Verb::Delete => LinkRequest::Remove(name),
         _ => LinkRequest::Get(name),
     };
@@ -70,9 +76,8 @@ pub(crate) async fn one<S: Service>(
 }
 
 /// What a POST asks for.
-fn operation(name: LinkName, query: Option<&str>) -> Result<LinkRequest, Problem> {
-    let [op, keep] = parameters::parse(query, ["op", "keep"])?;
-    let task = match (op.as_deref(), keep.as_deref()) {
+fn operation(name: LinkName, op: Option<&[u8]>, keep: Option<&[u8]>) -> Result<LinkRequest, Problem> {
+    let task = match (op, keep) {
         (Some(b"promote"), None) => return Ok(LinkRequest::Promote(name)),
         (Some(b"verify"), None) => LinkTask::Verify,
         (Some(b"drain"), None) => LinkTask::Drain,

@@ -98,7 +98,7 @@ impl<S: Service> Connection<S> {
     /// Logs that a request was refused for its credentials.
     pub(crate) async fn turn_away(&self, head: &Parts, problem: Problem) -> Problem {
         if !problem.is_likely_to_pass() {
-            self.log_refusal(Some(line(head)), problem.detail().to_owned());
+            self.log_refusal(Some(self.trace.id()), Some(line(head)), problem.detail().to_owned());
             if self.checks.was_refused.replace(true) {
                 tokio::time::sleep(REFUSAL_DELAY).await;
             }
@@ -122,6 +122,11 @@ impl<S: Service> Connection<S> {
         let document = body.slice_ref(text::json(&body)?);
         self.checks.document.replace(Some(document.clone()));
         Ok(document)
+    }
+
+    /// Notes the parameters of a request without a body, for the audit log. They must contain no key and no secret.
+    pub(crate) fn note_parameters(&self, parameters: &Value) {
+        self.checks.document.replace(Some(parameters.to_string().into()));
     }
 
     /// Whether the node has too much to do, and this client is among those that cause it.
@@ -264,15 +269,20 @@ impl<S: Service> Connection<S> {
     }
 
     fn log_failure(&self, failure: &Failure) {
-        self.log_refusal(self.checks.line.borrow().clone(), failure.to_string());
+        self.log_refusal(
+            Some(self.trace.id()),
+            self.checks.line.borrow().clone(),
+            failure.to_string(),
+        );
     }
 
-    pub(crate) fn log_refusal(&self, request: Option<String>, reason: String) {
+    /// A refused connection has no `request_id`. A request about keys has no `request`, because that would name the key.
+    pub(crate) fn log_refusal(&self, request_id: Option<String>, request: Option<String>, reason: String) {
         let security = &self.server.security;
         security.audit().record(&AuditEvent::Refused {
             actor: self.caller.actor(security),
             port: Port::Clients.as_str(),
-            request_id: request.is_some().then(|| self.trace.id()),
+            request_id,
             request,
             reason,
         });
