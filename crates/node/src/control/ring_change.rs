@@ -220,6 +220,11 @@ impl RingChanges {
         let Some(attempt) = &mut self.attempt else { return };
         // Two proposers that outbid each other must not try again at the same time.
         let pause = RETRY + RETRY.mul_f64(control.rng.random());
+        // A decision takes two round trips.
+        let round_trips = voters
+            .iter()
+            .filter_map(|voter| control.cluster.round_trips().to(*voter));
+        let pause = pause + 2 * round_trips.max().unwrap_or_default();
         attempt.retry_at = control.cluster.now() + pause;
         attempt.proposal = Proposal::new(
             ballot,
