@@ -23,7 +23,7 @@ pub enum Conflicts {
     Map,
 }
 
-/// What declares a bucket. Settings that are not given have the cluster's default.
+/// Settings of a bucket. In a declaration, those that are not given have the cluster's default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "openapi", schemars(rename = "BucketSpec", deny_unknown_fields))]
@@ -31,6 +31,10 @@ pub struct Bucket {
     /// The bucket's name. Ignored when a bucket is declared.
     #[serde(default, alias = "bucket", skip_serializing)]
     #[cfg_attr(feature = "openapi", schemars(rename = "bucket", with = "Option<String>"))]
+    #[cfg_attr(
+        feature = "openapi",
+        schemars(description = "The bucket's name. It must be the one in the path.")
+    )]
     pub name: String,
     /// Number of replicas of each key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -85,6 +89,7 @@ pub struct Declaration {
     /// The bucket's name.
     pub bucket: String,
     /// Number of replicas of each key.
+    #[cfg_attr(feature = "openapi", schemars(range(min = 1)))]
     pub n: u8,
     /// Number of replicas in each region. Without it, `n` replicas live anywhere.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -105,6 +110,7 @@ pub struct Declaration {
     /// How long values are kept, such as `24h`. `None` for ever.
     pub ttl: Option<String>,
     /// Maximum number of siblings of a key.
+    #[cfg_attr(feature = "openapi", schemars(range(min = 1, max = 1024)))]
     pub max_siblings: u16,
     /// `false` in a list, if the bucket is not declared but holds keys. Otherwise left out.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -92,9 +92,11 @@ pub struct Ring {
     pub n: usize,
     /// The names of all nodes in the ring. Earlier versions do not say.
     #[serde(default)]
+    #[cfg_attr(feature = "openapi", schemars(skip_serializing_if = "Vec::is_empty"))]
     pub members: Vec<String>,
     /// The regions that store the buckets without `regions` of their own. Empty if all do.
     #[serde(default)]
+    #[cfg_attr(feature = "openapi", schemars(skip_serializing_if = "Vec::is_empty"))]
     pub pin: Vec<String>,
     /// The owners of each partition in these buckets, in the order of the preference list.
     pub owners: Vec<Vec<String>>,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::JsonKey;
 
-/// What adds or changes a link.
+/// What adds or changes a link. A node ignores the other members that it shows of a link, and refuses unknown ones.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
@@ -87,6 +87,7 @@ pub struct Link {
     pub state: LinkState,
     /// Whether it has stopped because the bucket differs from its source. A repair resolves that.
     #[serde(default)]
+    #[cfg_attr(feature = "openapi", schemars(skip_serializing_if = "std::ops::Not::not"))]
     pub differs: bool,
     /// What it was told to do and has not finished: `verify`, `keep-source`, `keep-both` or `drain`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

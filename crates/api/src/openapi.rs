@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::routes::parameters::{self, Parameter};
 use crate::routes::responses::{self, Header, Refusal};
-use crate::routes::{ANYTHING, Body, Input, Kind, Operation, Resource, Shape};
+use crate::routes::{ANYTHING, Body, Input, Kind, Operation, Resource, Shape, Verb};
 use schemas::{Direction, Schemas, parsed};
 
 /// The description of the whole API, in OpenAPI 3.1.
@@ -114,7 +114,8 @@ impl Components {
             responses::USUAL
         };
         let of_body = responses::OF_BODIES.iter().filter(|_| operation.input.is_some());
-        for refusal in usual.iter().chain(of_body).chain(operation.refusals) {
+        let of_post = responses::OF_POSTS.iter().filter(|_| operation.verb == Verb::Post);
+        for refusal in usual.iter().chain(of_body).chain(of_post).chain(operation.refusals) {
             all.insert(refusal.status.to_string(), self.refusal(refusal));
         }
         all

@@ -27,11 +27,15 @@ pub struct RingChange {
     pub set: BTreeMap<String, MemberSettings>,
     /// For buckets with `regions`: how many replicas live in which region. Not together with other changes.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "openapi", schemars(extend("additionalProperties" = {
+        "type": "object",
+        "additionalProperties": {"type": "integer", "format": "int32", "minimum": 1, "maximum": 16}
+    })))]
     pub regions: BTreeMap<String, BTreeMap<String, u8>>,
     /// The regions that store the buckets without `regions` of their own. An empty list allows all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pin: Option<Vec<String>>,
-    /// The new number of partitions. Partitions can only be halved.
+    /// The new number of partitions: 2, 4, 8 or 16 times the present one.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schemars(range(min = 1)))]
     pub partitions: Option<usize>,

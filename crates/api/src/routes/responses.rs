@@ -83,7 +83,7 @@ pub(super) const BEHIND: Header = header(
 pub(super) const FALLBACKS: Header = header("Annulus-Fallbacks", "How many of the replicas were fallbacks", NUMBER);
 pub(super) const COUNT: Header = header(
     "Annulus-Count",
-    "After an increment or a reset: the counter's new value, as far as the node knows it. It may have more than 53 bits",
+    "After an increment or a reset: the counter's new value, as far as the node knows it. It may have more than 64 bits",
     NUMBER,
 );
 pub(super) const SIBLING_COUNT: Header = header("Annulus-Siblings", "How many concurrent values the key has", NUMBER);
@@ -93,6 +93,7 @@ pub(super) const UNCONFIRMED: Header = header(
     NUMBER,
 );
 pub(super) const ETAG: Header = header("ETag", "Identifies the value, or all siblings together", TEXT);
+pub(super) const MODIFIED: Header = header("Last-Modified", "When the value was written", TEXT);
 pub(super) const EXPIRES_AT: Header = header(
     "Annulus-Expires",
     "When the value expires, if it does",
@@ -127,9 +128,17 @@ pub const USUAL: &[Refusal] = &[
     UNAVAILABLE,
 ];
 /// What a public route may answer.
-pub const PUBLIC: &[Refusal] = &[BAD_REQUEST, CROSS_SITE];
+pub const PUBLIC: &[Refusal] = &[
+    BAD_REQUEST,
+    CROSS_SITE,
+    TARGET_TOO_LONG,
+    UNSUPPORTED_EXPECTATION,
+    HEADERS_TOO_LARGE,
+];
 /// What a route may answer if it takes a body.
 pub const OF_BODIES: &[Refusal] = &[LENGTH_REQUIRED, TOO_LARGE, UNSUPPORTED_TYPE];
+/// What a `POST` may answer even if it takes none.
+pub const OF_POSTS: &[Refusal] = &[UNSUPPORTED_TYPE];
 
 pub(super) const BAD_REQUEST: Refusal = refusal(
     400,
@@ -144,9 +153,9 @@ pub(super) const CROSS_SITE: Refusal = refusal(
 pub(super) const NOT_FOUND: Refusal = refusal(
     404,
     "NotFound",
-    "There is no such thing. For a key, the response also has `Annulus-Context`",
+    "There is no such thing. The headers come only for a key",
 )
-.with(&[CONTEXT]);
+.with(&[CONTEXT, ETAG, SESSION, REPLICAS, SIBLING_COUNT]);
 pub(super) const CONFLICT: Refusal = refusal(
     409,
     "Conflict",
@@ -156,7 +165,8 @@ pub(super) const CONDITION_FAILED: Refusal = refusal(
     412,
     "ConditionFailed",
     "The condition does not hold, or a counter has changed since the context of a delete",
-);
+)
+.with(&[CONTEXT, ETAG]);
 pub(super) const TOO_LARGE: Refusal = refusal(413, "TooLarge", "The body is too large");
 pub(super) const UNSUPPORTED_TYPE: Refusal = refusal(
     415,

@@ -51,16 +51,16 @@ resources! {
             ])
             .answers(&[
                 status(200, "The value, with the type and metadata that were stored with it", ANYTHING)
-                    .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED, EXPIRES_AT]),
+                    .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED, MODIFIED, EXPIRES_AT]),
                 status(206, "The part of the value that `Range` asked for", ANYTHING)
-                    .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED, EXPIRES_AT, CONTENT_RANGE]),
+                    .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED, MODIFIED, EXPIRES_AT, CONTENT_RANGE]),
                 status(300, "Values that were written concurrently (siblings)", &[
                     described("application/json", "Siblings"),
                     text("multipart/mixed"),
                 ])
                     .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED]),
                 status(304, "The value still has the `ETag` in `If-None-Match`, also after `wait`", &[])
-                    .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED, EXPIRES_AT]),
+                    .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED, MODIFIED, EXPIRES_AT]),
             ])
             .refuses(&[NOT_FOUND, CONDITION_FAILED, NOT_IN_RANGE, DAMAGED, DEADLINE_PASSED]),
         put("write", "Store a value")
