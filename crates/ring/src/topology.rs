@@ -445,7 +445,8 @@ impl Topology {
         let change = self.change.as_ref()?;
         let mut without = change.clone();
         without.lost.extend(nodes);
-        let can_be_lost = |node: &NodeId| self.members().contains(node) && !self.needs(*node);
+        let stays_lost = |node: &NodeId| self.gives_back() && self.is_lost(*node);
+        let can_be_lost = |node: &NodeId| (self.members().contains(node) && !self.needs(*node)) || stays_lost(node);
         if !nodes.iter().all(can_be_lost) {
             return None;
         }

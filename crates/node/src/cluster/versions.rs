@@ -8,6 +8,9 @@ use annulus_ring::NodeId;
 
 use crate::cluster::Cluster;
 
+/// The first protocol whose nodes say that a cancelled change would lose nothing.
+const GIVING_BACK_SINCE: u16 = 11;
+
 impl Cluster {
     /// Whether a peer speaks this protocol version, or a later one.
     pub(crate) fn speaks(&self, peer: NodeId, protocol: u16) -> bool {
@@ -30,7 +33,7 @@ impl Cluster {
 
     /// Whether all members can say that a cancelled change would lose nothing. See [`annulus_ring::Topology::gives_back`].
     pub(crate) fn all_members_give_back(&self) -> bool {
-        self.settings.newest_protocol >= PINS_SINCE && !self.has_members_before(PINS_SINCE)
+        self.settings.newest_protocol >= GIVING_BACK_SINCE && !self.has_members_before(GIVING_BACK_SINCE)
     }
 
     fn has_members_before(&self, protocol: u16) -> bool {

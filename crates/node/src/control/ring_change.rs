@@ -219,12 +219,7 @@ impl RingChanges {
         let voters = control.cluster.voters();
         let Some(attempt) = &mut self.attempt else { return };
         // Two proposers that outbid each other must not try again at the same time.
-        let pause = RETRY + RETRY.mul_f64(control.rng.random());
-        // A decision takes two round trips.
-        let round_trips = voters
-            .iter()
-            .filter_map(|voter| control.cluster.round_trips().to(*voter));
-        let pause = pause + 2 * round_trips.max().unwrap_or_default();
+        let pause = patience(control.cluster) + RETRY.mul_f64(control.rng.random());
         attempt.retry_at = control.cluster.now() + pause;
         attempt.proposal = Proposal::new(
             ballot,
@@ -295,7 +290,7 @@ impl RingChanges {
         self.relearning = Some(RelearningVotes {
             epoch,
             relearning,
-            retry_at: now + RETRY,
+            retry_at: now + patience(cluster),
         });
         let me = cluster.me();
         for voter in voters.into_iter().filter(|voter| *voter != me) {
@@ -505,7 +500,7 @@ impl RingChanges {
         };
         let (epoch, ballot) = (attempt.epoch, attempt.proposal.ballot());
         if let Progress::Accept(topology) = attempt.proposal.stop_waiting() {
-            attempt.retry_at = now + RETRY;
+            attempt.retry_at = now + patience(control.cluster);
             let voters = attempt.proposal.voters().iter().map(|voter| NodeId(*voter)).collect();
             return self.ask(control, &voters, epoch, ballot, &BallotStep::Accept { topology });
         }
@@ -517,6 +512,15 @@ impl RingChanges {
             self.begin_ballot(control)
         }
     }
+}
+
+/// How long to wait for the voters before asking again. A decision takes two round trips.
+fn patience(cluster: &Cluster) -> Duration {
+    let round_trips = cluster
+        .voters()
+        .into_iter()
+        .filter_map(|voter| cluster.round_trips().to(voter));
+    RETRY + 2 * round_trips.max().unwrap_or_default()
 }
 
 /// Begins a change without the voters, because most of them are lost.

@@ -170,3 +170,54 @@ fn nodes_of_the_last_release_do_not_say_that_nothing_would_be_lost() {
     world.kill(id("n4"));
     assert!(cancel(&mut world).unwrap().contains(&"n4".to_owned()));
 }
+
+/// In buckets with fewer copies, members of the old ring are new owners too.
+#[test]
+fn members_that_have_restarted_do_not_wait_for_a_lost_new_owner() {
+    let mut world = World::formed(3);
+    write_all(&mut world, id("n1"), "v");
+    join(&mut world, &["n4"]);
+    begin(&mut world, &add(&["n4"])).unwrap();
+    world.kill(id("n4"));
+    for name in ["n1", "n2", "n3"] {
+        world.kill(id(name));
+        world.start(id(name));
+        world.advance(10 * SECOND);
+    }
+    assert!(cancel(&mut world).unwrap().contains(&"n4".to_owned()));
+    begin(&mut world, &lose("n4")).unwrap();
+    world.advance(MINUTE);
+    assert_eq!(world.node(id("n1")).topology().unwrap().change(), None);
+    read_all(&mut world, "v");
+}
+
+#[test]
+fn a_recovery_does_not_take_back_a_replaced_node_that_is_dead() {
+    for lost in [&["n2", "n3", "n4"][..], &["n2", "n4"]] {
+        let mut world = World::formed(3);
+        write_all(&mut world, id("n1"), "v");
+        join(&mut world, &["n4"]);
+        world.kill(id("n3"));
+        world.advance(20 * SECOND);
+        let spec = api::RingChange {
+            replace: [("n3".to_owned(), "n4".to_owned())].into(),
+            ..api::RingChange::default()
+        };
+        begin(&mut world, &spec).unwrap();
+        world.kill(id("n4"));
+        world.kill(id("n2"));
+        world.start(id("n2"));
+        world.advance(20 * SECOND);
+        assert!(!cancel(&mut world).unwrap().is_empty());
+        world.kill(id("n2"));
+        world.advance(20 * SECOND);
+        let recover = api::RingChange {
+            lost: names(lost),
+            recover: true,
+            ..api::RingChange::default()
+        };
+        change(&mut world, &recover);
+        assert_eq!(world.preference("k0").0, [id("n1")]);
+        read_all(&mut world, "v");
+    }
+}

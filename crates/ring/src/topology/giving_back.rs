@@ -22,11 +22,12 @@ impl Topology {
         change.is_some_and(|change| change.is_cancelled && change.stage == Stage::Copying)
     }
 
-    /// The owners that a partition gets in the change in progress.
+    /// The owners that a partition gets in the change in progress, without lost ones.
     pub fn gaining_owners(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> + '_ {
         let next = self.change.iter();
         let next = next.flat_map(move |change| change.next.preference_list(partition).owners);
-        next.copied().filter(move |owner| self.gains(*owner, partition))
+        next.copied()
+            .filter(move |owner| self.gains(*owner, partition) && !self.is_lost(*owner))
     }
 
     /// The nodes that the cancellation waits for, if those that are `done` have said that nothing would be lost. See the module.
@@ -51,20 +52,21 @@ impl Topology {
     /// If old owners are among them, nothing can be given back to these. So another change removes them, and copies from the new owners.
     pub(super) fn give_back_without(&self, change: &RingChange, nodes: &BTreeSet<NodeId>) -> Topology {
         let is_old = |node: &NodeId| self.ring.member(*node).is_some();
-        // Old owners that the cancelled change would have removed stay. The operator may have cancelled it because they are back.
+        // Old owners that the cancelled change would have removed stay, unless they are named again. The operator may have cancelled it
+        // because they are back.
         let earlier = change.lost.iter().filter(|node| !is_old(node));
-        let without = RingChange {
+        let amended = RingChange {
             lost: earlier.chain(nodes).copied().collect(),
             ..change.clone()
         };
-        let readmitted = Topology {
+        let present = Topology {
             since: self.since_in(&self.ring, change),
             ..self.clone()
         };
         if nodes.iter().any(is_old) {
-            readmitted.end(&without)
+            present.end(&amended)
         } else {
-            readmitted.with_stage(change.stage, &without)
+            present.with_stage(change.stage, &amended)
         }
     }
 }

@@ -24,7 +24,7 @@ impl Topology {
         };
         let may_have_theirs = cancelled.stage >= Stage::WritingBoth || self.has_lost_while_copying(cancelled);
         let has_last_copies = may_have_theirs && loses_any(&self.ring);
-        // Nodes that were being added leave anyway, and the others have given their copies back.
+        // While copies are given back, only the loss of an old owner needs a removal.
         let loses_new_owner = loses_any(&cancelled.next) && !self.gives_back();
         if cancelled.cancelled.is_empty() && !loses_new_owner && !has_last_copies {
             return None;

@@ -251,6 +251,13 @@ fn declare_lost(
             "these nodes have already been declared lost; the change goes on without them",
         ));
     }
+    if let Some(change) = topology.change().filter(|_| topology.gives_back()) {
+        // The cancellation takes back the other nodes that were declared lost before. A recovery cannot wait for them.
+        let stays_lost = |node: &&NodeId| {
+            spec.lost.contains(&cluster.name_of(**node)) || (spec.recover && !cluster.is_reachable(**node))
+        };
+        lost.extend(change.lost.iter().filter(stays_lost));
+    }
     let must_cancel = lost.iter().any(|node| topology.needs(*node));
     let next = if must_cancel {
         topology.cancel_without(&lost)
@@ -282,7 +289,7 @@ fn declare_lost(
         )
     } else if begins_removal {
         format!(
-            "the new owners cannot give their copies back to {names}, so a new change removes the lost nodes, and cannot be cancelled; writes \
+            "a lost node cannot take back what the new owners have copied, so a new change removes {names}, and cannot be cancelled; writes \
              that no other node has are lost; make sure that the processes of {names} have ended"
         )
     } else {

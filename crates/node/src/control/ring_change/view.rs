@@ -77,10 +77,9 @@ fn why_waiting(cluster: &Cluster, store: &Store, member: NodeId) -> String {
     }
     match unfinished_at(cluster, store, member) {
         None => "it has not stored the current stage yet".to_owned(),
-        Some(left) if cluster.topology().is_some_and(Topology::gives_back) => format!(
-            "the new owners may have the last copies of writes in {left} of its partitions, because an old owner is down, has restarted or \
-             has lost data"
-        ),
+        Some(_) if cluster.topology().is_some_and(Topology::gives_back) => {
+            "new owners may have the last copies of some writes, because an old owner is down, has restarted or has lost data".to_owned()
+        }
         Some(left) => format!(
             "it must still copy data or deliver hints ({left} left); if this number does not fall, look at its log"
         ),

@@ -35,7 +35,10 @@ impl Store {
     pub(super) fn narrow_doubt(&mut self, cluster: &Cluster, peer: NodeId, partition: PartitionId) {
         if !self.is_in_doubt(cluster) {
             self.doubt.caught.clear();
-        } else if cluster.topology().is_some_and(|ring| ring.gains(peer, partition)) {
+        } else if cluster
+            .topology()
+            .is_some_and(|topology| topology.gains(peer, partition))
+        {
             self.doubt.caught.insert((partition, peer));
         }
     }
