@@ -476,7 +476,7 @@ impl Topology {
     }
 
     /// The next stage of the change, or its end. Use it only when all members have stored this topology and finished their work in
-    /// it, or those that [`Topology::awaited_to_give_back`] names. `None` if there is no change.
+    /// it. While copies are given back, it is enough that [`Topology::awaited_to_give_back`] is empty. `None` if there is no change.
     pub fn advance(&self) -> Option<Topology> {
         let change = self.change.as_ref()?;
         let next = match change.stage {
@@ -492,7 +492,7 @@ impl Topology {
             Stage::WritingBoth => self.with_stage(Stage::ReadingNew, change),
             Stage::ReadingNew => self.end(change),
         };
-        // It may end before all members know of it.
+        // Members that are down may not have stored this epoch, so `known_by_all` stays.
         if self.gives_back() {
             return Some(next);
         }

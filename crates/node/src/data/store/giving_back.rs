@@ -1,4 +1,4 @@
-//! What this node says before a change ends that was cancelled while its new owners were copying. [`Topology::gives_back`] has the rule.
+//! Decides whether a cancelled change may end without losing this node's writes. [`Topology::gives_back`] has the rule.
 
 use std::collections::BTreeSet;
 

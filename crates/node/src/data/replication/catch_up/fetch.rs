@@ -124,7 +124,7 @@ impl CatchUp {
             if !wanted.is_some_and(|wanted| wanted.streamed || !wanted.clock.is_subset(clock)) {
                 self.on_fetched(cluster, store, peer, partition);
             } else if gives_back && cluster.gains(partition) {
-                // Its change was cancelled, and waits until the old owners have all that this node has.
+                // The change was cancelled. Copying more would only delay its end.
                 self.reschedule(peer, partition, now + RETRY);
             } else if self.is_busy(partition, peer) {
                 self.reschedule(peer, partition, now + PAUSE);
