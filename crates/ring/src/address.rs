@@ -23,7 +23,7 @@ pub struct Address {
 impl Address {
     /// Computes the address of `key` in a bucket with this placement.
     pub fn new(bucket: Bucket, key: Key, placement: Placement, partitions: Partitions) -> Address {
-        let position = Position::of(&bucket, &key);
+        let position = Position::within(placement, &bucket, &key);
         Address {
             partition: partitions.at(placement, position),
             bucket,

@@ -14,6 +14,8 @@
 //!
 //! A topology has another format number. It contains rings, each with its length `u32`.
 
+use crate::group::Group;
+use crate::topology::{Founder, Founding};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::key::Bucket;
@@ -35,6 +37,8 @@ const FORMAT_WITH_PIN: u8 = 5;
 const TOPOLOGY_FORMAT: u8 = 4;
 /// The same, and at the end [`RingChange::cancelled`]. Used only if it contains rings, so that earlier versions can read all others.
 const FORMAT_WITH_CANCELLED: u8 = 5;
+/// A topology with strong placements begins with this number and its groups. One of the other formats follows.
+const FORMAT_WITH_GROUPS: u8 = 6;
 
 /// The size of a member with three empty strings.
 const MIN_MEMBER_BYTES: usize = 3 + 4;
@@ -132,7 +136,24 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Parts, RingError> {
     })
 }
 
+fn put_groups(groups: &BTreeMap<Group, Founding>, out: &mut Vec<u8>) {
+    out.extend((groups.len() as u16).to_le_bytes());
+    for (group, founding) in groups {
+        out.extend([group.placement.number(), group.index, u8::from(founding.is_repeated)]);
+        out.extend(founding.generation.to_le_bytes());
+        out.push(founding.founders.len() as u8);
+        for founder in &founding.founders {
+            out.extend(founder.node.0.to_le_bytes());
+            out.extend(founder.incarnation.to_le_bytes());
+        }
+    }
+}
+
 pub(crate) fn encode_topology(topology: &Topology, out: &mut Vec<u8>) {
+    if !topology.groups.is_empty() {
+        out.push(FORMAT_WITH_GROUPS);
+        put_groups(&topology.groups, out);
+    }
     let rings = topology.change.as_ref().map_or(&[][..], |change| &change.cancelled);
     out.push(if rings.is_empty() {
         TOPOLOGY_FORMAT
@@ -187,6 +208,11 @@ fn put_moves(moves: Moves, out: &mut Vec<u8>) {
 
 pub(crate) fn decode_topology(bytes: &[u8]) -> Result<Topology, RingError> {
     let mut reader = Reader { rest: bytes };
+    let mut groups = BTreeMap::new();
+    if bytes.first() == Some(&FORMAT_WITH_GROUPS) {
+        reader.take(1)?;
+        groups = reader.groups()?;
+    }
     let has_cancelled = match reader.array()? {
         [TOPOLOGY_FORMAT] => false,
         [FORMAT_WITH_CANCELLED] => true,
@@ -236,6 +262,7 @@ pub(crate) fn decode_topology(bytes: &[u8]) -> Result<Topology, RingError> {
         since,
         change,
         past,
+        groups,
     })
 }
 
@@ -288,6 +315,42 @@ impl<'a> Reader<'a> {
     fn ring(&mut self) -> Result<Ring, RingError> {
         let length = u32::from_le_bytes(self.array()?);
         Ring::decode(self.take(length as usize)?)
+    }
+
+    fn groups(&mut self) -> Result<BTreeMap<Group, Founding>, RingError> {
+        let mut groups = BTreeMap::new();
+        let count = u16::from_le_bytes(self.array()?);
+        for _ in 0..count {
+            let [placement, index] = self.array()?;
+            let placement = Placement::numbered(placement).filter(|placement| placement.is_strong());
+            let placement = placement.ok_or(RingError::Groups)?;
+            let (is_repeated, generation, [count]) = (self.flag()?, self.u64()?, self.array()?);
+            let mut founders: Vec<Founder> = Vec::new();
+            for _ in 0..count {
+                let (node, incarnation) = (NodeId(self.u64()?), self.u64()?);
+                if founders.iter().any(|founder| founder.node == node) {
+                    return Err(RingError::Groups);
+                }
+                founders.push(Founder { node, incarnation });
+            }
+            let group = Group { placement, index };
+            if founders.is_empty() || groups.last_key_value().is_some_and(|(last, _)| *last >= group) {
+                return Err(RingError::Groups);
+            }
+            groups.insert(
+                group,
+                Founding {
+                    generation,
+                    is_repeated,
+                    founders,
+                },
+            );
+        }
+        if groups.is_empty() {
+            Err(RingError::Groups)
+        } else {
+            Ok(groups)
+        }
     }
 
     fn moves(&mut self) -> Result<Moves, RingError> {

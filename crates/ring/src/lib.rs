@@ -33,6 +33,7 @@
 
 mod address;
 mod codec;
+mod group;
 mod key;
 mod member;
 mod name;
@@ -48,6 +49,7 @@ mod topology;
 mod zones;
 
 pub use address::{Address, scope};
+pub use group::Group;
 pub use key::{Bucket, BucketError, Key, KeyError, MAX_KEY_BYTES};
 pub use member::{Capacity, CapacityError, Member, NodeId, NodeName, NodeNameError};
 pub use name::{MAX_NAME_BYTES, NameFlaw};
@@ -58,4 +60,4 @@ pub use position::{MAX_HALVINGS, MAX_PARTITIONS, PartitionId, Partitions, Partit
 pub use preference::PreferenceList;
 pub use regions::{Regions, RegionsError};
 pub use ring::{MAX_REPLICAS, Ring, RingError};
-pub use topology::{Halving, Moves, PastChange, RingChange, Stage, Topology, generation_of};
+pub use topology::{Founder, Founding, Halving, Moves, PastChange, RingChange, Stage, Topology, generation_of};

@@ -6,11 +6,15 @@ use crate::ring::MAX_REPLICAS;
 
 /// The last number of a placement. A session's token has six bits for it.
 const LAST: u8 = 63;
+/// Set in the number of a strong placement.
+const STRONG: u8 = 0x40;
 
 /// Where the copies of a bucket live: so many copies on any nodes, or so many in each of several regions.
 ///
 /// The numbers 1 to [`MAX_REPLICAS`] mean so many copies on any nodes. What the others mean is defined by the ring, and can change:
 /// [`Ring::regions_of`](crate::Ring::regions_of).
+///
+/// Each of these has a [strong](Placement::strong) twin with the same owners, whose partitions only consensus writes to.
 ///
 /// Buckets with the same placement share partitions, with their clocks and logs. This way every owner of a partition stores all of its
 /// keys.
@@ -38,7 +42,29 @@ impl Placement {
 
     /// Whether the ring defines in which regions the copies live.
     pub const fn is_regional(self) -> bool {
-        self.0 > MAX_REPLICAS
+        self.eventual().0 > MAX_REPLICAS
+    }
+
+    /// The placement with the same owners for strong buckets.
+    #[must_use]
+    pub const fn strong(self) -> Placement {
+        Placement(self.0 | STRONG)
+    }
+
+    /// The placement with the same owners for eventual buckets. The ring defines only these.
+    #[must_use]
+    pub const fn eventual(self) -> Placement {
+        Placement(self.0 & !STRONG)
+    }
+
+    /// Whether its buckets are strong.
+    pub const fn is_strong(self) -> bool {
+        self.0 & STRONG != 0
+    }
+
+    /// How many copies there are, unless it is [regional](Placement::is_regional).
+    pub const fn copies_anywhere(self) -> u8 {
+        self.eventual().0
     }
 
     /// The number that stands for this placement in stored keys, messages and tokens.
@@ -48,7 +74,7 @@ impl Placement {
 
     /// The reverse of [`Placement::number`]. `None` if no placement has this number.
     pub const fn numbered(number: u8) -> Option<Placement> {
-        match number {
+        match number & !STRONG {
             1..=LAST => Some(Placement(number)),
             _ => None,
         }
@@ -58,6 +84,7 @@ impl Placement {
 impl fmt::Display for Placement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = if self.is_regional() { 'r' } else { 'n' };
-        write!(f, "{kind}{}", self.0)
+        let strong = if self.is_strong() { "s" } else { "" };
+        write!(f, "{strong}{kind}{}", self.eventual().0)
     }
 }

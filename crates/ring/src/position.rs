@@ -1,5 +1,6 @@
 //! A key's position is a hash of its bucket and key. A partition is a range of positions; all partitions have equal size.
 
+use crate::group::Group;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -22,7 +23,21 @@ pub struct Position(pub u64);
 impl Position {
     /// Computes the position of a key.
     pub fn of(bucket: &Bucket, key: &Key) -> Position {
-        let (bucket, key) = (bucket.as_str().as_bytes(), key.as_bytes());
+        Position::of_bytes(bucket, key.as_bytes())
+    }
+
+    /// The position of a key in a bucket with this placement. See [`Group`] for strong ones.
+    pub fn within(placement: Placement, bucket: &Bucket, key: &Key) -> Position {
+        let position = Position::of(bucket, key);
+        if placement.is_strong() {
+            Group::of(placement, bucket, key).place(position)
+        } else {
+            position
+        }
+    }
+
+    pub(crate) fn of_bytes(bucket: &Bucket, key: &[u8]) -> Position {
+        let bucket = bucket.as_str().as_bytes();
         // Zeroing a buffer for the longest possible key would cost more than hashing a typical key.
         match bucket.len() + 1 + key.len() {
             ..=USUAL_BYTES => hash::<USUAL_BYTES>(bucket, key),

@@ -128,7 +128,7 @@ impl Regional {
         let has_ring =
             |region: &str| rings.contains_key(region) || members.iter().all(|member| member.region != region);
         let is_valid = |(placement, regions): (&Placement, &Regions)| {
-            placement.is_regional() && regions.iter().all(|(region, _)| has_ring(region))
+            placement.is_regional() && !placement.is_strong() && regions.iter().all(|(region, _)| has_ring(region))
         };
         if !definitions.iter().all(is_valid) {
             return Err(RingError::Regions);

@@ -104,6 +104,9 @@ pub enum RingError {
     /// The placements in regions are malformed, or do not fit the ring.
     #[error("the placements in regions are malformed, or do not fit the ring")]
     Regions,
+    /// The groups of strong placements are malformed.
+    #[error("the groups of strong placements are malformed")]
+    Groups,
     /// The pin names a region without members, or a member outside its regions is an owner.
     #[error("the pin is malformed, or does not fit the ring")]
     Pin,
@@ -195,7 +198,7 @@ impl Ring {
 
     /// In which regions the copies live. `None` if they can live anywhere, or if the placement is not defined.
     pub fn regions_of(&self, placement: Placement) -> Option<&Regions> {
-        self.regional.definitions().get(&placement)
+        self.regional.definitions().get(&placement.eventual())
     }
 
     /// How many copies of each key there are if the cluster has enough nodes.
@@ -203,7 +206,7 @@ impl Ring {
         if placement.is_regional() {
             self.regions_of(placement).map_or(0, Regions::copies)
         } else {
-            placement.number()
+            placement.copies_anywhere()
         }
     }
 
@@ -261,7 +264,7 @@ impl Ring {
     pub fn preference_list(&self, partition: PartitionId) -> PreferenceList<'_> {
         if partition.placement.is_regional() {
             let is_one = partition.is_one_of(self.partitions);
-            let list = || self.regional.list(partition.placement, partition.index);
+            let list = || self.regional.list(partition.placement.eventual(), partition.index);
             let (owners, fallbacks) = is_one.then(list).unwrap_or_default();
             return PreferenceList { owners, fallbacks };
         }
@@ -270,7 +273,7 @@ impl Ring {
         } else {
             &[]
         };
-        let copies = usize::from(partition.placement.number()).min(self.copies());
+        let copies = usize::from(partition.placement.copies_anywhere()).min(self.copies());
         let (owners, fallbacks) = list.split_at(copies.min(list.len()));
         PreferenceList { owners, fallbacks }
     }

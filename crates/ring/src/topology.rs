@@ -28,15 +28,18 @@
 //! A change can also halve the partitions. It does that first, in three stages that move no data: [`Stage::Announced`],
 //! [`Stage::SharingClocks`] and [`Stage::SharingCounters`]. See [`Halving`].
 
+mod founding;
 mod generation;
 mod giving_back;
 mod removal;
 mod voters;
 
+use crate::group::Group;
 use std::collections::{BTreeMap, BTreeSet};
 
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use self::founding::{Founder, Founding};
 pub use self::generation::generation_of;
 use crate::member::{Member, NodeId};
 use crate::placement::Placement;
@@ -60,6 +63,7 @@ pub struct Topology {
     pub(crate) since: BTreeMap<NodeId, u64>,
     pub(crate) change: Option<RingChange>,
     pub(crate) past: Vec<PastChange>,
+    pub(crate) groups: BTreeMap<Group, Founding>,
 }
 
 /// A change in progress.
@@ -160,6 +164,7 @@ impl Topology {
             ring,
             change: None,
             past: Vec::new(),
+            groups: BTreeMap::new(),
         }
     }
 
@@ -565,6 +570,7 @@ impl Topology {
             ring: ring.clone(),
             change: change.is_cancelled.then(|| self.removal_of_lost(change)).flatten(),
             past,
+            groups: self.groups.clone(),
         }
     }
 
