@@ -38,7 +38,7 @@ pub use difference::{Caution, Demand, Difference, Doubt, Keep, Reach, Receiver};
 pub use dot::{Actor, Dot};
 pub use expiry::Era;
 pub use linked::{Admitted, Export, Merge, MergeEffect};
-pub use object::{ConflictPolicy, Object, etag};
+pub use object::{ConflictPolicy, Object, etag, revision_of};
 pub use run::Span;
 pub use time::{HybridClock, Instant, MAX_SKEW, SkewError, Timestamp};
 pub use token::{MAX_TOKEN_BYTES, TokenError, TokenKey, sealed_bytes};
@@ -46,4 +46,4 @@ pub use typed::{
     Change, ChangeError, Contribution, Coordinator, Element, Field, MAX_COLLECTION_BYTES, MAX_ELEMENT_BYTES,
     MAX_ENTRIES, MAX_FIELD_BYTES,
 };
-pub use version::Version;
+pub use version::{MAX_REVISION, Version};

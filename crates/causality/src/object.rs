@@ -6,6 +6,7 @@
 //! that receives `a`, the delete and then `b` would hold `a`. Both would have seen the same dots, so catching up would never
 //! repair the difference. Objects therefore keep the losers until a write or a delete replaces them.
 
+use crate::version::MAX_REVISION;
 use annulus_mutants::{Mutant, planted};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -390,10 +391,27 @@ const LINKED: u64 = (1 << 28) - 1;
 const LEAST_VERSION_BYTES: usize = 9;
 
 /// An entity tag. Two tags are equal exactly if the sets of visible values, with their types and metadata, are equal.
+///
+/// In a strong bucket, the tag is the revision instead. See [`revision_of`].
 pub fn etag(visible: &[&Version]) -> u128 {
+    if let [
+        Version {
+            revision: Some(revision),
+            ..
+        },
+    ] = visible
+    {
+        return u128::from(revision.get());
+    }
     let contents = visible.iter().map(|version| version.content_hash().to_be_bytes());
     let mut contents: SmallVec<[[u8; 16]; 2]> = contents.collect();
     contents.sort_unstable();
     contents.dedup();
     xxh3_128(contents.as_flattened())
+}
+
+/// The revision that an entity tag is, in a strong bucket. There, 0 stands for no value. `None` for the tags of eventual buckets, which are hashes:
+/// the chance that one of them is so small is 2^-75.
+pub fn revision_of(etag: u128) -> Option<u64> {
+    u64::try_from(etag).ok().filter(|revision| *revision <= MAX_REVISION)
 }

@@ -4,6 +4,7 @@
 //! all that was deleted. So the delete leaves a *deduction*, which says what the total was. Readers subtract it from any total that includes it.
 //! ADR 36 has the reasons.
 
+use crate::typed::ChangeError;
 use bytes::Bytes;
 
 use crate::birth::Origin;
@@ -169,6 +170,22 @@ impl NewTotal {
 }
 
 impl Version {
+    /// The only version of a counter in a strong bucket. It is a total, so an eventual bucket that follows shows the same value.
+    ///
+    /// # Errors
+    /// [`ChangeError::Overflow`].
+    pub fn of_count(count: i128, modified: Timestamp, expires: Option<u64>) -> Result<Version, ChangeError> {
+        let amount = count.to_be_bytes();
+        checked_amount(&amount).ok_or(ChangeError::Overflow)?;
+        let value = [&[1][..], &amount].concat();
+        Ok(Version::new(value.into(), None, Vec::new(), modified, expires))
+    }
+
+    /// The reverse of [`Version::of_count`]. 0 for other versions.
+    pub fn count(&self) -> i128 {
+        self.value.get(1..).and_then(checked_amount).unwrap_or(0)
+    }
+
     /// The total that this version says was deleted. `None` if it is no deduction.
     pub(crate) fn deducted(&self) -> Option<Total> {
         let is_marked = self.expires == Some(0) && matches!(&self.meta[..], [(name, _)] if name == DEDUCTION);

@@ -1,5 +1,6 @@
 //! A version is one written value with its metadata.
 
+use std::num::NonZeroU64;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
@@ -10,9 +11,13 @@ use crate::codec::{DecodeError, Reader, put_bytes, put_u8, put_varint};
 use crate::dot::Dot;
 use crate::time::Timestamp;
 
-/// Flags in the encoding: an expiry follows, and a birth follows.
+/// Flags in the encoding: an expiry, a birth or a revision follows.
 const EXPIRES: u8 = 1;
 const HAS_BIRTH: u8 = 2;
+const HAS_REVISION: u8 = 4;
+
+/// The greatest revision. JavaScript reads numbers up to here exactly.
+pub const MAX_REVISION: u64 = (1 << 53) - 1;
 
 /// One value and its metadata. A version never changes after it is written.
 ///
@@ -37,6 +42,8 @@ pub struct Version {
     pub modified: Timestamp,
     /// When it expires, in milliseconds since the Unix epoch. Readers do not see it from then on.
     pub expires: Option<u64>,
+    /// Its revision in a strong bucket, up to [`MAX_REVISION`]. `None` in an eventual one.
+    pub revision: Option<NonZeroU64>,
     /// `None` if it was written in this cluster.
     pub(crate) birth: Option<Box<Birth>>,
     /// The content hash, computed on first use, because most versions read from disk are never compared.
@@ -45,7 +52,7 @@ pub struct Version {
 
 impl PartialEq for Version {
     fn eq(&self, other: &Self) -> bool {
-        (self.modified, self.expires) == (other.modified, other.expires)
+        (self.modified, self.expires, self.revision) == (other.modified, other.expires, other.revision)
             && self.birth == other.birth
             && self.content_type == other.content_type
             && self.meta == other.meta
@@ -74,6 +81,7 @@ impl Version {
             meta,
             modified,
             expires,
+            revision: None,
             birth: None,
             content: OnceLock::new(),
         }
@@ -119,13 +127,18 @@ impl Version {
         self.modified.encode(out);
         put_u8(
             out,
-            self.expires.map_or(0, |_| EXPIRES) | self.birth.as_ref().map_or(0, |_| HAS_BIRTH),
+            self.expires.map_or(0, |_| EXPIRES)
+                | self.birth.as_ref().map_or(0, |_| HAS_BIRTH)
+                | self.revision.map_or(0, |_| HAS_REVISION),
         );
         if let Some(expires) = self.expires {
             put_varint(out, expires);
         }
         if let Some(birth) = &self.birth {
             birth.encode(out);
+        }
+        if let Some(revision) = self.revision {
+            put_varint(out, revision.get());
         }
     }
 
@@ -140,21 +153,30 @@ impl Version {
         let meta = decode_meta(reader)?;
         let modified = Timestamp::decode(reader)?;
         let flags = reader.u8("expiry")?;
-        if flags > EXPIRES | HAS_BIRTH {
+        if flags > EXPIRES | HAS_BIRTH | HAS_REVISION {
             return Err(reader.malformed("expiry"));
         }
         let expires = (flags & EXPIRES > 0).then(|| reader.varint("expiry")).transpose()?;
         let birth = (flags & HAS_BIRTH > 0).then(|| Birth::decode(reader).map(Box::new));
+        let birth = birth.transpose()?;
+        let revision = (flags & HAS_REVISION > 0).then(|| decode_revision(reader));
         Ok(Self {
             value,
             content_type,
             meta,
             modified,
             expires,
-            birth: birth.transpose()?,
+            revision: revision.transpose()?,
+            birth,
             content: OnceLock::new(),
         })
     }
+}
+
+fn decode_revision(reader: &mut Reader) -> Result<NonZeroU64, DecodeError> {
+    let revision = NonZeroU64::new(reader.varint("revision")?);
+    let revision = revision.filter(|revision| revision.get() <= MAX_REVISION);
+    revision.ok_or_else(|| reader.malformed("revision"))
 }
 
 fn decode_meta(reader: &mut Reader) -> Result<Vec<(String, String)>, DecodeError> {
