@@ -23,6 +23,30 @@ pub enum Conflicts {
     Map,
 }
 
+/// What a bucket promises about the order of reads and writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum Consistency {
+    /// Each request chooses its quorum, and concurrent writes are resolved afterwards.
+    Eventual,
+    /// Reads and writes are linearizable. They need a majority of the copies.
+    Strong,
+}
+
+/// What a strong bucket can lose, and still serve all keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum Survives {
+    /// Any one region.
+    Region,
+    /// Any one node.
+    Node,
+    /// It has fewer than three copies, and needs all of them.
+    Nothing,
+}
+
 /// Settings of a bucket. In a declaration, those that are not given have the cluster's default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
@@ -36,6 +60,12 @@ pub struct Bucket {
         schemars(description = "The bucket's name. It must be the one in the path.")
     )]
     pub name: String,
+    /// Whether reads and writes are linearizable. It can change only while the bucket has no keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consistency: Option<Consistency>,
+    /// What a strong bucket can lose. Ignored when a bucket is declared.
+    #[serde(default, skip_serializing)]
+    pub survives: Option<Survives>,
     /// Number of replicas of each key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schemars(range(min = 1, max = 16)))]
@@ -88,6 +118,12 @@ fn yes() -> bool {
 pub struct Declaration {
     /// The bucket's name.
     pub bucket: String,
+    /// `strong` if reads and writes are linearizable. Left out for an eventual bucket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub consistency: Option<Consistency>,
+    /// What a strong bucket can lose, and still serve all keys. Left out for an eventual bucket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub survives: Option<Survives>,
     /// Number of replicas of each key.
     #[cfg_attr(feature = "openapi", schemars(range(min = 1)))]
     pub n: u8,

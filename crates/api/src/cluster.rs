@@ -127,6 +127,21 @@ pub struct Location {
     /// The fallbacks for owners that are down, in order.
     #[serde(default)]
     pub fallbacks: Vec<String>,
+    /// The key's group, if its bucket is strong.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<KeyGroup>,
+}
+
+/// The keys of strong buckets that share one log and one leader.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
+pub struct KeyGroup {
+    /// Its number, from 0 to 255.
+    pub number: u8,
+    /// The node that decides its reads and writes. `None` if the node that answered reaches none.
+    pub leader: Option<String>,
+    /// The nodes of which a majority must agree. Empty if the node that answered has no copy.
+    pub voters: Vec<String>,
 }
 
 /// The regions of a cluster.

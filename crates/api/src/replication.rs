@@ -19,6 +19,27 @@ pub struct Replication {
     /// What the node stores. `None` if its version does not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
+    /// The state of strong buckets. Left out if the cluster has never had one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub groups: Option<Groups>,
+}
+
+/// The groups among which the keys of strong buckets are divided, as one node sees them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
+pub struct Groups {
+    /// All groups of the cluster.
+    pub all: u64,
+    /// Those of which this node has a copy.
+    pub held: u64,
+    /// Those that it leads.
+    pub led: u64,
+    /// Those whose copy here is not complete, or does not vote yet.
+    pub catching_up: u64,
+    /// Those for which it has reached no leader for some seconds. Their keys get `503` here.
+    pub without_leader: u64,
+    /// Those among them that have lost most of their copies for good. Only `annulus ring recover --accept-loss` opens them.
+    pub closed: u64,
 }
 
 impl Replication {

@@ -42,6 +42,10 @@ pub struct RingChange {
     /// Let the remaining nodes decide alone, because most of the voters are lost.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub recover: bool,
+    /// Open the keys of strong buckets that have lost most of their copies, with what the remaining copies have. Acknowledged writes may be lost.
+    /// Alone, or together with `recover`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accept_loss: bool,
     /// Refuse the change unless the ring still has this epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub if_epoch: Option<u64>,

@@ -185,6 +185,8 @@ pub struct ChangesPage {
     pub has_more: bool,
     /// If [all owners were asked](Values::needs_all_owners): whether all have answered, and no node has hints for them.
     pub is_unanimous: bool,
+    /// In a strong bucket: whether the events up to `token` have no part of a transaction without the rest.
+    pub is_whole: bool,
     /// The events as JSON lines.
     pub lines: Rendered,
     /// The events as server-sent events.
@@ -232,6 +234,8 @@ pub struct KeyEvent {
     pub token: String,
     /// The new state.
     pub state: KeyState,
+    /// In a strong bucket: the revision of the value, or one at which the key had none. There, `token` is empty.
+    pub revision: Option<u64>,
 }
 
 /// The state of a key.

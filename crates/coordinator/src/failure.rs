@@ -171,6 +171,35 @@ pub enum Failure {
         /// See [`Found::region`](crate::Found::region).
         region: Option<String>,
     },
+    /// `412`: the condition in a line of a transaction does not hold. Nothing was written.
+    #[error("the condition in line {line} does not hold")]
+    LineFailed {
+        /// The number of the line, from 1.
+        line: usize,
+        /// The revision of its key. `None` if it has no value.
+        revision: Option<u64>,
+    },
+    /// `422`: the idempotency key was used for another request.
+    #[error(
+        "this Idempotency-Key was used for another request; use a new key for each request, and the same one only for its retries"
+    )]
+    IdempotencyKeyReused,
+    /// `409`: a strong bucket cannot follow another cluster.
+    #[error(
+        "bucket {bucket} cannot be strong and follow another cluster, because the writes of a link ignore conditions"
+    )]
+    StrongFollower {
+        /// The name of the bucket.
+        bucket: String,
+    },
+    /// A strong bucket has no leader for these keys, or that has not answered. `503` if nothing was written, and otherwise `504`.
+    #[error("{detail}")]
+    NoLeader {
+        /// Why, and what to do.
+        detail: String,
+        /// What became of the write.
+        outcome: Outcome,
+    },
     /// `503`: too few replicas can answer.
     #[error(
         "{required} replicas are required and only {answered} of {n} can answer: others are down, or are catching up after a restart"
@@ -250,6 +279,7 @@ impl Failure {
         match self {
             Failure::QuorumUnreachable { outcome, .. }
             | Failure::RegionUnreachable { outcome, .. }
+            | Failure::NoLeader { outcome, .. }
             | Failure::TimedOut { outcome, .. } => *outcome,
             _ => Outcome::None,
         }

@@ -24,6 +24,7 @@ mod session;
 mod table;
 mod timeline;
 mod traffic;
+mod transaction;
 mod write;
 
 pub use access::{Access, Revocation, Serial, SerialError, TokenHash};
@@ -53,12 +54,16 @@ pub use recording::{EventKind, RecordedEvent, Recording};
 pub use region::RegionView;
 pub use report::{Load, NodeReport};
 pub use request::{
-    BucketConfig, BucketSpec, BucketView, BucketsView, Condition, Counted, Durability, FOREVER, Found, KeyRequest,
-    Level, LevelError, ListRequest, MAX_PAGE, Mode, NewValue, Operation, Options, Page, Seen, Written, is_forever,
+    BucketConfig, BucketSpec, BucketView, BucketsView, Condition, Consistency, Counted, Durability, FOREVER, Found,
+    KeyRequest, Level, LevelError, ListRequest, MAX_PAGE, Mode, NewValue, Operation, Options, Page, Seen, Written,
+    is_forever,
 };
 pub use rights::{May, Right, Rights};
 pub use session::{MAX_SESSION_BYTES, Session, Spread};
 pub use table::{Answer, Policy, Reply, Request};
 pub use timeline::{Micros, Step, Timeline};
 pub use traffic::{Traffic, TrafficView};
+pub use transaction::{
+    Action, IDEMPOTENCY_LIFETIME, Idempotency, Line, LineResult, MAX_LINES, Transacted, Transaction, refuse_quorums,
+};
 pub use write::{FurtherOwners, Participants, WriteRound, WriteStep};

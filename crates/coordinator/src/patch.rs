@@ -1,5 +1,6 @@
 //! A change of some settings of a bucket, which leaves the others as they are.
 
+use crate::request::Consistency;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -35,6 +36,8 @@ impl<T: Clone> Patch<T> {
 /// The body of `PATCH /v1/buckets/{bucket}`. [`BucketSpec`] explains the settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BucketPatch {
+    /// Whether the bucket is strong.
+    pub consistency: Patch<Consistency>,
     /// The number of copies of each key.
     pub n: Patch<u8>,
     /// The number of copies in each region. Regions that are left out get none.
@@ -69,16 +72,22 @@ impl BucketPatch {
         let has_own_n = regions.is_none() && present.regions.is_none();
         // A level that is the default follows it if the bucket gets or loses its regions.
         let chosen = |level| Some(level).filter(|level| *level != Level::default_of(config.placement));
+        let consistency = self
+            .consistency
+            .over(config.placement.is_strong().then_some(Consistency::Strong));
+        // A strong bucket has no quorums and no siblings.
+        let keeps = consistency != Some(Consistency::Strong) && !config.placement.is_strong();
         Ok(BucketSpec {
+            consistency,
             n: self.n.over(has_own_n.then_some(present.n)),
             regions,
-            r: self.r.over(chosen(config.r)),
-            w: self.w.over(chosen(config.w)),
-            mode: self.mode.over(Some(config.mode)),
-            durability: self.durability.over(Some(config.durability)),
+            r: self.r.over(chosen(config.r).filter(|_| keeps)),
+            w: self.w.over(chosen(config.w).filter(|_| keeps)),
+            mode: self.mode.over(keeps.then_some(config.mode)),
+            durability: self.durability.over(keeps.then_some(config.durability)),
             conflicts: Some(self.conflicts.over(Some(config.conflicts)).unwrap_or_default()),
             ttl: self.ttl.over(config.ttl),
-            max_siblings: self.max_siblings.over(Some(config.max_siblings)),
+            max_siblings: self.max_siblings.over(keeps.then_some(config.max_siblings)),
         })
     }
 

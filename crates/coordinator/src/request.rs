@@ -1,6 +1,7 @@
 //! Requests about keys and buckets, and their results, as plain values. The HTTP server exchanges them with the node, and nodes forward
 //! them to each other.
 
+use crate::transaction::Idempotency;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
@@ -154,6 +155,8 @@ pub struct Options {
     pub ttl: Option<Duration>,
     /// When exactly it expires, in milliseconds since 1970. Nodes of protocol 9 do not know this, so `ttl` then has the time that is left.
     pub expires: Option<u64>,
+    /// `?stale=true`: the nearest copy answers a read alone.
+    pub is_stale: bool,
 }
 
 /// The `ttl` of a value that never expires. Nodes of all versions treat it like any other, so the value expires in about 7000 years.
@@ -263,6 +266,8 @@ pub struct KeyRequest {
     pub options: Options,
     /// What the session has seen, if the request belongs to one. Decoded by the node that the client reached.
     pub seen: Option<Box<Seen>>,
+    /// `None` unless it is a write with an `Idempotency-Key`.
+    pub idempotency: Option<Box<Idempotency>>,
 }
 
 /// What a session has seen in the partition of a request's key.
@@ -315,9 +320,21 @@ pub struct BucketConfig {
     pub max_siblings: u16,
 }
 
+/// What a bucket promises about the order of reads and writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Consistency {
+    /// Each request chooses its quorum, and concurrent writes are resolved afterwards.
+    #[default]
+    Eventual,
+    /// All requests are linearizable.
+    Strong,
+}
+
 /// The declaration of a bucket. The cluster's defaults apply to fields that are `None`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BucketSpec {
+    /// See [`Placement::is_strong`].
+    pub consistency: Option<Consistency>,
     /// Number of copies of each key, from 1 to the cluster's `--replicas`. See [`BucketConfig::placement`].
     pub n: Option<u8>,
     /// In which regions the copies live. If `n` is given too, it must be the number of copies in all regions together.
@@ -351,6 +368,8 @@ pub struct BucketView {
     pub regions: Option<Regions>,
     /// Whether the bucket is declared. Others are listed because they hold keys.
     pub is_declared: bool,
+    /// What a strong bucket can lose and still take writes. `None` for an eventual one.
+    pub survives: Option<annulus_api::Survives>,
 }
 
 /// The answer to `GET /v1/buckets`.
@@ -369,7 +388,8 @@ pub struct Found {
     pub versions: Vec<Version>,
     /// What a copy needs beyond them; see [`annulus_causality::Object::parts`]. Coordinators of protocol 10 leave it empty.
     pub parts: Vec<Version>,
-    /// The entity tag. Two tags are equal exactly if the sets of values are equal.
+    /// The entity tag. Two tags are equal exactly if the sets of values are equal. In a strong bucket it is the
+    /// [revision](annulus_causality::revision_of), and `token` is empty.
     pub etag: u128,
     /// The `Annulus-Context` header to return.
     pub token: String,
@@ -406,6 +426,8 @@ pub struct Written {
     /// After an increment: the counter's new value, as far as the owner that coordinated it knows. `None` if a fallback coordinated it, which
     /// knows only a part.
     pub count: Option<Count>,
+    /// The revision of the write, in a strong bucket. There, `token` is empty.
+    pub revision: Option<u64>,
     /// What the session has now seen in the key's partition, if the request belongs to one.
     pub seen: Option<Box<CausalContext>>,
     /// How many owners are known to have that.

@@ -57,6 +57,10 @@ impl Rights {
         match request.policy().needs {
             Needs::Nothing => Ok(()),
             Needs::Key(may, bucket, key) => self.need_key(may, bucket, key.as_bytes()),
+            Needs::Lines(transaction) => transaction.lines.iter().try_for_each(|line| {
+                let may = if line.action.writes() { May::Write } else { May::Read };
+                self.need_key(may, &transaction.bucket, line.key.as_bytes())
+            }),
             Needs::Prefix(bucket, prefix) => self.need_prefix(bucket, prefix),
             Needs::Bucket(bucket) => need(self.sees(bucket), || format!("a right in bucket {bucket}")),
             Needs::Consumer if !self.is_admin => return Ok(Request::WithRights(Box::new((self.clone(), request)))),

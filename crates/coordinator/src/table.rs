@@ -3,6 +3,7 @@
 //! [`Request::policy`] and [`Rights::filter_answer`] have no wildcard. So a new request does not compile until somebody has decided who may send
 //! it, whether it writes, and whether the audit log shows it.
 
+use crate::transaction::{Transacted, Transaction};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +30,8 @@ pub enum Request {
         /// The request.
         request: KeyRequest,
     },
+    /// `POST /v1/batch?atomic=true`, or `op=touch` in a strong bucket.
+    Transaction(Box<Transaction>),
     /// A page of keys.
     List(ListRequest),
     /// `GET /v1/changes/{bucket}`.
@@ -115,6 +118,8 @@ pub(crate) enum Needs<'r> {
     /// Any valid credentials.
     Nothing,
     Key(May, &'r Bucket, &'r Key),
+    /// To read or write the key of each line.
+    Lines(&'r Transaction),
     /// To read all keys that begin with these bytes.
     Prefix(&'r Bucket, &'r [u8]),
     /// Any right in this bucket.
@@ -165,6 +170,10 @@ impl Request {
                     named(name, key(May::Read))
                 }
             }
+            Request::Transaction(transaction) => Policy {
+                writes: transaction.writes(),
+                ..named("transaction", Needs::Lines(transaction))
+            },
             Request::List(request) => named("list", Needs::Prefix(&request.bucket, &request.prefix)),
             Request::Changes(request) => feed("changes", Needs::Prefix(&request.bucket, &request.prefix), request.wait),
             Request::Follow(request) => feed("follow", Needs::Prefix(&request.bucket, b""), request.wait),
@@ -224,6 +233,8 @@ pub enum Answer {
         /// The answer.
         answer: Box<Answer>,
     },
+    /// The answer to a [`Request::Transaction`].
+    Transacted(Box<Transacted>),
     /// The answer to a listing.
     Page(Page),
     /// A page of changes. Requests for the same changes may share it.
@@ -300,6 +311,7 @@ impl Rights {
             | Answer::Found(_)
             | Answer::Written(_)
             | Answer::InSession { .. }
+            | Answer::Transacted(_)
             | Answer::Page(_)
             | Answer::Changes(_)
             | Answer::Bucket(_)
