@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use annulus_client::{
-    Bucket as Declaration, BucketPatch, Buckets, Client, Conflicts, Durability, Error, Patch, Quorum,
+    Bucket as Declaration, BucketPatch, Buckets, Client, Conflicts, Consistency, Durability, Error, Patch, Quorum,
 };
 
 use super::{failure::Failure, output, table::Table, target::Target};
@@ -57,7 +57,8 @@ pub(crate) struct Set {
     target: Target,
 }
 
-const SETTINGS: [&str; 10] = [
+const SETTINGS: [&str; 11] = [
+    "consistency",
     "n",
     "regions",
     "home",
@@ -72,6 +73,9 @@ const SETTINGS: [&str; 10] = [
 
 #[derive(clap::Args)]
 struct Settings {
+    /// eventual, or strong: reads and writes are linearizable, and need a majority of the copies
+    #[arg(long, value_parser = parse_consistency)]
+    consistency: Option<Consistency>,
     /// Copies of each key
     #[arg(long)]
     n: Option<u8>,
@@ -109,6 +113,10 @@ fn parse_copies(text: &str) -> Result<(String, u8), String> {
         .parse()
         .map_err(|_| format!("{copies:?} is not a number of copies"))?;
     Ok((region.trim().to_owned(), copies))
+}
+
+fn parse_consistency(text: &str) -> Result<Consistency, String> {
+    serde_json::from_value(text.into()).map_err(|_| "use eventual or strong".to_owned())
 }
 
 fn parse_conflicts(text: &str) -> Result<Conflicts, String> {
@@ -161,6 +169,8 @@ impl Settings {
         }
         Ok(Declaration {
             name: name.to_owned(),
+            consistency: self.consistency,
+            survives: None,
             n: self.n,
             regions: (!self.regions.is_empty()).then(|| self.regions.into_iter().collect()),
             home: self.home,
@@ -202,6 +212,7 @@ impl Declare {
 fn resets(before: &Declaration, asked: &Declaration, after: &Declaration) -> Vec<String> {
     let settings = |bucket: &Declaration| {
         [
+            ("consistency", text(bucket.consistency)),
             // With regions, it is only their sum.
             ("n", text(bucket.n.filter(|_| asked.regions.is_none()))),
             ("regions", bucket.regions.as_ref().map(shown).unwrap_or_default()),
@@ -227,6 +238,7 @@ impl Set {
         let given = self.settings.declaration(&self.name)?;
         let reset = &self.reset;
         let patch = BucketPatch {
+            consistency: patch("consistency", given.consistency, reset)?,
             n: patch("n", given.n, reset)?,
             regions: patch("regions", given.regions, reset)?,
             home: patch("home", given.home, reset)?,

@@ -9,7 +9,7 @@ use std::{
 };
 
 use annulus_causality::{ConflictPolicy, DecodeError, Reader, Version};
-use annulus_client::{Bucket as Declaration, Conflicts};
+use annulus_client::{Bucket as Declaration, Conflicts, Consistency};
 use annulus_coordinator::{BucketConfig, Durability, Level, Mode, is_forever};
 use annulus_membership::MemberRecord;
 use annulus_protocol::BucketRecord;
@@ -424,15 +424,19 @@ impl KnownRing {
 
     /// How many copies of each key a placement has.
     fn copies(&self, placement: Placement) -> u8 {
-        self.regions.get(&placement).map_or(placement.number(), Regions::copies)
+        self.regions
+            .get(&placement.eventual())
+            .map_or(placement.copies_anywhere(), Regions::copies)
     }
 
     /// A declaration as clients write it.
     fn declaration(&self, config: &BucketConfig) -> Declaration {
-        let regions = self.regions.get(&config.placement);
+        let regions = self.regions.get(&config.placement.eventual());
         let level = |level: Level| level.to_string().parse().ok();
         Declaration {
             name: String::new(),
+            consistency: config.placement.is_strong().then_some(Consistency::Strong),
+            survives: None,
             n: Some(self.copies(config.placement)),
             regions: regions.map(|regions| {
                 regions

@@ -73,10 +73,10 @@ mod value;
 pub use admin::{Buckets, Readiness};
 pub use annulus_api::{
     Account, AccountChange, AccountLimits, AccountSettings, Attention, Bucket, BucketTraffic, Cluster, Conflicts,
-    Durability, Explanation, Hint, HintsFor, InvalidQuorum, JsonKey, Link, LinkSettings, LinkState, Liveness, Load,
-    Location, May, Member, MemberSettings, Moves, NodeMoves, NodeOverview, NodeReport, Overview, OwnerCopy,
-    PartitionLag, PeerLag, Quorum, Region, RegionState, Replication, Revocation, Right, Ring, RingChange,
-    RingChangeStatus, RingPlan, Security, Storage, StoredVersion, Traffic, Verified, Waiting,
+    Consistency, Durability, Explanation, Groups, Hint, HintsFor, InvalidQuorum, JsonKey, KeyGroup, Link, LinkSettings,
+    LinkState, Liveness, Load, Location, May, Member, MemberSettings, Moves, NodeMoves, NodeOverview, NodeReport,
+    Overview, OwnerCopy, PartitionLag, PeerLag, Quorum, Region, RegionState, Replication, Revocation, Right, Ring,
+    RingChange, RingChangeStatus, RingPlan, Security, Storage, StoredVersion, Survives, Traffic, Verified, Waiting,
 };
 pub use batch::{Answer, Operation};
 pub use builder::Builder;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulus_api::{Bucket, Conflicts, Durability, Quorum};
+use annulus_api::{Bucket, Conflicts, Consistency, Durability, Quorum};
 use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
 use serde::{Serialize, Serializer};
 
@@ -43,6 +43,9 @@ impl<T: Serialize> Serialize for Patch<T> {
 /// New values for some settings of a bucket. [`Bucket`] explains the settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct BucketPatch {
+    /// Whether reads and writes are linearizable.
+    #[serde(skip_serializing_if = "Patch::is_kept")]
+    pub consistency: Patch<Consistency>,
     /// Number of replicas of each key.
     #[serde(skip_serializing_if = "Patch::is_kept")]
     pub n: Patch<u8>,
