@@ -6,7 +6,7 @@
 
 use std::time::SystemTime;
 
-use annulus_causality::Version;
+use annulus_causality::{Version, revision_of};
 use annulus_coordinator::Condition;
 use http::{HeaderMap, HeaderName, header};
 
@@ -119,8 +119,14 @@ impl Tags {
     }
 }
 
-/// Parses the opaque part of a tag in this server's format: 32 hexadecimal digits, and the form if it is not the usual one.
+/// Parses the opaque part of a tag in this server's format: a revision, or 32 hexadecimal digits and the form if it is not the usual one.
 fn parse_own(opaque: &str) -> Option<(u128, Form)> {
+    if opaque.len() < 32 {
+        // Tags are compared as text, so `042` and `+42` are not `42`.
+        let is_plain = opaque == "0" || opaque.starts_with(|first| matches!(first, '1'..='9'));
+        let revision = opaque.parse().ok().filter(|_| is_plain).and_then(revision_of)?;
+        return Some((revision.into(), Form::Json));
+    }
     let (digits, form) = match opaque.strip_suffix(Form::MULTIPART_SUFFIX) {
         Some(digits) => (digits, Form::Multipart),
         None => (opaque, Form::Json),
@@ -240,10 +246,10 @@ impl ReadConditions {
         tags.is_some_and(|tags| forms.into_iter().any(|form| tags.matches_weakly(etag, form)))
     }
 
-    /// Whether `If-None-Match` has the entity tag of a key without a value.
+    /// Whether `If-None-Match` has the entity tag of a key without a value. In a strong bucket, that is 0.
     pub(crate) fn know_absence(&self) -> bool {
         let tags = self.if_none_match.as_ref().map(Tags::strong);
-        matches!(tags, Some(Condition::Match(etags)) if etags.contains(&annulus_causality::etag(&[])))
+        matches!(tags, Some(Condition::Match(etags)) if etags.contains(&0) || etags.contains(&annulus_causality::etag(&[])))
     }
 
     /// Whether the client sent `If-None-Match`.
@@ -255,7 +261,7 @@ impl ReadConditions {
 fn malformed(name: &HeaderName) -> Problem {
     of_header(
         name,
-        "it must be `*` or a comma-separated list of entity tags such as \"0123…\"",
+        "it must be `*` or a comma-separated list of entity tags in double quotes, as in the ETag header",
     )
 }
 

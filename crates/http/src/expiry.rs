@@ -54,20 +54,26 @@ impl Expiry {
 
     /// The options of a request that writes such a value now.
     pub(crate) fn add_to(self, options: Options, past: Past) -> Result<Options, Problem> {
+        self.refusal(past).map_or_else(|| Ok(self.add_anyway(options)), Err)
+    }
+
+    /// Why the value must not be written, if its time has passed.
+    pub(crate) fn refusal(self, past: Past) -> Option<Problem> {
+        let is_late = past == Past::Refused && matches!(self, Expiry::At(time) if time <= now());
+        is_late.then(|| invalid("expires", "this time has passed; nothing was written"))
+    }
+
+    /// Like [`Expiry::add_to`], but a value whose time has passed expires at once.
+    pub(crate) fn add_anyway(self, options: Options) -> Options {
         let (ttl, expires) = match self {
             Expiry::After(ttl) => (ttl, None),
-            Expiry::At(time) => match time.saturating_sub(now()) {
-                0 if past == Past::Refused => {
-                    return Err(invalid("expires", "this time has passed; nothing was written"));
-                }
-                left => (Duration::from_millis(left.max(1)), Some(time)),
-            },
+            Expiry::At(time) => (Duration::from_millis(time.saturating_sub(now()).max(1)), Some(time)),
         };
-        Ok(Options {
+        Options {
             ttl: Some(ttl),
             expires,
             ..options
-        })
+        }
     }
 
     /// When a value expires that is written now, in milliseconds since 1970.

@@ -30,6 +30,16 @@ impl Session {
         })
     }
 
+    /// Returns the header as it came. Strong buckets need no sessions.
+    pub(crate) fn echo(self, headers: &mut HeaderMap) {
+        let token = match self {
+            Session::No => return,
+            Session::New => "new".to_owned(),
+            Session::Token(token) => token,
+        };
+        headers.insert(response::SESSION, response::token(token));
+    }
+
     pub(crate) fn with(self, request: KeyRequest) -> Request {
         let token = match self {
             Session::No => return Request::Key(request),

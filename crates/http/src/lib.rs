@@ -15,6 +15,7 @@ mod connection;
 mod expiry;
 mod gate;
 mod headers;
+mod idempotency;
 mod limits;
 mod listing;
 mod metrics;

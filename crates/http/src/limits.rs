@@ -77,6 +77,9 @@ pub(crate) const MAX_DECLARATION_BYTES: usize = 16 << 10;
 /// Bytes that a batch line may have in addition to its value, for the key, context, metadata and member names.
 pub(crate) const BATCH_LINE_OVERHEAD: usize = 64 << 10;
 
+/// Largest body of an atomic batch, in bytes.
+pub(crate) const MAX_ATOMIC_BYTES: usize = 4 << 20;
+
 /// Most operations of one batch in progress at once. This limits the load and the unsent results of one connection.
 pub(crate) const BATCH_WINDOW: usize = 16;
 

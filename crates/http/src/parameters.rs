@@ -111,7 +111,8 @@ pub(crate) fn of_read(query: Option<&str>) -> Result<ReadParameters, Problem> {
         });
     }
     let [r, w, sloppy, durability, timeout] = OPTIONS;
-    let [siblings, wait, options @ ..] = parse(query, ["siblings", "wait", r, w, sloppy, durability, timeout])?;
+    let known = ["siblings", "wait", "stale", r, w, sloppy, durability, timeout];
+    let [siblings, wait, stale, options @ ..] = parse(query, known)?;
     let wait = wait
         .map(|value| duration("wait", &value, TIMEOUTS, "it must be from 1ms to 5m, such as `30s`"))
         .transpose()?;
@@ -127,7 +128,10 @@ pub(crate) fn of_read(query: Option<&str>) -> Result<ReadParameters, Problem> {
         }
     };
     Ok(ReadParameters {
-        options: to_options(options)?,
+        options: Options {
+            is_stale: flag("stale", stale)?.unwrap_or(false),
+            ..to_options(options)?
+        },
         wanted,
         wait: wait.map(|wait| wait.min(LONGEST_POLL)),
     })
@@ -194,6 +198,7 @@ fn to_options(values: [Given<'_>; 5]) -> Result<Options, Problem> {
             .transpose()?,
         ttl: None,
         expires: None,
+        is_stale: false,
     })
 }
 
@@ -235,11 +240,16 @@ pub(crate) fn level(name: &'static str, text: &str) -> Result<Level, Problem> {
 
 /// Parses `?sloppy=`.
 pub(crate) fn mode(sloppy: Given<'_>) -> Result<Option<Mode>, Problem> {
-    let Some(value) = sloppy else { return Ok(None) };
-    match &*text("sloppy", &value)? {
-        "true" => Ok(Some(Mode::Sloppy)),
-        "false" => Ok(Some(Mode::Strict)),
-        _ => Err(invalid("sloppy", "it must be `true` or `false`")),
+    Ok(flag("sloppy", sloppy)?.map(|is_sloppy| if is_sloppy { Mode::Sloppy } else { Mode::Strict }))
+}
+
+/// Parses `true` or `false`.
+pub(crate) fn flag(name: &'static str, value: Given<'_>) -> Result<Option<bool>, Problem> {
+    let Some(value) = value else { return Ok(None) };
+    match &*text(name, &value)? {
+        "true" => Ok(Some(true)),
+        "false" => Ok(Some(false)),
+        _ => Err(invalid(name, "it must be `true` or `false`")),
     }
 }
 
@@ -312,6 +322,7 @@ mod tests {
             timeout: Some(Duration::from_millis(750)),
             ttl: None,
             expires: None,
+            is_stale: false,
         };
         assert_eq!(options, expected);
     }

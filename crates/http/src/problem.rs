@@ -66,11 +66,13 @@ kinds! {
     FEED_TOKEN_TOO_OLD = "feed-token-too-old", GONE, "The changes after this token are no longer known";
     BUCKET_HOLDS_KEYS = "bucket-holds-keys", CONFLICT, "The bucket holds keys";
     STANDBY = "standby", CONFLICT, "The bucket is a standby";
+    STRONG_FOLLOWER = "strong-follower", CONFLICT, "A strong bucket cannot follow another cluster";
     WRONG_OPERATION = "wrong-operation", BAD_REQUEST, "The bucket does not support this operation";
     LIMIT_REACHED = "limit-reached", CONFLICT, "A limit has been reached";
     UNRESOLVED_SIBLINGS = "unresolved-siblings", CONFLICT, "The key has several values";
     TOO_MANY_SIBLINGS = "too-many-siblings", CONFLICT, "The key has too many siblings";
     CONDITION_FAILED = "condition-failed", PRECONDITION_FAILED, "The condition does not hold";
+    IDEMPOTENCY_KEY_REUSED = "idempotency-key-reused", UNPROCESSABLE_ENTITY, "The Idempotency-Key belongs to another request";
     NOT_IN_RANGE = "not-in-range", RANGE_NOT_SATISFIABLE, "The value does not have these bytes";
     LENGTH_REQUIRED = "length-required", LENGTH_REQUIRED, "The length of the body is missing";
     VALUE_TOO_LARGE = "value-too-large", PAYLOAD_TOO_LARGE, "The value is too large";
@@ -135,6 +137,12 @@ impl Problem {
     pub(crate) fn header(mut self, name: http::HeaderName, value: HeaderValue) -> Self {
         self.headers.push((name, value));
         self
+    }
+
+    /// Names the line of an atomic batch, from 1.
+    pub(crate) fn in_line(mut self, line: usize) -> Self {
+        self.detail = format!("line {line}: {}", self.detail).into();
+        self.fact("line", line).outcome(Outcome::None)
     }
 
     /// Adds what the client should do.
@@ -304,6 +312,13 @@ impl From<Failure> for Problem {
             Failure::WrongOperation { bucket, .. } => WRONG_OPERATION.because(detail).fact("bucket", bucket),
             Failure::LimitReached { .. } => LIMIT_REACHED.because(detail),
             Failure::ConditionFailed { etag, region } => condition_failed(etag).in_region(region.as_deref()),
+            Failure::LineFailed { line, revision } => condition_failed(revision.map(u128::from)).in_line(line),
+            Failure::IdempotencyKeyReused => IDEMPOTENCY_KEY_REUSED.because(detail).outcome(Outcome::None),
+            Failure::StrongFollower { bucket } => STRONG_FOLLOWER.because(detail).fact("bucket", bucket),
+            Failure::NoLeader { outcome, .. } => match outcome {
+                Outcome::None => QUORUM_UNREACHABLE.because(detail).outcome(outcome),
+                Outcome::Unknown => DEADLINE_PASSED.because(detail).outcome(outcome),
+            },
             Failure::QuorumUnreachable {
                 required,
                 answered,
@@ -352,12 +367,11 @@ pub(crate) fn condition_failed(etag: Option<u128>) -> Problem {
             .because("the key holds no value")
             .fact("etag", Value::Null);
     };
-    let etag = response::etag(etag);
-    let text = String::from_utf8_lossy(etag.as_bytes()).into_owned();
+    let text = response::etag_text(etag);
     CONDITION_FAILED
         .because(format!("the key's current entity tag is {text}"))
         .fact("etag", text)
-        .header(header::ETAG, etag)
+        .header(header::ETAG, response::etag(etag))
 }
 
 /// Bytes as JSON: a string if they are UTF-8, otherwise `{"base64":"…"}`.

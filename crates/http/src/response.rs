@@ -8,7 +8,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use annulus_causality::{Timestamp, Version};
+use annulus_causality::{Count, Timestamp, Version, revision_of};
 use annulus_coordinator::is_forever;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
@@ -27,6 +27,8 @@ pub(crate) const UNCONFIRMED: HeaderName = HeaderName::from_static("annulus-unco
 pub(crate) const FALLBACKS: HeaderName = HeaderName::from_static("annulus-fallbacks");
 pub(crate) const COUNT: HeaderName = HeaderName::from_static("annulus-count");
 pub(crate) const EXPIRES: HeaderName = HeaderName::from_static("annulus-expires");
+pub(crate) const REVISION: HeaderName = HeaderName::from_static("annulus-revision");
+pub(crate) const STALE: HeaderName = HeaderName::from_static("annulus-stale");
 /// Prefix of the headers that carry a value's metadata.
 pub(crate) const META_PREFIX: &str = "annulus-meta-";
 /// Content type of a value that was stored without one.
@@ -105,11 +107,47 @@ pub(crate) fn token(token: String) -> HeaderValue {
     HeaderValue::from_maybe_shared(Bytes::from(token)).unwrap_or_else(|_| HeaderValue::from_static(""))
 }
 
-/// A strong entity tag (RFC 9110 §8.8.3).
+/// A strong entity tag (RFC 9110 §8.8.3): a revision in decimal, or else a hash in hexadecimal.
 pub(crate) fn etag(etag: u128) -> HeaderValue {
+    if let Some(revision) = revision_of(etag) {
+        return HeaderValue::try_from(format!("\"{revision}\"")).expect("digits between quotes");
+    }
     let mut text = [b'"'; 34];
     write_hexadecimal(&etag.to_be_bytes(), &mut text[1..33]);
     HeaderValue::from_bytes(&text).expect("hexadecimal digits between quotes")
+}
+
+/// An entity tag as a member of JSON, with its quotes.
+pub(crate) fn etag_text(value: u128) -> String {
+    String::from_utf8_lossy(etag(value).as_bytes()).into_owned()
+}
+
+/// Adds `ETag` and `Annulus-Revision` of a key in a strong bucket. 0 stands for no value, which has only an `ETag`.
+pub(crate) fn revision(revision: u64, headers: &mut HeaderMap) {
+    headers.insert(header::ETAG, etag(revision.into()));
+    if revision > 0 {
+        headers.insert(REVISION, HeaderValue::from(revision));
+    }
+}
+
+/// Adds `Annulus-Count`, and `Annulus-Expires` if the counter expires.
+pub(crate) fn count(count: &Count, headers: &mut HeaderMap) {
+    let value = HeaderValue::try_from(count.value.to_string()).expect("digits are visible ASCII");
+    headers.insert(COUNT, value);
+    if let Some(expires) = count.expires {
+        headers.insert(EXPIRES, time_value(expires));
+    }
+}
+
+/// Adds `Annulus-Expires` if the value expires.
+pub(crate) fn expiry(expires: Option<u64>, headers: &mut HeaderMap) {
+    if let Some(expires) = expires.filter(|&expires| !is_forever(expires)) {
+        headers.insert(EXPIRES, time_value(expires));
+    }
+}
+
+fn time_value(millis: u64) -> HeaderValue {
+    HeaderValue::try_from(time(millis)).expect("a date is visible ASCII")
 }
 
 /// Writes two digits for each byte. This is several times faster than `write!`.
@@ -171,12 +209,7 @@ pub(crate) fn date(version: &Version, headers: &mut HeaderMap) {
     {
         headers.insert(header::LAST_MODIFIED, date);
     }
-    if let Some(expires) = expires(version) {
-        headers.insert(
-            EXPIRES,
-            HeaderValue::from_str(&expires).expect("a date is visible ASCII"),
-        );
-    }
+    expiry(version.expires, headers);
 }
 
 /// When a value was written, as RFC 3339.

@@ -72,7 +72,7 @@ pub(crate) fn require_length(head: &Parts) -> Result<(), Problem> {
     }
 }
 
-fn refuse_conditions(head: &Parts) -> Result<(), Problem> {
+pub(crate) fn refuse_conditions(head: &Parts) -> Result<(), Problem> {
     let conditions = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE];
     match conditions.iter().find(|name| head.headers.contains_key(*name)) {
         Some(name) => {

@@ -21,4 +21,4 @@ pub use credentials::{Credentials, CredentialsError};
 pub use handshake::{HandshakeError, Opened, Port, Presented};
 pub use security::{Distrust, Security};
 pub use stream::Stream;
-pub use token::Token;
+pub use token::{Token, hash_idempotency_key};

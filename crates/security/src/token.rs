@@ -63,3 +63,15 @@ impl fmt::Debug for Token {
         f.write_str("Token(…)")
     }
 }
+
+/// Hashes an `Idempotency-Key` with the account that has sent it. No account can choose a key that has the hash of another account's key.
+pub fn hash_idempotency_key(account: Option<&str>, key: &str) -> u128 {
+    let account = account.unwrap_or_default();
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&(account.len() as u64).to_le_bytes());
+    hasher.update(account.as_bytes());
+    hasher.update(key.as_bytes());
+    let mut hash = [0; 16];
+    hash.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
+    u128::from_le_bytes(hash)
+}

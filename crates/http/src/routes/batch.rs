@@ -3,6 +3,7 @@
 //! Results are sent while the request is still arriving. At most [`BATCH_WINDOW`] operations are in progress, so the node
 //! never holds a whole batch or all its results in memory. A client must therefore read results while it sends.
 
+mod atomic;
 mod lines;
 mod operation;
 
@@ -14,6 +15,7 @@ use std::{
     task::{Context, Poll},
 };
 
+use annulus_causality::revision_of;
 use annulus_coordinator::Answer;
 use annulus_ring::{Bucket, Key};
 use bytes::{Bytes, BytesMut};
@@ -29,9 +31,9 @@ use crate::{
     gate::{Entered, Held},
     headers::{self, Session},
     limits::{BATCH_LINE_OVERHEAD, BATCH_WINDOW},
-    parameters,
+    parameters::{self, invalid},
     problem::{Handled, Problem},
-    response::{self, Body},
+    response::{self, Body, Response},
     siblings::{self, Sibling},
     state::{Connection, Service},
 };
@@ -46,10 +48,20 @@ pub(crate) async fn run<S: Service>(
     body: RequestBody,
     entered: Entered,
 ) -> Handled {
-    parameters::none(head.uri.query())?;
+    let [atomic, timeout] = parameters::parse(head.uri.query(), ["atomic", "timeout"])?;
     buckets::accept_json(&head.headers)?;
-    headers::refuse_session(&head.headers)?;
     headers::refuse_encoding(&head.headers)?;
+    if parameters::flag("atomic", atomic)? == Some(true) {
+        let timeout = timeout.map(|value| parameters::timeout(&parameters::text("timeout", &value)?));
+        return atomic::run(connection, head, body, timeout.transpose()?).await;
+    }
+    if timeout.is_some() {
+        return Err(invalid(
+            "timeout",
+            "only an atomic batch has one; give each line its own",
+        ));
+    }
+    headers::refuse_session(&head.headers)?;
     drop(head);
     let max_value_bytes = connection.server.limits.max_value_bytes;
     let mut lines = Lines::new(body, max_value_bytes.div_ceil(3) * 4 + BATCH_LINE_OVERHEAD);
@@ -65,11 +77,15 @@ pub(crate) async fn run<S: Service>(
         window: first.into_iter().map(|line| start(connection, line)).collect(),
         _entered: entered,
     };
-    let mut response = response::new(StatusCode::OK, Body::Stream(Box::pin(batch)));
+    Ok(respond(Body::Stream(Box::pin(batch))))
+}
+
+fn respond(results: Body) -> Response {
+    let mut response = response::new(StatusCode::OK, results);
     response
         .headers_mut()
         .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"));
-    Ok(response)
+    response
 }
 
 /// A batch in progress. It is also the response's body, which consists of the results.
@@ -201,11 +217,31 @@ struct ResultLine<'r> {
     problem: Option<&'r Problem>,
     #[serde(skip_serializing_if = "Option::is_none")]
     context: Option<&'r str>,
+    #[serde(flatten, skip_serializing_if = "Option::is_none")]
+    revised: Option<Revised>,
     #[serde(skip_serializing_if = "Option::is_none")]
     count: Option<i128>,
     /// When the counter expires. A value has a member of its own for this.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires: Option<String>,
+}
+
+/// What a result in a strong bucket has instead of a context.
+#[derive(Serialize)]
+struct Revised {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revision: Option<u64>,
+    etag: String,
+}
+
+impl Revised {
+    /// 0 stands for no value.
+    fn at(revision: u64) -> Revised {
+        Revised {
+            revision: (revision > 0).then_some(revision),
+            etag: response::etag_text(revision.into()),
+        }
+    }
 }
 
 impl ResultLine<'_> {
@@ -229,14 +265,16 @@ fn result(answer: Result<Answer, Problem>, (bucket, key): &(Bucket, Key)) -> Byt
     match answer {
         Ok(Answer::Written(written)) => ResultLine {
             status: 204,
-            context: Some(&written.token),
+            context: written.revision.is_none().then_some(&written.token),
+            revised: written.revision.map(Revised::at),
             count: written.count.map(|count| count.value),
             expires: written.count.and_then(|count| count.expires).map(response::time),
             ..ResultLine::default()
         }
         .to_bytes(),
         Ok(Answer::Found(found)) => {
-            let context = Some(found.token.as_str());
+            let revised = revision_of(found.etag).map(Revised::at);
+            let context = revised.is_none().then_some(found.token.as_str());
             match &found.versions[..] {
                 [] => {
                     let problem = kv::no_such_key(bucket, key);
@@ -244,6 +282,7 @@ fn result(answer: Result<Answer, Problem>, (bucket, key): &(Bucket, Key)) -> Byt
                         status: 404,
                         problem: Some(&problem),
                         context,
+                        revised,
                         ..ResultLine::default()
                     }
                     .to_bytes()
@@ -254,6 +293,7 @@ fn result(answer: Result<Answer, Problem>, (bucket, key): &(Bucket, Key)) -> Byt
                         status: 200,
                         value,
                         context,
+                        revised,
                         ..ResultLine::default()
                     }
                     .to_bytes()

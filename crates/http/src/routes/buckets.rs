@@ -5,13 +5,14 @@ use std::{collections::BTreeMap, num::NonZeroU8, rc::Rc, time::Duration};
 use annulus_api::{self as api, routes::Verb};
 use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{
-    BucketPatch, BucketSpec, BucketView, BucketsView, Durability, Failure, Level, Mode, Patch, Request,
+    Answer, BucketPatch, BucketSpec, BucketView, BucketsView, Consistency, Durability, Failure, Level, Mode, Patch,
+    Request,
 };
 use annulus_ring::{Bucket, Regions, RegionsError};
 use http::{HeaderMap, StatusCode, header, request::Parts};
 use serde_json::{Map, Value};
 
-use super::admin::respond;
+use super::{admin::respond, unexpected};
 use crate::{
     body::RequestBody,
     headers::unreadable_content_type,
@@ -21,7 +22,7 @@ use crate::{
 };
 
 /// The members of a declaration.
-const MEMBERS: &str = "n, regions, home, r, w, sloppy, durability, conflicts, ttl, max_siblings";
+const MEMBERS: &str = "consistency, n, regions, home, r, w, sloppy, durability, conflicts, ttl, max_siblings";
 
 /// `PUT`, `PATCH`, `GET` and `DELETE /v1/buckets/{bucket}`.
 pub(crate) async fn one<S: Service>(
@@ -47,6 +48,19 @@ pub(crate) async fn one<S: Service>(
         _ => Request::GetBucket(bucket),
     };
     respond(StatusCode::OK, connection.ask(request).await.map_err(explain)?)
+}
+
+/// The declaration of a bucket. `None` if it has none, or if the client has no right in it, which its next request finds out.
+pub(crate) async fn declared<S: Service>(
+    connection: &Rc<Connection<S>>,
+    bucket: &Bucket,
+) -> Result<Option<BucketView>, Problem> {
+    match connection.ask(Request::GetBucket(bucket.clone())).await {
+        Ok(Answer::Bucket(view)) => Ok(Some(view)),
+        Ok(_) => Err(unexpected()),
+        Err(Failure::NoSuchBucket { .. } | Failure::Forbidden { .. }) => Ok(None),
+        Err(failure) => Err(failure.into()),
+    }
 }
 
 /// Adds what limits `n`. People first see this with `annulus dev`, where it can only be 1.
@@ -114,6 +128,7 @@ fn parse_patch(bucket: &Bucket, body: &[u8]) -> Result<BucketPatch, Problem> {
     let regions = given("regions").map(copies_by_region).transpose()?;
     let home = given("home").map(|home| text("home", home)).transpose()?;
     Ok(BucketPatch {
+        consistency: patch(&members, "consistency", spec.consistency),
         n: patch(&members, "n", spec.n),
         regions: patch(&members, "regions", regions),
         home: patch(&members, "home", home.map(str::to_owned)),
@@ -128,8 +143,23 @@ fn parse_patch(bucket: &Bucket, body: &[u8]) -> Result<BucketPatch, Problem> {
 }
 
 fn members(body: &[u8]) -> Result<Map<String, Value>, Problem> {
-    serde_json::from_slice(body)
-        .map_err(|error| INVALID_JSON.because(format!("the body must be a JSON object: {error}")))
+    let mut members: Map<String, Value> = serde_json::from_slice(body)
+        .map_err(|error| INVALID_JSON.because(format!("the body must be a JSON object: {error}")))?;
+    // The answer about a strong bucket has come back. It shows settings that such a bucket refuses.
+    if members.get("survives").is_some_and(Value::is_string) {
+        members.retain(|name, value| !is_shown_for_strong(name, value));
+    }
+    Ok(members)
+}
+
+fn is_shown_for_strong(name: &str, value: &Value) -> bool {
+    match name {
+        "r" | "w" => value == "quorum",
+        "sloppy" => value.as_bool() == Some(false),
+        "durability" => value == "disk",
+        "max_siblings" => value.as_u64() == Some(1),
+        _ => false,
+    }
 }
 
 /// All settings except `regions` and `home`.
@@ -184,11 +214,12 @@ fn copies_by_region(copies: &Value) -> Result<BTreeMap<String, u8>, Problem> {
 }
 
 fn is_member(name: &str) -> bool {
-    name == "bucket" || MEMBERS.split(", ").any(|member| member == name)
+    matches!(name, "bucket" | "survives") || MEMBERS.split(", ").any(|member| member == name)
 }
 
 fn set(spec: &mut BucketSpec, bucket: &Bucket, name: &str, value: &Value) -> Result<(), Problem> {
     match name {
+        "consistency" => spec.consistency = Some(consistency(text("consistency", value)?)?),
         "n" => spec.n = Some(number("n", value, 1..=u8::MAX.into())? as u8),
         // [`regions`] reads them.
         "regions" | "home" => {}
@@ -199,10 +230,11 @@ fn set(spec: &mut BucketSpec, bucket: &Bucket, name: &str, value: &Value) -> Res
         "conflicts" => spec.conflicts = Some(conflicts(text("conflicts", value)?)?),
         "ttl" => spec.ttl = Some(parameters::ttl(text("ttl", value)?)?),
         "max_siblings" => spec.max_siblings = Some(number("max_siblings", value, 1..=1024)? as u16),
-        // GET returns this member and `declared`, so PUT must accept them.
+        // GET returns this member, `declared` and `survives`, so PUT must accept them.
         "bucket" if value == bucket.as_str() => {}
         "bucket" => return Err(invalid("bucket", "it must be the bucket in the path")),
         "declared" if value.is_boolean() => {}
+        "survives" if value.is_string() => {}
         _ => {
             let detail = format!("a declaration has no member {name:?}; its members are {MEMBERS}");
             return Err(UNKNOWN_PARAMETER.because(detail).fact("parameter", name));
@@ -242,6 +274,14 @@ fn sloppy(value: &Value) -> Result<Mode, Problem> {
     }
 }
 
+fn consistency(text: &str) -> Result<Consistency, Problem> {
+    match text {
+        "eventual" => Ok(Consistency::Eventual),
+        "strong" => Ok(Consistency::Strong),
+        _ => Err(invalid("consistency", "it must be `eventual` or `strong`")),
+    }
+}
+
 fn conflicts(text: &str) -> Result<ConflictPolicy, Problem> {
     match text {
         "siblings" => Ok(ConflictPolicy::Siblings),
@@ -275,8 +315,10 @@ pub(super) fn document(view: &BucketView) -> api::Declaration {
             .map(|(region, copies)| (region.to_owned(), copies))
             .collect()
     };
-    api::Declaration {
+    let declaration = api::Declaration {
         bucket: view.bucket.as_str().to_owned(),
+        consistency: None,
+        survives: None,
         n: view.n,
         regions: regions.map(copies),
         home: regions.and_then(Regions::home).map(str::to_owned),
@@ -291,6 +333,20 @@ pub(super) fn document(view: &BucketView) -> api::Declaration {
         ttl: config.ttl.map(duration_text),
         max_siblings: config.max_siblings,
         declared: None,
+    };
+    if !config.placement.is_strong() {
+        return declaration;
+    }
+    // Released clients need the settings of eventual buckets. These come closest.
+    api::Declaration {
+        consistency: Some(api::Consistency::Strong),
+        survives: view.survives,
+        r: api::Quorum::Majority,
+        w: api::Quorum::Majority,
+        sloppy: false,
+        durability: api::Durability::Disk,
+        max_siblings: 1,
+        ..declaration
     }
 }
 

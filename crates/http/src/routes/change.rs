@@ -5,7 +5,7 @@ use std::num::NonZeroI64;
 use std::rc::Rc;
 
 use annulus_causality::{Change, Element, Field, MAX_ELEMENT_BYTES, MAX_FIELD_BYTES};
-use annulus_coordinator::{Operation, Options};
+use annulus_coordinator::{KeyRequest, Operation};
 use annulus_ring::{Bucket, Key};
 use bytes::Bytes;
 use http::{HeaderMap, request::Parts};
@@ -13,8 +13,9 @@ use http::{HeaderMap, request::Parts};
 use super::{kv, touch};
 use crate::{
     body::RequestBody,
-    expiry::{Expiry, Past},
+    expiry::Past,
     headers,
+    idempotency::Keyed,
     parameters::{self, invalid},
     problem::{Handled, Problem},
     state::{Connection, Service},
@@ -55,11 +56,11 @@ impl Op {
         }
     }
 
-    /// The options of an operation with an expiry.
-    pub(crate) fn expiring(self, options: Options, expiry: Expiry) -> Result<Options, Problem> {
+    /// What becomes of an expiry in the past. Fails if the operation takes no expiry.
+    pub(crate) fn past(self) -> Result<Past, Problem> {
         match self {
-            Op::Increment => expiry.add_to(options, Past::Refused),
-            Op::Reset => expiry.add_to(options, Past::ExpiresAtOnce),
+            Op::Increment => Ok(Past::Refused),
+            Op::Reset => Ok(Past::ExpiresAtOnce),
             _ => Err(invalid("ttl", "sets and maps do not expire")),
         }
     }
@@ -155,9 +156,9 @@ pub(crate) async fn post<S: Service>(
     };
     let (by, field) = (text("by", by)?.map(Cow::Owned), text("field", field)?);
     let to = text("to", to)?;
-    let options = match expiry {
-        Some(expiry) => op.expiring(options, expiry)?,
-        None => options,
+    let (options, refusal) = match expiry {
+        Some(expiry) => (expiry.add_anyway(options), expiry.refusal(op.past()?)),
+        None => (options, None),
     };
     refuse_meta(&head.headers)?;
     if op.takes_value() {
@@ -166,6 +167,7 @@ pub(crate) async fn post<S: Service>(
     let token = headers::context(&head.headers)?;
     let session = headers::Session::of(&head.headers)?;
     let content_type = headers::content_type(&head.headers)?;
+    let keyed = Keyed::of(&head);
     drop(head);
     let server = &connection.server;
     let limit = match op {
@@ -173,6 +175,10 @@ pub(crate) async fn post<S: Service>(
         _ => MAX_ELEMENT_BYTES.min(server.limits.max_value_bytes),
     };
     let (value, _held) = body.read(limit, &server.gate).await?;
+    let idempotency = match keyed {
+        Some(keyed) => keyed.complete(connection, (&bucket, key.as_bytes()), &value).await?,
+        None => None,
+    };
     let asked = Asked {
         op,
         by,
@@ -182,14 +188,15 @@ pub(crate) async fn post<S: Service>(
         content_type,
     };
     let change = asked.into_change()?;
-    kv::write(
-        connection,
+    let request = KeyRequest {
         bucket,
         key,
-        Operation::Change { change, token },
-        (options, session),
-    )
-    .await
+        operation: Operation::Change { change, token },
+        options,
+        seen: None,
+        idempotency,
+    };
+    kv::write(connection, request, session, refusal.map(Box::new)).await
 }
 
 /// Refuses metadata, which an operation cannot store. Ignoring it would mislead the client.

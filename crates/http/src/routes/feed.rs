@@ -190,6 +190,6 @@ fn whole<S: Service>(
 ) -> Body {
     server.metrics.feed_events(page.events.len());
     let events = format.events(page, &request.values, server.gate.later_page());
-    let parts: [Bytes; 3] = [start, events, format.token(&page.token)];
+    let parts: [Bytes; 3] = [start, events, format.token(&page.token, page.is_whole)];
     Body::full(memory.hold(parts.concat().into()))
 }

@@ -2,18 +2,19 @@
 
 use std::rc::Rc;
 
-use annulus_causality::Version;
+use annulus_causality::{Version, revision_of};
 use annulus_coordinator::{Answer, Condition, Failure, Found, KeyRequest, NewValue, Operation, Options, Written};
 use annulus_ring::{Bucket, Key};
 use http::{HeaderName, HeaderValue, StatusCode, header, request::Parts};
 
-use super::{unexpected, wait};
+use super::{strong, unexpected, wait};
 use crate::{
     body::RequestBody,
     conditions::{self, ReadConditions, Selected, Verdict, WriteCondition},
     expiry::Past,
     gate::Entered,
     headers::{self, Session},
+    idempotency::Keyed,
     parameters::{self, ReadParameters, Wanted},
     problem::{self, Handled, NO_SUCH_KEY, NOT_IN_RANGE, Problem, json_bytes},
     range::WantedRange,
@@ -67,12 +68,19 @@ impl Read {
             operation: Operation::Get,
             options: self.options,
             seen: None,
+            idempotency: None,
         };
         match call(connection, self.session, request, (&bucket, &key)).await? {
             (Answer::Found(found), session) => {
+                let is_stale = self.options.is_stale && revision_of(found.etag).is_some();
                 let mut response = respond(found, &self.conditions, (self.form, self.wanted), (&bucket, &key));
                 if let Some(range) = self.range.filter(|_| self.wanted != Wanted::Exact) {
                     response = cut(response, &range);
+                }
+                if is_stale {
+                    response
+                        .headers_mut()
+                        .insert(response::STALE, HeaderValue::from_static("true"));
                 }
                 if let Some((name, token)) = session {
                     response.headers_mut().insert(name, token);
@@ -159,8 +167,12 @@ fn respond(
     if found.unconfirmed > 0 {
         headers.insert(response::UNCONFIRMED, HeaderValue::from(u16::from(found.unconfirmed)));
     }
-    headers.insert(header::ETAG, form.etag(found.etag));
-    headers.insert(response::CONTEXT, response::token(found.token));
+    if let Some(revision) = revision_of(found.etag) {
+        response::revision(revision, headers);
+    } else {
+        headers.insert(header::ETAG, form.etag(found.etag));
+        headers.insert(response::CONTEXT, response::token(found.token));
+    }
     response
 }
 
@@ -248,7 +260,7 @@ fn count(siblings: usize) -> HeaderValue {
 }
 
 /// Adds the bucket and key to a problem, because people who collect problem documents do not see the requests.
-fn about(problem: Problem, bucket: &Bucket, key: &Key) -> Problem {
+pub(super) fn about(problem: Problem, bucket: &Bucket, key: &Key) -> Problem {
     problem
         .fact("bucket", bucket.as_str())
         .fact("key", json_bytes(key.as_bytes()))
@@ -276,32 +288,38 @@ pub(crate) async fn put<S: Service>(
     let session = Session::of(&head.headers)?;
     let content_type = headers::content_type(&head.headers)?;
     let meta = headers::meta(&head.headers)?;
+    let keyed = Keyed::of(&head);
     drop(head);
     let server = &connection.server;
     let (value, _held) = body.read(server.limits.max_value_bytes, &server.gate).await?;
+    let idempotency = match keyed {
+        Some(keyed) => Box::pin(keyed.complete(connection, (&bucket, key.as_bytes()), &value)).await?,
+        None => None,
+    };
     let value = Some(NewValue {
         value,
         content_type,
         meta,
     });
-    let condition = resolve_condition(connection, condition, (&bucket, &key), options).await?;
-    let past = Past::of(token.as_deref(), condition.as_ref());
-    let options = match expiry {
-        Some(expiry) => expiry.add_to(options, past)?,
-        None => options,
-    };
-    write(
-        connection,
+    let (condition, refusal) = resolve_condition(connection, condition, (&bucket, &key), options).await?;
+    let refusal = refusal.or_else(|| {
+        expiry?
+            .refusal(Past::of(token.as_deref(), condition.as_ref()))
+            .map(Box::new)
+    });
+    let request = KeyRequest {
         bucket,
         key,
-        Operation::Write {
+        operation: Operation::Write {
             value,
             token,
             condition,
         },
-        (options, session),
-    )
-    .await
+        options: expiry.map_or(options, |expiry| expiry.add_anyway(options)),
+        seen: None,
+        idempotency,
+    };
+    write(connection, request, session, refusal).await
 }
 
 /// `DELETE /v1/kv/{bucket}/{key}`.
@@ -315,35 +333,39 @@ pub(crate) async fn delete<S: Service>(
     let condition = conditions::of_write(&head.headers)?;
     let token = headers::context(&head.headers)?;
     let session = Session::of(&head.headers)?;
+    let keyed = Keyed::of(&head);
     drop(head);
-    let condition = resolve_condition(connection, condition, (&bucket, &key), options).await?;
-    write(
-        connection,
+    let idempotency = match keyed {
+        Some(keyed) => Box::pin(keyed.complete(connection, (&bucket, key.as_bytes()), b"")).await?,
+        None => None,
+    };
+    let (condition, refusal) = resolve_condition(connection, condition, (&bucket, &key), options).await?;
+    let request = KeyRequest {
         bucket,
         key,
-        Operation::Write {
+        operation: Operation::Write {
             value: None,
             token,
             condition,
         },
-        (options, session),
-    )
-    .await
+        options,
+        seen: None,
+        idempotency,
+    };
+    write(connection, request, session, refusal).await
 }
 
-/// The condition that the node checks.
-async fn resolve_condition<S: Service>(
+/// The condition that the node checks, or the refusal of a date that does not hold.
+pub(super) async fn resolve_condition<S: Service>(
     connection: &Rc<Connection<S>>,
     condition: WriteCondition,
     address: (&Bucket, &Key),
     options: Options,
-) -> Result<Option<Condition>, Problem> {
+) -> Result<(Option<Condition>, Option<Box<Problem>>), Problem> {
     match condition {
-        WriteCondition::Node(condition) => Ok(condition),
+        WriteCondition::Node(condition) => Ok((condition, None)),
         // Boxed, because it is rare.
-        WriteCondition::UnmodifiedSince(date) => Box::pin(unmodified_since(connection, date, address, options))
-            .await
-            .map(Some),
+        WriteCondition::UnmodifiedSince(date) => Box::pin(unmodified_since(connection, date, address, options)).await,
     }
 }
 
@@ -359,6 +381,7 @@ pub(super) async fn find<S: Service>(
         operation: Operation::Get,
         options,
         seen: None,
+        idempotency: None,
     };
     match call(connection, session, request, (bucket, key)).await?.0 {
         Answer::Found(found) => Ok(found),
@@ -372,31 +395,30 @@ async fn unmodified_since<S: Service>(
     date: u64,
     address: (&Bucket, &Key),
     options: Options,
-) -> Result<Condition, Problem> {
+) -> Result<(Option<Condition>, Option<Box<Problem>>), Problem> {
     let found = find(connection, address, (options, Session::No)).await?;
     if found.versions.is_empty() {
-        Ok(Condition::Absent)
-    } else if conditions::modified(&found.versions) > date {
-        Err(problem::condition_failed(Some(found.etag)))
+        Ok((Some(Condition::Absent), None))
+    } else if conditions::modified(&found.versions) <= date {
+        Ok((Some(Condition::Match(vec![found.etag])), None))
+    } else if revision_of(found.etag).is_some() {
+        Ok((None, Some(Box::new(problem::condition_failed(Some(found.etag))))))
     } else {
-        Ok(Condition::Match(vec![found.etag]))
+        Err(problem::condition_failed(Some(found.etag)))
     }
 }
 
+/// Does a write. With a `refusal`, only the retry of a write that was done succeeds.
 pub(super) async fn write<S: Service>(
     connection: &Rc<Connection<S>>,
-    bucket: Bucket,
-    key: Key,
-    operation: Operation,
-    (options, session): (Options, Session),
+    request: KeyRequest,
+    session: Session,
+    refusal: Option<Box<Problem>>,
 ) -> Handled {
-    let request = KeyRequest {
-        bucket: bucket.clone(),
-        key: key.clone(),
-        operation,
-        options,
-        seen: None,
-    };
+    if let Some(refusal) = refusal {
+        return Box::pin(strong::refuse_unless_done(connection, request, session, *refusal)).await;
+    }
+    let (bucket, key) = (request.bucket.clone(), request.key.clone());
     match call(connection, session, request, (&bucket, &key)).await? {
         (Answer::Written(written), session) => {
             let mut response = no_content(written);
@@ -412,7 +434,11 @@ pub(super) async fn write<S: Service>(
 fn no_content(written: Written) -> Response {
     let mut response = response::new(StatusCode::NO_CONTENT, Body::empty());
     let headers = response.headers_mut();
-    headers.insert(response::CONTEXT, response::token(written.token));
+    if let Some(revision) = written.revision {
+        response::revision(revision, headers);
+    } else {
+        headers.insert(response::CONTEXT, response::token(written.token));
+    }
     headers.insert(response::REPLICAS, response::replicas(written.answered, written.n));
     response::region(written.region.as_deref(), headers);
     if written.fallbacks > 0 {
@@ -422,12 +448,7 @@ fn no_content(written: Written) -> Response {
         headers.insert(response::UNCONFIRMED, HeaderValue::from(u16::from(written.unconfirmed)));
     }
     if let Some(count) = written.count {
-        let value = HeaderValue::try_from(count.value.to_string()).expect("digits are visible ASCII");
-        headers.insert(response::COUNT, value);
-        if let Some(expires) = count.expires {
-            let expires = HeaderValue::try_from(response::time(expires)).expect("a date is visible ASCII");
-            headers.insert(response::EXPIRES, expires);
-        }
+        response::count(&count, headers);
     }
     response
 }

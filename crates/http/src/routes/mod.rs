@@ -17,7 +17,8 @@ pub(crate) mod list;
 pub(crate) mod operations;
 mod regions;
 mod ring_changes;
-pub(crate) mod touch;
+pub(crate) mod strong;
+mod touch;
 mod wait;
 
 use crate::problem::{Problem, UNEXPECTED_ANSWER};

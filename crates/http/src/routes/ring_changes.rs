@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The members of a change.
-const MEMBERS: [&str; 10] = [
+const MEMBERS: [&str; 11] = [
     "add",
     "remove",
     "lost",
@@ -26,6 +26,7 @@ const MEMBERS: [&str; 10] = [
     "pin",
     "partitions",
     "recover",
+    "accept_loss",
     "if_epoch",
 ];
 

@@ -1,23 +1,26 @@
 //! `POST /v1/kv/{bucket}/{key}?op=touch`: changes when a value expires, without sending the value.
 //!
 //! It reads the value, and writes the same one on the condition that the key still has it. If another write has come in between, it begins again.
-//! So it undoes no other write, as long as one node coordinates the key, and needs no message between nodes.
+//! So it undoes no other write, as long as one node coordinates the key, and needs no message between nodes. A strong bucket does it in one step.
 
 use std::{
     rc::Rc,
     time::{Duration, Instant},
 };
 
-use annulus_coordinator::{Answer, Condition, Found, NewValue, Operation, Options, Request, is_forever};
+use annulus_coordinator::{
+    Action, Condition, Found, KeyRequest, Line, NewValue, Operation, Options, Transaction, refuse_quorums,
+};
 use annulus_ring::{Bucket, Key};
 use http::{HeaderValue, StatusCode, request::Parts};
 
-use super::{change, kv};
+use super::{buckets, change, kv, strong};
 use crate::{
     body::RequestBody,
     conditions::{self, WriteCondition},
     expiry::Past,
     headers::Session,
+    idempotency::Keyed,
     parameters::{self, invalid},
     problem::{
         DEADLINE_PASSED, Handled, INVALID_HEADER, Problem, UNRESOLVED_SIBLINGS, WRONG_OPERATION, condition_failed,
@@ -48,6 +51,7 @@ pub(super) async fn run<S: Service>(
     }
     change::refuse_meta(&head.headers)?;
     let session = Session::of(&head.headers)?;
+    let keyed = Keyed::of(&head);
     drop(head);
     let server = &connection.server;
     let (sent, _held) = body.read(server.limits.max_value_bytes, &server.gate).await?;
@@ -57,7 +61,38 @@ pub(super) async fn run<S: Service>(
             "touch keeps the stored value; to store another one, use PUT",
         ));
     }
-    refuse_typed(connection, &bucket).await?;
+    let config = buckets::declared(connection, &bucket).await?.map(|view| view.config);
+    if config.as_ref().is_some_and(|config| config.conflicts.is_typed()) {
+        return Err(only_for_values(&bucket));
+    }
+    if config.is_some_and(|config| config.placement.is_strong()) {
+        refuse_quorums(&options)?;
+        let idempotency = match keyed {
+            Some(keyed) => keyed.complete(connection, (&bucket, key.as_bytes()), b"").await?,
+            None => None,
+        };
+        let (condition, refusal) = kv::resolve_condition(connection, condition, (&bucket, &key), options).await?;
+        let Options { ttl, expires, .. } = expiry.add_anyway(options);
+        let transaction = Transaction {
+            bucket,
+            lines: vec![Line {
+                key,
+                condition,
+                action: Action::Touch,
+                ttl,
+                expires,
+            }],
+            timeout: options.timeout,
+            idempotency: idempotency.as_deref().copied(),
+        };
+        return match refusal
+            .map(|refusal| *refusal)
+            .or_else(|| expiry.refusal(Past::Refused))
+        {
+            Some(refusal) => strong::refuse_line_unless_done(connection, transaction, session, refusal).await,
+            None => strong::write(connection, transaction, session).await,
+        };
+    }
     let end = began + options.timeout.unwrap_or(LONGEST);
     loop {
         let left = end.saturating_duration_since(Instant::now());
@@ -80,12 +115,18 @@ pub(super) async fn run<S: Service>(
             token: Some(found.token),
             condition: Some(Condition::Match(vec![found.etag])),
         };
-        let asked = (options, session.clone());
-        match kv::write(connection, bucket.clone(), key.clone(), operation, asked).await {
+        let request = KeyRequest {
+            bucket: bucket.clone(),
+            key: key.clone(),
+            operation,
+            options,
+            seen: None,
+            idempotency: None,
+        };
+        match kv::write(connection, request, session.clone(), None).await {
             Err(problem) if problem.status() == StatusCode::PRECONDITION_FAILED => {}
-            Ok(mut response) if !is_forever(expires) => {
-                let expires = HeaderValue::try_from(response::time(expires)).expect("a date is visible ASCII");
-                response.headers_mut().insert(response::EXPIRES, expires);
+            Ok(mut response) => {
+                response::expiry(Some(expires), response.headers_mut());
                 return Ok(response);
             }
             handled => return handled,
@@ -100,15 +141,12 @@ fn refused(header: &'static str, why: &str) -> Problem {
 }
 
 /// Counters, sets and maps have no single value to write again. Without this, the answer would depend on whether the key exists.
-async fn refuse_typed<S: Service>(connection: &Rc<Connection<S>>, bucket: &Bucket) -> Result<(), Problem> {
-    match connection.ask(Request::GetBucket(bucket.clone())).await {
-        Ok(Answer::Bucket(view)) if view.config.conflicts.is_typed() => Err(WRONG_OPERATION
-            .because(format!(
-                "the keys of bucket {bucket} are counters, sets or maps, and op=touch is only for values"
-            ))
-            .fact("bucket", bucket.as_str())),
-        _ => Ok(()),
-    }
+fn only_for_values(bucket: &Bucket) -> Problem {
+    WRONG_OPERATION
+        .because(format!(
+            "the keys of bucket {bucket} are counters, sets or maps, and op=touch is only for values"
+        ))
+        .fact("bucket", bucket.as_str())
 }
 
 /// The value to write again.

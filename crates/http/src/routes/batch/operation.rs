@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulus_coordinator::{Condition, KeyRequest, Mode, NewValue, Operation, Options};
+use annulus_coordinator::{self as coordinator, Action, Condition, KeyRequest, Mode, NewValue, Operation, Options};
 use annulus_ring::{Bucket, Key, MAX_KEY_BYTES};
 use base64::{
     Engine as _,
@@ -64,6 +64,7 @@ enum Op {
     Put,
     Get,
     Delete,
+    Check,
     Change(change::Op),
 }
 
@@ -73,6 +74,7 @@ enum OpName {
     Put,
     Get,
     Delete,
+    Check,
     Increment,
     Add,
     Remove,
@@ -86,6 +88,7 @@ impl From<OpName> for Op {
             OpName::Put => Op::Put,
             OpName::Get => Op::Get,
             OpName::Delete => Op::Delete,
+            OpName::Check => Op::Check,
             OpName::Increment => Op::Change(change::Op::Increment),
             OpName::Add => Op::Change(change::Op::Add),
             OpName::Remove => Op::Change(change::Op::Remove),
@@ -102,8 +105,53 @@ fn present<'de: 'l, 'l, D: Deserializer<'de>>(deserializer: D) -> Result<Option<
 
 /// Parses a line into a request to the node.
 pub(super) fn parse(line: &[u8], max_value_bytes: usize) -> Result<KeyRequest, Problem> {
-    let line: Line<'_> = serde_json::from_slice(line)
-        .map_err(|error| INVALID_JSON.because(format!("the line is not a valid operation: {error}")))?;
+    let line = Line::parse(line)?;
+    if let Some(refusal) = line.late()? {
+        return Err(refusal);
+    }
+    request(line, max_value_bytes)
+}
+
+/// Parses a line of an atomic batch. Also returns its refusal, if its time of expiry has passed.
+pub(super) fn parse_atomic(
+    line: &[u8],
+    max_value_bytes: usize,
+) -> Result<(Bucket, coordinator::Line, Option<Problem>), Problem> {
+    let mut line = Line::parse(line)?;
+    if line.timeout.is_some() {
+        return Err(invalid(
+            "timeout",
+            "an atomic batch has one for all lines, in its query",
+        ));
+    }
+    if line.context.is_some() {
+        return Err(invalid(
+            "context",
+            "a strong bucket has none; send the `etag` that you have read as `if_match`",
+        ));
+    }
+    let (late, condition) = (line.late()?, line.condition()?);
+    (line.if_match, line.if_none_match) = (None, None);
+    let is_check = line.op == Op::Check;
+    if is_check {
+        line.refuse_change("check")?;
+        line.refuse_value("check")?;
+        if condition.is_none() {
+            return Err(invalid("op", "a check needs `if_match` or `if_none_match`"));
+        }
+        line.op = Op::Get;
+    }
+    let request = request(line, max_value_bytes)?;
+    let bucket = request.bucket.clone();
+    let mut line = coordinator::Line::of(request)?;
+    line.condition = condition;
+    if is_check {
+        line.action = Action::Check;
+    }
+    Ok((bucket, line, late))
+}
+
+fn request(line: Line<'_>, max_value_bytes: usize) -> Result<KeyRequest, Problem> {
     let bucket = Bucket::parse(&line.bucket).map_err(|error| {
         INVALID_BUCKET
             .because(error.to_string())
@@ -116,6 +164,7 @@ pub(super) fn parse(line: &[u8], max_value_bytes: usize) -> Result<KeyRequest, P
     let options = line.options()?;
     let operation = match line.op {
         Op::Change(op) => line.into_change(op, max_value_bytes)?,
+        Op::Check => return Err(invalid("op", "only a batch with `?atomic=true` can have a check")),
         Op::Get => {
             line.refuse_change("get")?;
             line.refuse_value("get")?;
@@ -149,10 +198,16 @@ pub(super) fn parse(line: &[u8], max_value_bytes: usize) -> Result<KeyRequest, P
         operation,
         options,
         seen: None,
+        idempotency: None,
     })
 }
 
 impl Line<'_> {
+    fn parse(line: &[u8]) -> Result<Line<'_>, Problem> {
+        serde_json::from_slice(line)
+            .map_err(|error| INVALID_JSON.because(format!("the line is not a valid operation: {error}")))
+    }
+
     fn key(&self) -> Result<Key, Problem> {
         let bytes = match (&self.key, &self.key_base64) {
             (Some(text), None) => text.clone().into_bytes(),
@@ -173,25 +228,36 @@ impl Line<'_> {
             timeout: self.timeout.as_deref().map(parameters::timeout).transpose()?,
             ttl: None,
             expires: None,
+            is_stale: false,
         };
-        let Some(expiry) = Expiry::parse(self.ttl.as_deref(), self.expires.as_deref())? else {
-            return Ok(options);
+        Ok(self.expiry()?.map_or(options, |expiry| expiry.add_anyway(options)))
+    }
+
+    fn expiry(&self) -> Result<Option<Expiry>, Problem> {
+        Expiry::parse(self.ttl.as_deref(), self.expires.as_deref())
+    }
+
+    /// The refusal of a time of expiry that has passed.
+    fn late(&self) -> Result<Option<Problem>, Problem> {
+        let Some(expiry) = self.expiry()? else {
+            return Ok(None);
         };
-        match self.op {
-            Op::Change(op) => op.expiring(options, expiry),
-            Op::Put | Op::Get | Op::Delete => {
-                let past = Past::of(self.context.as_deref(), self.condition()?.as_ref());
-                expiry.add_to(options, past)
-            }
-        }
+        let past = match self.op {
+            Op::Change(op) => op.past()?,
+            Op::Put | Op::Get | Op::Delete | Op::Check => Past::of(self.context.as_deref(), self.condition()?.as_ref()),
+        };
+        Ok(expiry.refusal(past))
     }
 
     fn condition(&self) -> Result<Option<Condition>, Problem> {
         let tags = |name, text: &Option<String>| match text {
             None => Ok(None),
-            Some(text) => Tags::parse(text)
-                .map(Some)
-                .ok_or_else(|| invalid(name, "it must be `*` or a comma-separated list of entity tags")),
+            Some(text) => Tags::parse(text).map(Some).ok_or_else(|| {
+                invalid(
+                    name,
+                    "it must be `*` or a comma-separated list of entity tags, each in double quotes",
+                )
+            }),
         };
         conditions::combine(
             tags("if_match", &self.if_match)?,

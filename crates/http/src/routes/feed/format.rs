@@ -83,13 +83,17 @@ impl Format {
         }
     }
 
-    /// Everything before this token has been sent.
-    pub(super) fn token(self, token: &str) -> Bytes {
+    /// Everything before this token has been sent. See [`ChangesPage::is_whole`].
+    pub(super) fn token(self, token: &str, is_whole: bool) -> Bytes {
         let id = match self {
             Format::Lines => String::new(),
             Format::ServerSentEvents => format!("id: {token}\n"),
         };
-        self.one(id, &json!({ "token": token }))
+        if is_whole {
+            self.one(id, &json!({ "token": token, "whole": true }))
+        } else {
+            self.one(id, &json!({ "token": token }))
+        }
     }
 
     /// Why the feed ends.
@@ -131,7 +135,10 @@ enum Line<'e> {
         key: Value,
         id: String,
         etag: String,
-        context: &'e str,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        context: Option<&'e str>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        revision: Option<u64>,
         siblings: usize,
         #[serde(flatten)]
         latest: Option<State<'e>>,
@@ -141,7 +148,10 @@ enum Line<'e> {
     Delete {
         key: Value,
         id: String,
-        context: &'e str,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        context: Option<&'e str>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        revision: Option<u64>,
         reason: &'static str,
     },
 }
@@ -158,13 +168,15 @@ impl<'e> Line<'e> {
     fn of_key(event: &'e KeyEvent, values: &Values) -> Line<'e> {
         let key = json_bytes(event.key.as_bytes());
         let id = format!("{:032x}", event.id);
-        let context = event.token.as_str();
+        let revision = event.revision;
+        let context = revision.is_none().then_some(event.token.as_str());
         match &event.state {
             KeyState::Present { etag, versions } => Line::Put {
                 key,
                 id,
-                etag: format!("\"{etag:032x}\""),
+                etag: response::etag_text(*etag),
                 context,
+                revision,
                 siblings: versions.len(),
                 latest: versions.last().map(|version| State::of(version, values)),
                 versions: (versions.len() > 1)
@@ -177,6 +189,7 @@ impl<'e> Line<'e> {
                 key,
                 id,
                 context,
+                revision,
                 reason: match reason {
                     Removal::Deleted => "deleted",
                     Removal::Expired => "expired",
@@ -228,6 +241,7 @@ mod tests {
             token: "t".to_owned(),
             has_more: false,
             is_unanimous: false,
+            is_whole: false,
             lines: Rendered::default(),
             server_sent: Rendered::default(),
         };

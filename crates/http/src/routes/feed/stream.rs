@@ -26,7 +26,7 @@ use crate::{
     state::{Connection, Service},
 };
 
-/// While there are events, a token follows at most this often.
+/// While there are events, a token follows at most this often, unless it is whole.
 const TOKEN_EVERY: Duration = Duration::from_secs(1);
 /// Pause before another look whether other readers have taken their pages.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -44,6 +44,8 @@ pub(super) struct Stream<S> {
     next: Option<Next>,
     /// Whether the next page can follow at once.
     has_more: bool,
+    /// Whether the token of the last page is whole.
+    is_whole: bool,
     unsent: VecDeque<Bytes>,
     tokens: Tokens,
     heartbeat: Duration,
@@ -68,6 +70,7 @@ impl<S: Service> Stream<S> {
             request,
             next: None,
             has_more: false,
+            is_whole: false,
             unsent: VecDeque::new(),
             tokens: Tokens::default(),
             has_ended: false,
@@ -92,9 +95,10 @@ impl<S: Service> Stream<S> {
             self.unsent.push_back(events);
         }
         self.has_more = page.has_more;
+        self.is_whole = page.is_whole;
         self.request.since = Since::Token(page.token.clone());
         if self.tokens.is_due_after(page, Instant::now()) {
-            self.unsent.push_back(self.format.token(&page.token));
+            self.unsent.push_back(self.format.token(&page.token, page.is_whole));
         }
         // The token of the last events must not wait for the heartbeat.
         self.request.wait = if self.tokens.is_missing {
@@ -114,7 +118,7 @@ impl<S: Service> Stream<S> {
         if let Since::Token(token) = &self.request.since
             && (self.tokens.is_missing || !retry.is_empty())
         {
-            let last = [retry, self.format.token(token)];
+            let last = [retry, self.format.token(token, self.is_whole)];
             self.unsent.push_back(last.concat().into());
         }
         if let Some(mut problem) = problem {
@@ -204,10 +208,10 @@ struct Tokens {
 }
 
 impl Tokens {
-    /// Whether the page's token must be sent now. A page without events comes after a heartbeat.
+    /// Whether the page's token must be sent now. A page without events comes after a heartbeat. A reader may hold events back until a whole token.
     fn is_due_after(&mut self, page: &ChangesPage, now: Instant) -> bool {
         let is_heartbeat = page.events.is_empty() && !page.has_more;
-        let is_due = is_heartbeat || self.sent.is_none_or(|sent| now - sent >= TOKEN_EVERY);
+        let is_due = is_heartbeat || page.is_whole || self.sent.is_none_or(|sent| now - sent >= TOKEN_EVERY);
         if is_due {
             self.sent = Some(now);
         }
@@ -230,6 +234,7 @@ mod tests {
             token: "t".to_owned(),
             has_more,
             is_unanimous: false,
+            is_whole: false,
             lines: Rendered::default(),
             server_sent: Rendered::default(),
         };

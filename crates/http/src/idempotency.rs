@@ -1,0 +1,136 @@
+//! Parses `Idempotency-Key` and `Idempotency-TTL`, and hashes what the client has asked for, so that the node recognises a retry.
+
+use std::{rc::Rc, time::Duration};
+
+use annulus_coordinator::{IDEMPOTENCY_LIFETIME, Idempotency};
+use annulus_ring::Bucket;
+use http::{HeaderMap, HeaderName, header, request::Parts};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::{
+    headers,
+    percent::decode_query,
+    problem::{INVALID_HEADER, Problem},
+    response::META_PREFIX,
+    routes::buckets,
+    state::{Connection, Service},
+};
+
+const KEY: HeaderName = HeaderName::from_static("idempotency-key");
+const TTL: HeaderName = HeaderName::from_static("idempotency-ttl");
+
+/// Longest `Idempotency-Key`, without its quotes.
+const MAX_KEY_BYTES: usize = 255;
+const SHORTEST_LIFETIME: Duration = Duration::from_secs(1);
+
+/// The head of a request that has an `Idempotency-Key`.
+pub(crate) struct Keyed {
+    /// The key, and how long to remember the answer.
+    given: Result<(String, Duration), Problem>,
+    /// A hash of all that decides what the request does, except for its path and its body.
+    head: u128,
+}
+
+impl Keyed {
+    #[inline]
+    pub(crate) fn of(head: &Parts) -> Option<Box<Keyed>> {
+        head.headers.contains_key(KEY).then(|| {
+            Box::new(Keyed {
+                given: parse(&head.headers),
+                head: hash_head(head),
+            })
+        })
+    }
+
+    /// Adds the rest of the request. An atomic batch has an empty `key`. Returns `None` if an eventual bucket ignores invalid headers.
+    pub(crate) async fn complete<S: Service>(
+        self: Box<Self>,
+        connection: &Rc<Connection<S>>,
+        (bucket, key): (&Bucket, &[u8]),
+        body: &[u8],
+    ) -> Result<Option<Box<Idempotency>>, Problem> {
+        let (given, lifetime) = match self.given {
+            Ok(given) => given,
+            Err(problem) => {
+                let view = buckets::declared(connection, bucket).await?;
+                let is_strong = view.is_some_and(|view| view.config.placement.is_strong());
+                return if is_strong { Err(problem) } else { Ok(None) };
+            }
+        };
+        let identity = connection.identify()?;
+        let account = identity.account().map(|account| account.name.as_str());
+        let parts = [
+            self.head,
+            xxh3_128(bucket.as_str().as_bytes()),
+            xxh3_128(key),
+            xxh3_128(body),
+        ];
+        Ok(Some(Box::new(Idempotency {
+            key: annulus_security::hash_idempotency_key(account, &given),
+            request: xxh3_128(parts.map(u128::to_le_bytes).as_flattened()),
+            lifetime,
+        })))
+    }
+}
+
+fn parse(headers: &HeaderMap) -> Result<(String, Duration), Problem> {
+    let text = |name: HeaderName| {
+        headers::token(headers, &name, INVALID_HEADER).map_err(|problem| problem.fact("header", name.as_str()))
+    };
+    let invalid = |name: HeaderName, detail: &str| {
+        INVALID_HEADER
+            .because(format!("{name}: {detail}; nothing was done"))
+            .fact("header", name.as_str())
+    };
+    let key = text(KEY)?.unwrap_or_default();
+    let unquoted = key.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+    let key = unquoted.unwrap_or(&key);
+    if !(1..=MAX_KEY_BYTES).contains(&key.len()) || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
+        let detail = format!("it must have 1 to {MAX_KEY_BYTES} visible ASCII characters");
+        return Err(invalid(KEY, &detail));
+    }
+    let lifetime = match text(TTL)? {
+        None => IDEMPOTENCY_LIFETIME,
+        Some(text) => humantime::parse_duration(&text)
+            .ok()
+            .filter(|lifetime| (SHORTEST_LIFETIME..=IDEMPOTENCY_LIFETIME).contains(lifetime))
+            .ok_or_else(|| invalid(TTL, "it must be from 1s to 24h, such as `90s`"))?,
+    };
+    Ok((key.to_owned(), lifetime))
+}
+
+/// Nodes store this hash, and a retry may reach a node of another version. So what it covers must never change.
+fn hash_head(head: &Parts) -> u128 {
+    let mut bytes = Vec::with_capacity(256);
+    let mut add = |name: &[u8], value: &[u8]| {
+        for part in [name, value] {
+            bytes.extend_from_slice(&(part.len() as u64).to_le_bytes());
+            bytes.extend_from_slice(part);
+        }
+    };
+    add(b"method", head.method.as_str().as_bytes());
+    let pairs = head.uri.query().unwrap_or_default().split('&');
+    let mut parameters: Vec<_> = pairs
+        .filter(|pair| !pair.is_empty())
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+        .filter_map(|(name, value)| Some((decode_query(name).ok()?, decode_query(value).ok()?)))
+        .filter(|(name, _)| !matches!(&**name, b"timeout" | b"explain"))
+        .collect();
+    parameters.sort();
+    parameters.iter().for_each(|(name, value)| add(name, value));
+    let counts = |name: &HeaderName| {
+        let named = [
+            header::IF_MATCH,
+            header::IF_NONE_MATCH,
+            header::IF_UNMODIFIED_SINCE,
+            header::CONTENT_TYPE,
+        ];
+        named.contains(name) || name.as_str().starts_with(META_PREFIX)
+    };
+    let mut headers: Vec<_> = head.headers.iter().filter(|(name, _)| counts(name)).collect();
+    headers.sort_by_key(|(name, _)| name.as_str());
+    for (name, value) in headers {
+        add(name.as_str().as_bytes(), value.as_bytes());
+    }
+    xxh3_128(&bytes)
+}
