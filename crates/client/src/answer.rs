@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulus_api::JsonKey;
+use annulus_api::{Consistency, JsonKey};
 use bytes::Bytes;
 use http::{
     HeaderMap, StatusCode,
@@ -21,6 +21,7 @@ use crate::{
 pub(crate) const CONTEXT: &str = "annulus-context";
 pub(crate) const META_PREFIX: &str = "annulus-meta-";
 pub(crate) const SESSION: &str = "annulus-session";
+pub(crate) const REVISION: &str = "annulus-revision";
 const REPLICAS: &str = "annulus-replicas";
 const REGION: &str = "annulus-region";
 const FALLBACKS: &str = "annulus-fallbacks";
@@ -51,7 +52,8 @@ impl Sibling {
             modified: self.modified,
             expires: self.expires,
             context: context.clone(),
-            etag: text(headers, ETAG.as_str()),
+            etag: text(headers, ETAG.as_str()).or_else(|| Some(format!("\"{}\"", context.revision()?))),
+            revision: context.revision(),
             replicas: number(headers, REPLICAS),
             region: text(headers, REGION),
         }
@@ -81,6 +83,7 @@ impl Reply {
                 modified: text(&self.headers, LAST_MODIFIED.as_str()),
                 expires: text(&self.headers, EXPIRES),
                 etag: text(&self.headers, ETAG.as_str()),
+                revision: number(&self.headers, REVISION),
                 replicas: number(&self.headers, REPLICAS),
                 region: text(&self.headers, REGION),
                 bytes: self.body,
@@ -126,6 +129,7 @@ impl Reply {
             meta: if one { meta(&self.headers) } else { BTreeMap::new() },
             expires: text(&self.headers, EXPIRES).filter(|_| one),
             etag: text(&self.headers, ETAG.as_str()),
+            revision: number(&self.headers, REVISION),
             context: self.context()?,
         })
     }
@@ -135,6 +139,7 @@ impl Reply {
             return Err(self.refused());
         }
         Ok(Written {
+            revision: number(&self.headers, REVISION),
             context: self.context()?,
             replicas: number(&self.headers, REPLICAS),
             region: text(&self.headers, REGION),
@@ -196,16 +201,36 @@ impl Reply {
             .with_outcome(self.outcome)
     }
 
-    /// Whether a `404` means that the key is missing. A `404` for an unknown path has no context.
+    /// Whether a `404` means that the key is missing. A `404` for an unknown path has neither a context nor an entity tag.
     pub(crate) fn is_about_a_key(&self) -> bool {
-        self.headers.contains_key(CONTEXT)
+        self.consistency().is_some()
+    }
+
+    /// The kind of the bucket, if this answer is about a key and shows it.
+    pub(crate) fn consistency(&self) -> Option<Consistency> {
+        if self.headers.contains_key(CONTEXT) {
+            return Some(Consistency::Eventual);
+        }
+        self.revision().map(|_| Consistency::Strong)
+    }
+
+    /// The revision in an answer of a strong bucket. 0 stands for no value.
+    fn revision(&self) -> Option<u64> {
+        number(&self.headers, REVISION).or_else(|| revision_of(self.headers.get(ETAG)?.to_str().ok()?))
     }
 
     pub(crate) fn context(&self) -> Result<Context, Error> {
         text(&self.headers, CONTEXT)
             .map(Context::new)
+            .or_else(|| self.revision().map(Context::at))
             .ok_or_else(|| self.unreadable("no Annulus-Context header; is this an annulus node?"))
     }
+}
+
+/// The revision that the entity tag of a strong bucket is. Those of eventual buckets have 32 digits.
+pub(crate) fn revision_of(etag: &str) -> Option<u64> {
+    let digits = etag.strip_prefix('"')?.strip_suffix('"')?;
+    digits.parse().ok().filter(|_| digits.len() < 32)
 }
 
 fn text(headers: &HeaderMap, name: &str) -> Option<String> {
@@ -214,7 +239,7 @@ fn text(headers: &HeaderMap, name: &str) -> Option<String> {
         .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
 }
 
-fn number<T: std::str::FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
+pub(crate) fn number<T: std::str::FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
     headers.get(name)?.to_str().ok()?.parse().ok()
 }
 

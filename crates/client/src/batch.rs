@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::{
-    answer::Sibling,
+    answer::{Sibling, revision_of},
     client::{Client, call, write_kind},
     encoding,
     error::Error,
@@ -48,7 +48,7 @@ pub enum Operation {
         #[serde(skip_serializing_if = "Option::is_none", serialize_with = "milliseconds")]
         ttl: Option<Duration>,
         /// The context of an earlier read or write. The write replaces the versions that it covers.
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "is_not_causal")]
         context: Option<Context>,
     },
     /// Read a key.
@@ -67,7 +67,7 @@ pub enum Operation {
         #[serde(rename = "key_base64", with = "encoding")]
         key: Vec<u8>,
         /// The context of an earlier read or write. The delete removes the versions that it covers.
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "is_not_causal")]
         context: Option<Context>,
     },
 }
@@ -76,7 +76,19 @@ fn milliseconds<S: Serializer>(ttl: &Option<Duration>, serializer: S) -> Result<
     serializer.serialize_str(&lifetime(ttl.unwrap_or_default()))
 }
 
+/// The context of a strong bucket is sent as a condition.
+fn is_not_causal(context: &Option<Context>) -> bool {
+    context.as_ref().is_none_or(Context::is_strong)
+}
+
 impl Operation {
+    fn context(&self) -> Option<&Context> {
+        match self {
+            Self::Put { context, .. } | Self::Delete { context, .. } => context.as_ref(),
+            Self::Get { .. } => None,
+        }
+    }
+
     pub(crate) fn is_write(&self) -> bool {
         !matches!(self, Self::Get { .. })
     }
@@ -90,7 +102,7 @@ struct Sent<'s> {
     #[serde(skip_serializing_if = "Option::is_none")]
     expires: Option<&'s str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    if_match: Option<&'s str>,
+    if_match: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     if_none_match: Option<&'s str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -106,13 +118,14 @@ struct Sent<'s> {
 }
 
 impl<'s> Sent<'s> {
-    fn new(operation: &'s Operation, options: &Options) -> Self {
+    fn new(operation: &'s Operation, condition: &Condition, options: &Options) -> Self {
         let writes = operation.is_write();
+        let (if_match, if_none_match) = condition.or_unchanged(operation.context()).into_members();
         Self {
             operation,
             expires: None,
-            if_match: None,
-            if_none_match: None,
+            if_match,
+            if_none_match,
             r: options.r.filter(|_| !writes),
             w: options.w.filter(|_| writes),
             durability: options.durability.filter(|_| writes),
@@ -128,12 +141,14 @@ impl Client {
     /// Sends independent operations in few requests, one after the other. The answers have the same order. Some operations may fail while others
     /// succeed.
     ///
-    /// The options apply to each operation. The deadline and the number of attempts limit each request, not the whole call.
+    /// The options apply to each operation, except for `stale`. The deadline and the number of attempts limit each request, not the whole call.
     ///
     /// # Errors
     /// If a request got no valid answer. All, some or none of the writes may then have taken effect.
     pub async fn batch(&self, operations: &[Operation], options: &Options) -> Result<Vec<Answer>, Error> {
-        let lines = operations.iter().map(|operation| Sent::new(operation, options));
+        let lines = operations
+            .iter()
+            .map(|operation| Sent::new(operation, &Condition::Always, options));
         self.send_lines(lines.collect(), options).await
     }
 
@@ -159,12 +174,7 @@ impl Client {
         let operations: Vec<Operation> = operations.collect();
         let lines = operations.iter().zip(puts).map(|(operation, (_, put))| Sent {
             expires: put.expires.as_deref(),
-            if_match: match &put.condition {
-                Condition::Matches(etag) => Some(etag),
-                Condition::Always | Condition::Absent => None,
-            },
-            if_none_match: (put.condition == Condition::Absent).then_some("*"),
-            ..Sent::new(operation, options)
+            ..Sent::new(operation, &put.condition, options)
         });
         self.send_lines(lines.collect(), options).await
     }
@@ -190,7 +200,10 @@ impl Client {
     }
 
     async fn send_request(&self, lines: &[Sent<'_>], body: Vec<u8>, options: &Options) -> Result<Vec<Answer>, Error> {
-        let kind = if lines.iter().any(|line| line.if_match.or(line.if_none_match).is_some()) {
+        let kind = if lines
+            .iter()
+            .any(|line| line.if_match.is_some() || line.if_none_match.is_some())
+        {
             Kind::GuardedWrite
         } else if lines.iter().any(|line| line.operation.is_write()) {
             write_kind(options)
@@ -212,7 +225,11 @@ impl Client {
         let reply = self.transport.call(call).await?.expect_success()?;
         let results = reply.body.split(|&byte| byte == b'\n').filter(|line| !line.is_empty());
         match results.map(Answer::decode).collect::<Result<Vec<_>, _>>() {
-            Ok(answers) if answers.len() == lines.len() => Ok(answers),
+            Ok(answers) if answers.len() == lines.len() => Ok(answers
+                .into_iter()
+                .zip(lines)
+                .map(|(answer, line)| answer.of(line.operation))
+                .collect()),
             Ok(answers) => Err(reply.unreadable(&format!("{} lines for {} operations", answers.len(), lines.len()))),
             Err(why) => Err(reply.unreadable(&why)),
         }
@@ -224,7 +241,7 @@ impl Client {
 pub enum Answer {
     /// A PUT or DELETE was acknowledged.
     Written {
-        /// The context for the next write. It covers this write.
+        /// The context for the next write. It covers this write. In a strong bucket, it has the [revision](Context::revision).
         context: Context,
     },
     /// A GET was answered. The key may be missing.
@@ -237,14 +254,27 @@ pub enum Answer {
 pub(crate) struct Line {
     status: u16,
     context: Option<Context>,
+    revision: Option<u64>,
+    etag: Option<String>,
     siblings: Option<Vec<Sibling>>,
     problem: Option<Problem>,
 }
 
 impl Answer {
+    fn of(self, operation: &Operation) -> Self {
+        match (self, operation) {
+            (Self::Written { context }, Operation::Delete { .. }) => Self::Written {
+                context: context.of_delete(),
+            },
+            (answer, _) => answer,
+        }
+    }
+
     /// Decodes one line of an answer.
     pub(crate) fn decode(line: &[u8]) -> Result<Self, String> {
-        let head: Line = serde_json::from_slice(line).map_err(|error| error.to_string())?;
+        let mut head: Line = serde_json::from_slice(line).map_err(|error| error.to_string())?;
+        let revision = head.revision.or_else(|| revision_of(head.etag.as_deref()?));
+        head.context = head.context.or(revision.map(Context::at));
         let context = || {
             head.context
                 .clone()

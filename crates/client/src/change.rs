@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, header::CONTENT_TYPE};
 
 use crate::{
-    client::{Client, guard_headers, header, key_path, named},
+    client::{Client, guard_headers, header, key_path, named, write_call},
     error::Error,
     options::{OnUnknown, Options},
     path,
@@ -104,6 +104,8 @@ impl Client {
     ) -> Result<Written, Error> {
         let operation = named(change.name(), bucket, key);
         let invalid = |why| Error::invalid(&operation, why);
+        // An increment takes no condition.
+        let context = context.filter(|context| !context.is_strong());
         let mut headers: HeaderMap = guard_headers(context, &Condition::Always).map_err(invalid)?;
         let mut path = key_path(&operation, path::writable(&operation, bucket)?, key)?;
         path::parameter(&mut path, "op", change.name());
@@ -131,6 +133,11 @@ impl Client {
             }
             Change::Unset(field) => path::parameter(&mut path, "field", field),
         }
-        self.write(operation, Method::POST, path, headers, body, &options).await
+        self.write(
+            bucket,
+            write_call(operation, Method::POST, path, headers, body),
+            &options,
+        )
+        .await
     }
 }

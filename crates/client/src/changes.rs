@@ -156,6 +156,12 @@ pub struct KeyEvent {
 }
 
 impl KeyEvent {
+    /// The revision of the change in a strong bucket, also that of a delete.
+    #[must_use]
+    pub fn revision(&self) -> Option<u64> {
+        self.context.revision()
+    }
+
     /// The versions of the key. There is none if it was deleted or has expired.
     #[must_use]
     pub fn versions(&self) -> &[Version] {
@@ -496,6 +502,7 @@ struct Line {
     key: Option<JsonKey>,
     id: Option<String>,
     context: Option<Context>,
+    revision: Option<u64>,
     etag: Option<String>,
     reason: Option<Removal>,
     /// All versions, if there are several.
@@ -529,7 +536,9 @@ impl Line {
             (op, ..) => return Err(format!("unknown operation {op:?}")),
         }
         let missing = |what| move || format!("it has no {what}");
+        let mut context = self.context.or(self.revision.map(Context::at));
         let state = if self.op.as_deref() == Some("delete") {
+            context = context.map(Context::of_delete);
             let reason = self.reason.unwrap_or(Removal::Other);
             KeyState::Absent { reason }
         } else {
@@ -549,7 +558,7 @@ impl Line {
         Ok(Event::Key(KeyEvent {
             key: self.key.ok_or_else(missing("key"))?.0,
             id: self.id.ok_or_else(missing("id"))?,
-            context: self.context.ok_or_else(missing("context"))?,
+            context: context.ok_or_else(missing("context"))?,
             state,
         }))
     }

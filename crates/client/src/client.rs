@@ -96,6 +96,13 @@ impl Client {
         }
     }
 
+    pub(crate) fn outside_session(&self) -> Client {
+        Client {
+            session: None,
+            ..self.clone()
+        }
+    }
+
     /// A client that asks for the steps of each request about a key, and gives them to `listener`. It does so for failed requests too. After
     /// a retry, the steps are those of the last attempt.
     ///
@@ -251,8 +258,12 @@ impl Client {
         if let Some(expires) = &put.expires {
             path::parameter(&mut path, "expires", expires);
         }
-        self.write(operation, Method::PUT, path, headers, put.bytes, options)
-            .await
+        self.write(
+            bucket,
+            write_call(operation, Method::PUT, path, headers, put.bytes),
+            options,
+        )
+        .await
     }
 
     /// Deletes a key. With a context, deletes only the versions that the context covers. Deleting a missing key is not an
@@ -285,35 +296,29 @@ impl Client {
         let operation = named(&Method::DELETE, bucket, key.as_ref());
         let headers = guard_headers(context, condition).map_err(|why| Error::invalid(&operation, why))?;
         let path = key_path(&operation, bucket, key.as_ref())?;
-        self.write(operation, Method::DELETE, path, headers, Bytes::new(), options)
-            .await
+        let call = write_call(operation, Method::DELETE, path, headers, Bytes::new());
+        let mut written = self.write(bucket, call, options).await?;
+        written.context = written.context.of_delete();
+        Ok(written)
     }
 
-    pub(crate) async fn write(
-        &self,
-        operation: String,
-        method: Method,
-        mut path: String,
-        headers: HeaderMap,
-        body: Bytes,
-        options: &Options,
-    ) -> Result<Written, Error> {
-        options.write_parameters(&mut path);
-        let guarded = headers.contains_key(IF_MATCH) || headers.contains_key(IF_NONE_MATCH);
+    pub(crate) async fn write(&self, bucket: &str, mut call: Call, options: &Options) -> Result<Written, Error> {
+        options.write_parameters(&mut call.path);
+        let guarded = call.headers.contains_key(IF_MATCH) || call.headers.contains_key(IF_NONE_MATCH);
         let call = Call {
             kind: if guarded {
                 Kind::GuardedWrite
             } else {
                 write_kind(options)
             },
-            headers,
-            body,
             timeout: options.timeout,
             deadline: options.deadline,
             attempts: options.attempts,
-            ..call(operation, method, path)
+            ..call
         };
-        self.call(call).await?.written()
+        self.call(self.transport.identify(call, bucket, options)?)
+            .await?
+            .written()
     }
 
     /// Lists one page of a bucket's keys, in key order.
@@ -349,14 +354,17 @@ impl Client {
     pub async fn declare_bucket(&self, name: &str, bucket: &Bucket) -> Result<(), Error> {
         let operation = format!("declare bucket {name}");
         path::writable(&operation, name)?;
-        let body = serde_json::to_vec(bucket).map_err(|error| Error::invalid(&operation, error.to_string()))?;
+        let body =
+            serde_json::to_vec(&declarable(bucket)).map_err(|error| Error::invalid(&operation, error.to_string()))?;
         let call = Call {
             kind: Kind::Write,
             headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
             body: body.into(),
             ..bucket_call(operation, Method::PUT, name)?
         };
-        self.transport.call(call).await?.expect_success().map(drop)
+        self.transport.call(call).await?.expect_success()?;
+        self.transport.kinds.learn_declaration(name, bucket);
+        Ok(())
     }
 
     /// Returns a bucket's declaration.
@@ -366,6 +374,7 @@ impl Client {
     pub async fn bucket(&self, name: &str) -> Result<Bucket, Error> {
         let call = bucket_call(format!("bucket {name}"), Method::GET, name)?;
         let bucket: Bucket = self.transport.call(call).await?.expect_json()?;
+        self.transport.kinds.learn_declaration(name, &bucket);
         Ok(Bucket {
             name: name.to_owned(),
             ..bucket
@@ -568,7 +577,32 @@ pub(crate) fn call(operation: String, method: Method, path: String) -> Call {
         timeout: None,
         deadline: None,
         attempts: None,
+        once_in: None,
     }
+}
+
+/// A request for [`Client::write`].
+pub(crate) fn write_call(operation: String, method: Method, path: String, headers: HeaderMap, body: Bytes) -> Call {
+    Call {
+        headers,
+        body,
+        ..call(operation, method, path)
+    }
+}
+
+/// Nodes show some settings of a strong bucket that they refuse in its declaration.
+fn declarable(bucket: &Bucket) -> Bucket {
+    let mut bucket = bucket.clone();
+    if bucket.survives.is_some() && bucket.consistency == Some(crate::Consistency::Strong) {
+        (
+            bucket.r,
+            bucket.w,
+            bucket.sloppy,
+            bucket.durability,
+            bucket.max_siblings,
+        ) = (None, None, None, None, None);
+    }
+    bucket
 }
 
 fn ring_call(operation: &str, path: &str, change: &RingChange) -> Result<Call, Error> {
@@ -624,10 +658,10 @@ fn put_headers(put: &Put) -> Result<HeaderMap, String> {
 
 pub(crate) fn guard_headers(context: Option<&Context>, condition: &Condition) -> Result<HeaderMap, String> {
     let mut headers = HeaderMap::new();
-    if let Some(context) = context {
+    if let Some(context) = context.filter(|context| !context.is_strong()) {
         headers.insert(CONTEXT, header("context", context.as_str())?);
     }
-    match condition {
+    match &condition.or_unchanged(context) {
         Condition::Always => {}
         Condition::Matches(etag) => drop(headers.insert(IF_MATCH, header("entity tag", etag)?)),
         Condition::Absent => drop(headers.insert(IF_NONE_MATCH, HeaderValue::from_static("*"))),

@@ -30,6 +30,10 @@ pub enum Cause {
     Busy,
     /// Others changed the key again and again during an update, until no time was left. This is the last answer.
     Contended(Box<Problem>),
+    /// Another holder had the lock until the time to wait was over.
+    Locked,
+    /// The lock was lost before it was released.
+    LockLost,
 }
 
 /// A failed request.
@@ -44,13 +48,7 @@ pub struct Error {
 
 impl Error {
     pub(crate) fn invalid(operation: impl Into<String>, why: impl Into<String>) -> Self {
-        Self {
-            operation: operation.into(),
-            node: None,
-            attempts: 0,
-            outcome: None,
-            cause: Cause::Invalid(why.into()),
-        }
+        Self::of(operation.into(), Cause::Invalid(why.into()))
     }
 
     pub(crate) fn at(operation: &str, node: &str, cause: Cause) -> Self {
@@ -58,6 +56,17 @@ impl Error {
             operation: operation.to_owned(),
             node: Some(node.to_owned()),
             attempts: 1,
+            outcome: None,
+            cause,
+        }
+    }
+
+    /// An error that is about no single request.
+    pub(crate) fn of(operation: String, cause: Cause) -> Self {
+        Self {
+            operation,
+            node: None,
+            attempts: 0,
             outcome: None,
             cause,
         }
@@ -137,13 +146,20 @@ impl Error {
         self.problem().map(|problem| problem.status)
     }
 
+    /// The line of an [atomic batch](crate::Client::atomic) that is invalid, or whose condition does not hold. The first one is 1.
+    #[must_use]
+    pub fn line(&self) -> Option<usize> {
+        self.problem()?.number("line")?.try_into().ok()
+    }
+
     /// Whether the same request may succeed later, because nodes are down, not ready or overloaded, or the key was busy.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match &self.cause {
             Cause::Unreachable(_) | Cause::Lost(_) | Cause::TimedOut(_) | Cause::Busy | Cause::Contended(_) => true,
+            Cause::Locked => true,
             Cause::Answered(problem) => TRANSIENT.contains(&problem.status),
-            Cause::Invalid(_) | Cause::Unreadable(_) | Cause::TokenTooOld(_) => false,
+            Cause::Invalid(_) | Cause::Unreadable(_) | Cause::TokenTooOld(_) | Cause::LockLost => false,
         }
     }
 }
@@ -166,6 +182,8 @@ impl fmt::Display for Error {
                 "other updates of this key through this client were in progress, until too little time was left",
             )?,
             Cause::Contended(_) => f.write_str("others changed the key again and again, until no time was left")?,
+            Cause::Locked => f.write_str("another holder has the lock")?,
+            Cause::LockLost => f.write_str("the lock was lost, and another holder may have had it since")?,
         }
         if self.attempts > 1 {
             write!(f, " (after {} attempts)", self.attempts)?;

@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use crate::{
     answer::Sibling,
-    client::{Client, key_path, named},
+    client::{Client, key_path, named, write_call},
     error::Error,
     options::Options,
     path,
@@ -98,7 +98,11 @@ impl Client {
         for (name, value) in [("op", "reset"), ("to", &to.to_string())].into_iter().chain(part) {
             path::parameter(&mut path, name, value);
         }
-        self.write(operation, Method::POST, path, HeaderMap::new(), Bytes::new(), options)
-            .await
+        self.write(
+            bucket,
+            write_call(operation, Method::POST, path, HeaderMap::new(), Bytes::new()),
+            options,
+        )
+        .await
     }
 }

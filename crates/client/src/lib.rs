@@ -25,6 +25,9 @@
 //!
 //! To change a value that others change too, use [`Client::update`]. To see each change of a bucket, use [`Client::follow`].
 //!
+//! In a [strong](Consistency::Strong) bucket, the client also repeats a write whose outcome is unknown, and it takes effect once. Such buckets
+//! have [`Client::atomic`] and [`Client::lock`].
+//!
 //! The client uses HTTP/1.1 over pooled connections, with TLS for `https` URLs; [`Builder`] has the credentials.
 //! It runs on any tokio runtime, including the current-thread
 //! one. It uses only the nodes that it was given, so pass the URLs of several ones.
@@ -42,6 +45,7 @@
 mod accounts;
 mod admin;
 mod answer;
+mod atomic;
 mod batch;
 mod builder;
 mod change;
@@ -56,7 +60,9 @@ mod following;
 mod inspect;
 mod keys;
 mod links;
+mod lock;
 mod nodes;
+mod once;
 mod options;
 mod owners;
 mod patch;
@@ -78,6 +84,7 @@ pub use annulus_api::{
     Overview, OwnerCopy, PartitionLag, PeerLag, Quorum, Region, RegionState, Replication, Revocation, Right, Ring,
     RingChange, RingChangeStatus, RingPlan, Security, Storage, StoredVersion, Survives, Traffic, Verified, Waiting,
 };
+pub use atomic::{Committed, Line, LineResult};
 pub use batch::{Answer, Operation};
 pub use builder::Builder;
 pub use change::Change;
@@ -89,6 +96,7 @@ pub use exact::Exact;
 pub use following::Changes;
 pub use keys::Keys;
 pub use links::Keep;
+pub use lock::Lock;
 pub use options::{OnUnknown, Options, Page};
 pub use patch::{BucketPatch, Patch};
 pub use problem::{Outcome, Problem};

@@ -6,7 +6,8 @@ use annulus_api::{Durability, Quorum};
 
 use crate::path;
 
-/// What to do after an attempt of a write that may or may not have taken effect.
+/// What to do after an attempt of a write that may or may not have taken effect. In a strong bucket, the client always retries a write of a
+/// key, because the nodes recognise the retry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnUnknown {
     /// Return the error without a retry.
@@ -39,6 +40,12 @@ pub struct Options {
     pub attempts: Option<u32>,
     /// Whether to retry a write that may have taken effect.
     pub on_unknown: OnUnknown,
+    /// Lets the nearest copy answer a read alone, also without a majority. It may lack the latest writes.
+    pub stale: bool,
+    /// Names a write, in 1 to 255 visible ASCII characters. For 24 hours, a strong bucket answers the same write with the same name without
+    /// doing it again. Default: a random name that lasts as long as the call. Eventual buckets, [`batch`](crate::Client::batch) and
+    /// [`update`](crate::Client::update) ignore it.
+    pub idempotency_key: Option<String>,
 }
 
 impl Options {
@@ -62,6 +69,9 @@ impl Options {
         if let Some(r) = self.r {
             path::parameter(path, "r", r.to_string());
         }
+        if self.stale {
+            path::parameter(path, "stale", "true");
+        }
         self.common_parameters(path);
     }
 
@@ -79,6 +89,10 @@ impl Options {
         if let Some(sloppy) = self.sloppy {
             path::parameter(path, "sloppy", sloppy.to_string());
         }
+        self.timeout_parameter(path);
+    }
+
+    pub(crate) fn timeout_parameter(&self, path: &mut String) {
         if let Some(timeout) = self.timeout {
             path::parameter(path, "timeout", format!("{}ms", timeout.as_millis().max(1)));
         }

@@ -1,6 +1,7 @@
 //! Finds the nodes that own a key, so that no other node has to forward the request.
 
 use std::{
+    borrow::Cow,
     collections::HashMap,
     sync::{PoisonError, RwLock, RwLockReadGuard},
     time::{Duration, Instant},
@@ -75,16 +76,48 @@ impl Owners {
         let which = if is_read { turn() % owners.len().max(1) } else { 0 };
         owners.get(which).copied()
     }
+
+    /// The node that normally leads the group of a key in a strong bucket. It decides reads too.
+    pub(crate) fn leader(&self, path: &str) -> Option<usize> {
+        let table = self.read();
+        let partitions = &table.as_ref()?.partitions;
+        let owners = partitions.get(partition(group_position(path)?, partitions.len()))?;
+        owners.first().copied()
+    }
 }
 
 /// The position of a key on the ring. `None` if the request is not about a key.
 fn position(path: &str) -> Option<u64> {
+    hash(path, |key| key)
+}
+
+/// Where the group of a key in a strong bucket begins on the ring.
+fn group_position(path: &str) -> Option<u64> {
+    Some(hash(path, tag)? & (0xff << 56))
+}
+
+/// A key's first part in braces that is not empty, or else the whole key.
+fn tag(key: &[u8]) -> &[u8] {
+    let mut rest = key;
+    while let Some(open) = rest.iter().position(|byte| *byte == b'{') {
+        rest = &rest[open + 1..];
+        match rest.iter().position(|byte| *byte == b'}') {
+            Some(0) => {}
+            Some(end) => return &rest[..end],
+            None => break,
+        }
+    }
+    key
+}
+
+/// The hash of the bucket and of a part of the key.
+fn hash(path: &str, part: fn(&[u8]) -> &[u8]) -> Option<u64> {
     let (bucket, key) = path.strip_prefix("/v1/kv/")?.split_once('/')?;
     let key = key.split('?').next().unwrap_or_default();
     let mut name = Vec::with_capacity(bucket.len() + 1 + key.len());
     name.extend_from_slice(bucket.as_bytes());
     name.push(0);
-    name.extend(percent_decode_str(key));
+    name.extend_from_slice(part(&Cow::from(percent_decode_str(key))));
     Some(xxh3_64(&name))
 }
 
@@ -139,6 +172,15 @@ mod tests {
             [Some(1), Some(0), Some(1)]
         );
         assert_eq!(owners.best("/v1/kv/b", true, || 0), None, "a listing has no owner");
+    }
+
+    #[test]
+    fn keys_with_one_tag_have_one_group() {
+        let eve = Some(xxh3_64(b"b\0eve") >> 56 << 56);
+        for key in ["eve", "%7Beve%7D/cart", "%7B%7D/%7Beve%7D/%7Bx%7D?ttl=1s"] {
+            assert_eq!(group_position(&format!("/v1/kv/b/{key}")), eve, "{key}");
+        }
+        assert_eq!(tag(b"{eve"), b"{eve");
     }
 
     #[test]

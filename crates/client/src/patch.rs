@@ -103,6 +103,8 @@ impl Client {
             body: body.into(),
             ..bucket_call(operation, Method::PATCH, name)?
         };
-        self.transport.call(call).await?.expect_json()
+        let bucket = self.transport.call(call).await?.expect_json()?;
+        self.transport.kinds.learn_declaration(name, &bucket);
+        Ok(bucket)
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::Method;
 
 use crate::{
-    client::{Client, guard_headers, key_path, named},
+    client::{Client, guard_headers, key_path, named, write_call},
     error::Error,
     options::Options,
     path,
@@ -43,8 +43,12 @@ impl Client {
         path::parameter(&mut path, "ttl", lifetime(ttl));
         // A second attempt does the same again.
         let options = options.clone().idempotent();
-        self.write(operation, Method::POST, path, headers, Bytes::new(), &options)
-            .await
+        self.write(
+            bucket,
+            write_call(operation, Method::POST, path, headers, Bytes::new()),
+            &options,
+        )
+        .await
     }
 }
 

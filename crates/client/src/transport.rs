@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use annulus_api::Consistency;
 use bytes::Bytes;
 use http::{
     HeaderMap, HeaderValue, Method, Request, StatusCode,
@@ -18,6 +19,7 @@ use crate::{
     credentials::{Credentials, failed_handshake},
     error::{Cause, Error},
     nodes::{Node, Nodes},
+    once::Kinds,
     owners::Owners,
     pool::Pool,
     problem::{Outcome, Problem},
@@ -44,7 +46,7 @@ pub(crate) enum Kind {
     Stream,
     /// A write that may be retried although an attempt may have taken effect.
     Write,
-    /// A write that may be retried only while it is certain that no attempt has written anything.
+    /// A write that may be retried only while it is certain that no attempt has written anything, or if the nodes recognise the retry.
     GuardedWrite,
 }
 
@@ -61,6 +63,8 @@ pub(crate) struct Call {
     pub(crate) deadline: Option<Duration>,
     /// Overrides [`RetryPolicy::attempts`].
     pub(crate) attempts: Option<u32>,
+    /// The bucket of a write that has an idempotency key.
+    pub(crate) once_in: Option<String>,
 }
 
 pub(crate) struct Reply {
@@ -91,6 +95,7 @@ pub(crate) struct RetryPolicy {
 pub(crate) struct Transport {
     pub(crate) nodes: Nodes,
     pub(crate) owners: Owners,
+    pub(crate) kinds: Kinds,
     pub(crate) policy: RetryPolicy,
     pub(crate) update_turns: Turns,
     pub(crate) credentials: Arc<Credentials>,
@@ -103,6 +108,7 @@ impl Transport {
         Self {
             nodes,
             owners: Owners::default(),
+            kinds: Kinds::default(),
             policy,
             update_turns: Turns::default(),
             credentials,
@@ -131,10 +137,15 @@ impl Transport {
                 Ok(_) => self.nodes.answered(index),
                 Err(_) => self.nodes.failed(index),
             }
+            if let Ok(reply) = &attempt {
+                self.learn(&call, reply);
+            }
             if outcome.is_some() && may_have_written(&attempt) {
                 outcome = Some(Outcome::Unknown);
+            } else if call.once_in.is_some() && attempt.as_ref().is_ok_and(is_remembered_refusal) {
+                outcome = Some(Outcome::None);
             }
-            let done = attempts >= call.attempts.unwrap_or(self.policy.attempts) || !call.may_retry(outcome);
+            let done = attempts >= call.attempts.unwrap_or(self.policy.attempts);
             let pause = match &attempt {
                 Ok(reply) if !is_transient(reply.status) => Duration::MAX,
                 Ok(reply) => self.pause(round).max(retry_after(&reply.headers)),
@@ -142,7 +153,16 @@ impl Transport {
                 Err(_) if tried.len() < self.nodes.urls().count() => Duration::ZERO,
                 Err(_) => self.pause(round),
             };
-            if done || Instant::now().checked_add(pause).is_none_or(|next| next >= end) {
+            let mut goes_on = !done
+                && Instant::now().checked_add(pause).is_some_and(|next| next < end)
+                && (call.may_retry(outcome) || self.would_recognise(&call, end).await);
+            if goes_on && !pause.is_zero() {
+                round += 1;
+                tokio::time::sleep(pause).await;
+            }
+            // If this process was frozen, the nodes may have forgotten the idempotency key.
+            goes_on &= call.once_in.is_none() || Instant::now() < end;
+            if !goes_on {
                 return match attempt {
                     Ok(reply) => Ok(Reply {
                         node_index: index,
@@ -155,22 +175,28 @@ impl Transport {
                         .with_outcome(outcome)),
                 };
             }
-            if !pause.is_zero() {
-                round += 1;
-                tokio::time::sleep(pause).await;
-            }
+        }
+    }
+
+    fn learn(&self, call: &Call, reply: &Reply) {
+        let bucket = call.once_in.as_deref().or_else(|| call.bucket());
+        if let Some((bucket, kind)) = bucket.zip(reply.consistency()) {
+            self.kinds.learn(bucket, kind);
         }
     }
 
     fn owner(&self, call: &Call) -> Option<(usize, &Node)> {
-        let owner = self
-            .owners
-            .best(&call.path, call.kind == Kind::Read, || self.nodes.take_turn())?;
+        let owner = if self.kinds.is_strong(call.bucket()?) {
+            self.owners.leader(&call.path)?
+        } else {
+            self.owners
+                .best(&call.path, call.kind == Kind::Read, || self.nodes.take_turn())?
+        };
         self.nodes.healthy(owner)
     }
 
     /// Sends the request again if its credentials are refused, and their files have new ones.
-    async fn attempt(&self, node: &Node, call: &Call, end: Instant) -> Result<Reply, Cause> {
+    pub(crate) async fn attempt(&self, node: &Node, call: &Call, end: Instant) -> Result<Reply, Cause> {
         let is_private = node.is_private || self.credentials.given.is_network_private;
         loop {
             let limit = call.timeout.map_or(self.policy.attempt, |timeout| timeout + GRACE);
@@ -251,6 +277,11 @@ impl Transport {
 }
 
 impl Call {
+    /// The bucket of a request about a key.
+    fn bucket(&self) -> Option<&str> {
+        Some(self.path.strip_prefix("/v1/kv/")?.split_once('/')?.0)
+    }
+
     fn may_retry(&self, outcome: Option<Outcome>) -> bool {
         match self.kind {
             Kind::Probe => false,
@@ -262,6 +293,13 @@ impl Call {
 
 fn is_transient(status: StatusCode) -> bool {
     TRANSIENT.contains(&status.as_u16())
+}
+
+/// Whether a strong bucket has refused the condition of a write. All attempts with the same idempotency key get that answer.
+fn is_remembered_refusal(reply: &Reply) -> bool {
+    reply.status == StatusCode::PRECONDITION_FAILED
+        && (reply.consistency() == Some(Consistency::Strong)
+            || Problem::decode(reply.status, &reply.body).number("line").is_some())
 }
 
 fn may_have_written(attempt: &Result<Reply, Cause>) -> bool {

@@ -48,6 +48,8 @@ impl Client {
     /// changes the key at the same time, this calls `change` again with the new values. So `change` should do nothing but compute. While a
     /// node fails, both changes may be stored. The next update gets both.
     ///
+    /// In a strong bucket, there is at most one value, and each update takes effect exactly once.
+    ///
     /// The value expires when it did before, unless the [`Put`] has a `ttl` or `expires`. Its context and condition are replaced.
     ///
     /// With [`Options::idempotent`], `change` is also called again if the write may have taken effect. Use this if two calls do no harm,
@@ -94,6 +96,8 @@ impl Client {
         loop {
             check_time(conflict.as_ref(), end, outcome)?;
             let mut options = options.clone();
+            // Each attempt is another request, and needs the latest value.
+            (options.idempotency_key, options.stale) = (None, false);
             options.deadline = Some(end.saturating_duration_since(Instant::now()));
             let seen = self.get(bucket, key, &options).await?;
             let put = replacing(&seen, compute(|| change(seen.values())), knows_expires);

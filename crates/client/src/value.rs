@@ -7,11 +7,45 @@ use serde::{Deserialize, Serialize};
 
 /// A causal context: an opaque token that says which versions of a key a client has seen. A write with this context
 /// replaces exactly those versions. The token is URL-safe.
+///
+/// Strong buckets have no causal contexts. There, the client makes one from the revision, and sends it as a [`Condition`]. So a write with it
+/// gets the status 412 if the key has changed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Context(String);
 
+/// How the contexts of strong buckets begin, with and without a value. The tokens of nodes have no dot.
+const PRESENT: &str = "revision.";
+const ABSENT: &str = "absent.";
+
 impl Context {
+    /// The context of a value in a strong bucket. Revision 0 stands for no value.
+    pub(crate) fn at(revision: u64) -> Self {
+        let state = if revision == 0 { ABSENT } else { PRESENT };
+        Self(format!("{state}{revision}"))
+    }
+
+    /// The context of the same write, given that it was a delete.
+    pub(crate) fn of_delete(self) -> Self {
+        match self.0.strip_prefix(PRESENT) {
+            Some(revision) => Self(format!("{ABSENT}{revision}")),
+            None => self,
+        }
+    }
+
+    /// Whether it is from a strong bucket.
+    #[must_use]
+    pub fn is_strong(&self) -> bool {
+        self.0.starts_with(PRESENT) || self.0.starts_with(ABSENT)
+    }
+
+    /// The revision of the value, write or delete in a strong bucket. `None` after a read that found no value.
+    #[must_use]
+    pub fn revision(&self) -> Option<u64> {
+        let revision = self.0.strip_prefix(PRESENT).or_else(|| self.0.strip_prefix(ABSENT))?;
+        revision.parse().ok().filter(|revision| *revision > 0)
+    }
+
     /// Wraps a token that a node returned earlier and that was kept, for example, in a file or a web form.
     #[must_use]
     pub fn new(token: impl Into<String>) -> Self {
@@ -79,6 +113,8 @@ pub struct Value {
     pub context: Context,
     /// The strong entity tag of the key's set of values.
     pub etag: Option<String>,
+    /// Its revision in a strong bucket. The revisions of a key only rise.
+    pub revision: Option<u64>,
     /// How many replicas answered the read.
     pub replicas: Option<Replicas>,
     /// The region whose copies answered the read. `None` if the bucket has no [regions](crate::Bucket::regions).
@@ -87,6 +123,7 @@ pub struct Value {
 
 /// The result of a read.
 #[derive(Clone, Debug, PartialEq)]
+#[allow(clippy::large_enum_variant, reason = "most reads find one value")]
 pub enum Read {
     /// One value.
     One(Value),
@@ -139,12 +176,14 @@ pub struct Head {
     pub expires: Option<String>,
     /// The strong entity tag of the set of values.
     pub etag: Option<String>,
+    /// The revision of the value in a strong bucket.
+    pub revision: Option<u64>,
     /// The causal context of the read.
     pub context: Context,
 }
 
-/// A condition for a write. It is not a lock: two concurrent writes may both pass the check. Both values are then kept as
-/// siblings.
+/// A condition for a write. In a strong bucket, it is a compare-and-set. In an eventual one, two concurrent writes may both pass the check.
+/// Both values are then kept as siblings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Condition {
     /// No condition.
@@ -154,6 +193,34 @@ pub enum Condition {
     Matches(String),
     /// Write only if the key has no value.
     Absent,
+}
+
+impl Condition {
+    /// Write only if the key's value in a strong bucket has this revision.
+    #[must_use]
+    pub fn revision(revision: u64) -> Self {
+        Self::Matches(format!("\"{revision}\""))
+    }
+
+    /// This condition, or else the one that the context of a strong bucket stands for.
+    pub(crate) fn or_unchanged(&self, context: Option<&Context>) -> Self {
+        match context.filter(|context| context.is_strong() && *self == Self::Always) {
+            Some(context) => match context.0.strip_prefix(PRESENT) {
+                Some(revision) => Self::Matches(format!("\"{revision}\"")),
+                None => Self::Absent,
+            },
+            None => self.clone(),
+        }
+    }
+
+    /// The members `if_match` and `if_none_match` of a line in a batch.
+    pub(crate) fn into_members(self) -> (Option<String>, Option<&'static str>) {
+        match self {
+            Self::Always => (None, None),
+            Self::Matches(etag) => (Some(etag), None),
+            Self::Absent => (None, Some("*")),
+        }
+    }
 }
 
 /// A write: the value, its metadata, its context and its condition.
@@ -245,6 +312,8 @@ impl Put {
 pub struct Written {
     /// The context for the next write. It covers this write and the context that it was sent with.
     pub context: Context,
+    /// The revision of the write in a strong bucket.
+    pub revision: Option<u64>,
     /// How many replicas had acknowledged the write when the node answered.
     pub replicas: Option<Replicas>,
     /// The region whose copies acknowledged the write. `None` if the bucket has no [regions](crate::Bucket::regions).

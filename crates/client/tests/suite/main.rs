@@ -6,4 +6,6 @@ mod changes;
 mod client;
 mod fake;
 mod following;
+mod lock;
+mod strong;
 mod update;

@@ -2,6 +2,8 @@
 
 #![allow(dead_code)] // Not every test uses all of it.
 
+pub(crate) mod strong;
+
 use std::{
     collections::{BTreeMap, HashMap},
     convert::Infallible,
