@@ -9,8 +9,8 @@ use std::{
 };
 
 use annulus_client::{
-    Cause, Client, Context, Error, Event, Feed, FeedOptions, KeyEvent, KeyState, Options, Quorum, Removal, Since,
-    Values,
+    Cause, Client, Consistency, Context, Error, Event, Feed, FeedOptions, KeyEvent, KeyState, Options, Quorum, Removal,
+    Since, Values,
 };
 use tokio::{
     sync::watch,
@@ -340,11 +340,15 @@ impl<S: Sink> Connector<S> {
     }
 }
 
-/// The keys without a value. This asks all replicas: if it missed a write, the key would be deleted in the target, and stay deleted.
+/// The keys without a value. In an eventual bucket, this asks all replicas: if it missed a write, the key would be deleted in the target, and stay deleted.
 async fn missing(client: &Client, bucket: &str, keys: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, Error> {
+    let is_strong = match client.bucket(bucket).await {
+        Err(error) if error.status() == Some(404) => false,
+        declaration => declaration?.consistency == Some(Consistency::Strong),
+    };
     let options = Options {
-        r: Some(Quorum::All),
-        sloppy: Some(false),
+        r: (!is_strong).then_some(Quorum::All),
+        sloppy: (!is_strong).then_some(false),
         ..Options::default()
     };
     let mut missing = Vec::new();

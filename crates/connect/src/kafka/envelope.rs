@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use annulus_client::{Context, KeyState, Version};
+use annulus_client::{KeyState, Version};
 use serde::{Deserialize, Serialize};
 
 use super::schema;
@@ -21,7 +21,8 @@ struct Envelope<'a> {
 #[derive(Serialize)]
 struct State<'a> {
     versions: &'a [Version],
-    context: &'a Context,
+    /// Empty in a strong bucket.
+    context: &'a str,
 }
 
 #[derive(Serialize)]
@@ -35,6 +36,9 @@ struct Source<'a> {
     id: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     ts_ms: Option<u64>,
+    /// That of the change, in a strong bucket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revision: Option<u64>,
 }
 
 /// Whether a record holds a change of this bucket.
@@ -68,10 +72,15 @@ pub(super) fn encode_with_schema(bucket: &str, change: &Change) -> Vec<u8> {
     // Debezium takes a delete of nothing for a `TRUNCATE`, and ignores it.
     let unknown = State {
         versions: &[],
-        context: &change.event.context,
+        context: context_of(change),
     };
     let is_delete = matches!(change.event.state, KeyState::Absent { .. });
     schema::attach(&encode_after(bucket, change, is_delete.then_some(unknown)))
+}
+
+fn context_of(change: &Change) -> &str {
+    let context = &change.event.context;
+    if context.is_strong() { "" } else { context.as_str() }
 }
 
 fn encode_after(bucket: &str, change: &Change, before: Option<State<'_>>) -> Vec<u8> {
@@ -79,7 +88,7 @@ fn encode_after(bucket: &str, change: &Change, before: Option<State<'_>>) -> Vec
     let (op, after, modified) = match &change.event.state {
         KeyState::Absent { .. } => ("d", None, None),
         KeyState::Present { versions, .. } => {
-            let context = &change.event.context;
+            let context = context_of(change);
             let modified = versions.last().and_then(|latest| latest.modified.as_deref());
             let op = if is_snapshot { "r" } else { "u" };
             (op, Some(State { versions, context }), modified)
@@ -97,6 +106,7 @@ fn encode_after(bucket: &str, change: &Change, before: Option<State<'_>>) -> Vec
             ts_ms: modified
                 .and_then(|time| humantime::parse_rfc3339(time).ok())
                 .map(milliseconds),
+            revision: change.event.revision(),
         },
         op,
         ts_ms: milliseconds(SystemTime::now()),
@@ -111,7 +121,7 @@ fn milliseconds(time: SystemTime) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use annulus_client::{KeyEvent, Removal};
+    use annulus_client::{Context, KeyEvent, Removal};
     use serde_json::{Value, json};
 
     use super::*;
@@ -155,6 +165,25 @@ mod tests {
         });
         assert_eq!(encoded(state.clone(), Origin::Snapshot), expected);
         assert_eq!(encoded(state, Origin::Feed)["op"], "u");
+    }
+
+    #[test]
+    fn a_strong_bucket_has_revisions_instead_of_contexts() {
+        let event = KeyEvent {
+            key: b"k".to_vec(),
+            id: "01".to_owned(),
+            context: Context::new("revision.42"),
+            state: KeyState::Present {
+                etag: None,
+                versions: vec![Version::default()],
+            },
+        };
+        let origin = Origin::Feed;
+        let value: Value = serde_json::from_slice(&encode("b", &Change { event, origin })).expect("valid JSON");
+        assert_eq!(
+            (&value["source"]["revision"], &value["after"]["context"]),
+            (&json!(42), &json!(""))
+        );
     }
 
     #[test]

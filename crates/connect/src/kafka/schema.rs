@@ -24,6 +24,7 @@ fn schema() -> Value {
             required("snapshot", "string"),
             optional("id", "string"),
             optional("ts_ms", "int64"),
+            optional("revision", "int64"),
         ]},
         required("op", "string"),
         required("ts_ms", "int64"),
@@ -114,7 +115,7 @@ mod tests {
             let event = KeyEvent {
                 key: b"k".to_vec(),
                 id: id.to_owned(),
-                context: Context::new("c"),
+                context: Context::new("revision.42"),
                 state,
             };
             let origin = Origin::Feed;
