@@ -12,106 +12,106 @@ const BUCKET_NAME = /^(?!\.\.?$)[\w.-]{1,64}$/;
 
 /** @param {Bucket} bucket */
 const copies = ({ n, regions }) =>
-  regions
-    ? Object.entries(regions)
-        .map((pair) => pair.join(": "))
-        .join(", ")
-    : n;
+	regions
+		? Object.entries(regions)
+				.map((pair) => pair.join(": "))
+				.join(", ")
+		: n;
 
 function Buckets() {
-  /** @type {Loaded<{buckets: Bucket[], complete: boolean}>} */
-  const state = useLoad(() => json("buckets"), []);
-  const [filter, setFilter] = useState("");
-  const rows = state.data?.buckets.filter(({ bucket }) => bucket.includes(filter)) ?? [];
-  return html`<div class="row title"><h1>Data</h1>${state.data && note(plural(state.data.buckets.length, "bucket"))}</div>
-    ${card(
-      "Buckets",
-      html`<form class="row fields" onSubmit=${onSubmit(() => location.assign(`#/data/${filter}`))}>
-        <label>Name<input type="search" required onInput=${(/** @type {any} */ event) => setFilter(event.target.value)} /></label>
-        <button>Open</button>
-      </form>`,
-      loaded(state, ({ complete }) => [
-        !complete && note("Too few nodes answered, so buckets that are not declared may be missing."),
-        rows.length
-          ? table(
-              rows,
-              ["Bucket", ({ bucket }) => html`<a href="#/data/${bucket}">${bucket}</a>`, "wrap"],
-              ["Conflicts", (row) => row.conflicts],
-              ["Copies", copies],
-              ["Read / write", (row) => `${row.r} / ${row.w}`, "wide"],
-              ["Expiry", (row) => row.ttl ?? "never", "wide"],
-              ["Settings", (row) => (row.declared === false ? "defaults" : "declared"), "wide"],
-            )
-          : note("No bucket found."),
-      ]),
-    )}`;
+	/** @type {Loaded<{buckets: Bucket[], complete: boolean}>} */
+	const state = useLoad(() => json("buckets"), []);
+	const [filter, setFilter] = useState("");
+	const rows = state.data?.buckets.filter(({ bucket }) => bucket.includes(filter)) ?? [];
+	return html`<div class="row title"><h1>Data</h1>${state.data && note(plural(state.data.buckets.length, "bucket"))}</div>
+		${card(
+			"Buckets",
+			html`<form class="row fields" onSubmit=${onSubmit(() => location.assign(`#/data/${filter}`))}>
+				<label>Name<input type="search" required onInput=${(/** @type {any} */ event) => setFilter(event.target.value)} /></label>
+				<button>Open</button>
+			</form>`,
+			loaded(state, ({ complete }) => [
+				!complete && note("Too few nodes answered, so buckets that are not declared may be missing."),
+				rows.length
+					? table(
+							rows,
+							["Bucket", ({ bucket }) => html`<a href="#/data/${bucket}">${bucket}</a>`, "wrap"],
+							["Conflicts", (row) => row.conflicts],
+							["Copies", copies],
+							["Read / write", (row) => `${row.r} / ${row.w}`, "wide"],
+							["Expiry", (row) => row.ttl ?? "never", "wide"],
+							["Settings", (row) => (row.declared === false ? "defaults" : "declared"), "wide"],
+						)
+					: note("No bucket found."),
+			]),
+		)}`;
 }
 
 /** @param {Bucket} settings */
 const settingsView = (settings) =>
-  facts({
-    Conflicts: settings.conflicts,
-    Copies: copies(settings),
-    Home: settings.home,
-    "Read / write": `${settings.r} / ${settings.w}`,
-    Fallbacks: settings.sloppy ? "allowed" : "not allowed",
-    Durability: settings.durability,
-    Expiry: settings.ttl ?? "never",
-    "Most siblings": settings.max_siblings,
-  });
+	facts({
+		Conflicts: settings.conflicts,
+		Copies: copies(settings),
+		Home: settings.home,
+		"Read / write": `${settings.r} / ${settings.w}`,
+		Fallbacks: settings.sloppy ? "allowed" : "not allowed",
+		Durability: settings.durability,
+		Expiry: settings.ttl ?? "never",
+		"Most siblings": settings.max_siblings,
+	});
 
 /** @param {{bucket: string, query: string}} props */
 function Keys({ bucket, query }) {
-  const parameter = (/** @type {string} */ name) => fromUrl(query.match(`(?:^|&)${name}=([^&]*)`)?.[1] ?? "");
-  const [prefix, start] = [parameter("prefix"), toUrl(parameter("start"))];
-  const here = `#/data/${bucket}`;
-  const search = `prefix=${toUrl(prefix)}`;
-  /** @type {Loaded<{keys: Encoded[], next: string | null}>} */
-  const state = useLoad(() => json(`kv/${bucket}?limit=100&${search}${start && `&start=${start}`}`), [query]);
-  const list = onSubmit(({ prefix = "" }) => location.assign(`${here}?prefix=${toUrl(utf8(prefix))}`));
-  return card(
-    "Keys",
-    html`<form class="row fields" onSubmit=${list}>
-      <label>Prefix<input name="prefix" type="search" defaultValue=${toText(prefix)} /></label><button>List keys</button>
-    </form>`,
-    state.error?.status === 403 && note("If this account may read only a part of the bucket, enter that prefix."),
-    loaded(
-      state,
-      ({ keys, next }) => html`
-      <ul class="keys">${keys.map(toBytes).map((key) => html`<li><a href="${here}/${toUrl(key)}">${label(key)}</a></li>`)}</ul>
-      ${!keys.length && note("No key found.")}
-      <p class="row">${start && html`<a href="${here}?${search}">First page</a>`}
-        ${next && html`<a href="${here}?${search}&start=${next}">Next page</a>`}</p>`,
-    ),
-  );
+	const parameter = (/** @type {string} */ name) => fromUrl(query.match(`(?:^|&)${name}=([^&]*)`)?.[1] ?? "");
+	const [prefix, start] = [parameter("prefix"), toUrl(parameter("start"))];
+	const here = `#/data/${bucket}`;
+	const search = `prefix=${toUrl(prefix)}`;
+	/** @type {Loaded<{keys: Encoded[], next: string | null}>} */
+	const state = useLoad(() => json(`kv/${bucket}?limit=100&${search}${start && `&start=${start}`}`), [query]);
+	const list = onSubmit(({ prefix = "" }) => location.assign(`${here}?prefix=${toUrl(utf8(prefix))}`));
+	return card(
+		"Keys",
+		html`<form class="row fields" onSubmit=${list}>
+			<label>Prefix<input name="prefix" type="search" defaultValue=${toText(prefix)} /></label><button>List keys</button>
+		</form>`,
+		state.error?.status === 403 && note("If this account may read only a part of the bucket, enter that prefix."),
+		loaded(
+			state,
+			({ keys, next }) => html`
+			<ul class="keys">${keys.map(toBytes).map((key) => html`<li><a href="${here}/${toUrl(key)}">${label(key)}</a></li>`)}</ul>
+			${!keys.length && note("No key found.")}
+			<p class="row">${start && html`<a href="${here}?${search}">First page</a>`}
+				${next && html`<a href="${here}?${search}&start=${next}">Next page</a>`}</p>`,
+		),
+	);
 }
 
 /** @param {{bucket: string, name: Bytes, query: string}} props */
 function InBucket({ bucket, name, query }) {
-  /** @type {Loaded<Partial<Bucket>>} */
-  const state = useLoad(async () => (await request(`buckets/${bucket}`, { accept: [404] })).json(), []);
-  const { conflicts } = state.data ?? {};
-  const settings = () =>
-    conflicts
-      ? settingsView(/** @type {Bucket} */ (state.data))
-      : note("This bucket is not declared, so it has the defaults.");
-  return html`<div>
-      <p class="muted"><a href="#/data">Data</a> / ${name.length > 0 && html`<a href="#/data/${bucket}">${bucket}</a> /`}</p>
-      <h1>${name.length ? label(name) : bucket}</h1>
-    </div>
-    ${
-      name.length
-        ? loaded(
-            state,
-            () => html`<${Key} key=${toUrl(name)} bucket=${bucket} name=${toUrl(name)} conflicts=${conflicts} />`,
-          )
-        : [card("Settings", loaded(state, settings)), html`<${Keys} bucket=${bucket} query=${query} />`]
-    }`;
+	/** @type {Loaded<Partial<Bucket>>} */
+	const state = useLoad(async () => (await request(`buckets/${bucket}`, { accept: [404] })).json(), []);
+	const { conflicts } = state.data ?? {};
+	const settings = () =>
+		conflicts
+			? settingsView(/** @type {Bucket} */ (state.data))
+			: note("This bucket is not declared, so it has the defaults.");
+	return html`<div>
+			<p class="muted"><a href="#/data">Data</a> / ${name.length > 0 && html`<a href="#/data/${bucket}">${bucket}</a> /`}</p>
+			<h1>${name.length ? label(name) : bucket}</h1>
+		</div>
+		${
+			name.length
+				? loaded(
+						state,
+						() => html`<${Key} key=${toUrl(name)} bucket=${bucket} name=${toUrl(name)} conflicts=${conflicts} />`,
+					)
+				: [card("Settings", loaded(state, settings)), html`<${Keys} bucket=${bucket} query=${query} />`]
+		}`;
 }
 
 /** @param {{path: string[], query: string}} props */
 export function Data({ path: [bucket, ...key], query }) {
-  if (!bucket) return html`<${Buckets} />`;
-  if (!BUCKET_NAME.test(bucket)) return note("The name of a bucket has 1 to 64 characters of a-z A-Z 0-9 . _ -");
-  return html`<${InBucket} key=${bucket} bucket=${bucket} name=${fromUrl(key.join("/"))} query=${query} />`;
+	if (!bucket) return html`<${Buckets} />`;
+	if (!BUCKET_NAME.test(bucket)) return note("The name of a bucket has 1 to 64 characters of a-z A-Z 0-9 . _ -");
+	return html`<${InBucket} key=${bucket} bucket=${bucket} name=${fromUrl(key.join("/"))} query=${query} />`;
 }

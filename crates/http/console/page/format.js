@@ -14,14 +14,14 @@ export const millis = known((value) => `${value < 1 ? value.toFixed(2) : rate(va
 export const percent = known((share) => `${(share * 100).toFixed(1)} %`);
 
 export const size = known((bytes) => {
-  const power = Math.min(Math.floor(Math.log2(bytes || 1) / 10), 4);
-  return `${rounded.format(bytes / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+	const power = Math.min(Math.floor(Math.log2(bytes || 1) / 10), 4);
+	return `${rounded.format(bytes / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
 });
 
 export const duration = known((seconds) => {
-  if (seconds < 120) return `${count(seconds)} s`;
-  if (seconds < 7200) return `${count(seconds / 60)} min`;
-  return seconds < 172_800 ? `${count(seconds / 3600)} h` : `${count(seconds / 86_400)} days`;
+	if (seconds < 120) return `${count(seconds)} s`;
+	if (seconds < 7200) return `${count(seconds / 60)} min`;
+	return seconds < 172_800 ? `${count(seconds / 3600)} h` : `${count(seconds / 86_400)} days`;
 });
 
 /** Local time, as in 2027-01-31 18:00:00. @param {string | number | null} time */

@@ -10,78 +10,78 @@ import { button, card, failure, needsMonitor, note, prose, status, table } from 
 
 /** @param {Attention} item */
 function finding({ severity, what, advice }) {
-  const [headline = "", ...details] = what.split(/(?<=\.) /);
-  return html`<div class="box finding ${severity}">
-    ${status(severity, severity)}
-    <div><h2>${prose(headline)}</h2><p>${prose(details.join(" "))}</p><p>${prose(advice)}</p></div>
-  </div>`;
+	const [headline = "", ...details] = what.split(/(?<=\.) /);
+	return html`<div class="box finding ${severity}">
+		${status(severity, severity)}
+		<div><h2>${prose(headline)}</h2><p>${prose(details.join(" "))}</p><p>${prose(advice)}</p></div>
+	</div>`;
 }
 
 /** @param {Member} node */
 function remarks({ problem, report, state, silent_seconds }) {
-  const silence = state !== "alive" && silent_seconds && `Silent for ${duration(silent_seconds)}`;
-  const lines = [problem ?? silence, report?.not_ready, ...(report?.warnings ?? [])];
-  return lines.map((line) => (line ? html`<small>${prose(line)}</small>` : null));
+	const silence = state !== "alive" && silent_seconds && `Silent for ${duration(silent_seconds)}`;
+	const lines = [problem ?? silence, report?.not_ready, ...(report?.warnings ?? [])];
+	return lines.map((line) => (line ? html`<small>${prose(line)}</small>` : null));
 }
 
 /** @param {Member[]} nodes @param {boolean} withFigures */
 function nodeTable(nodes, withFigures) {
-  const isWell = (/** @type {Member} */ node) => Number(health(node)[0] === "good");
-  /** @type {Column<Member>[]} */
-  const figures = [
-    ["Requests/s", ({ report }) => rate(report?.load.requests_per_second), "number"],
-    ["≈ p50", ({ report }) => millis(report?.load.p50_ms), "number wide"],
-    ["≈ p99", ({ report }) => millis(report?.load.p99_ms), "number wide"],
-    ["Errors/s", ({ report }) => rate(report?.load.errors_per_second), "number wide"],
-    ["Stored", ({ report }) => size(report?.storage.bytes), "number wide"],
-    ["Disk free", ({ report }) => size(report?.storage.free_bytes), "number wide"],
-    ["Uptime", ({ report }) => duration(report?.uptime_seconds), "number wide"],
-  ];
-  return table(
-    nodes.sort((a, b) => isWell(a) - isWell(b)),
-    ["Node", (node) => html`<b title="${node.http}, version ${node.version}">${node.name}</b>`],
-    ["State", (node) => [status(...health(node)), remarks(node)], "wrap state"],
-    ["Zone", (node) => node.zone, "wide"],
-    ...(withFigures ? figures : []),
-  );
+	const isWell = (/** @type {Member} */ node) => Number(health(node)[0] === "good");
+	/** @type {Column<Member>[]} */
+	const figures = [
+		["Requests/s", ({ report }) => rate(report?.load.requests_per_second), "number"],
+		["≈ p50", ({ report }) => millis(report?.load.p50_ms), "number wide"],
+		["≈ p99", ({ report }) => millis(report?.load.p99_ms), "number wide"],
+		["Errors/s", ({ report }) => rate(report?.load.errors_per_second), "number wide"],
+		["Stored", ({ report }) => size(report?.storage.bytes), "number wide"],
+		["Disk free", ({ report }) => size(report?.storage.free_bytes), "number wide"],
+		["Uptime", ({ report }) => duration(report?.uptime_seconds), "number wide"],
+	];
+	return table(
+		nodes.sort((a, b) => isWell(a) - isWell(b)),
+		["Node", (node) => html`<b title="${node.http}, version ${node.version}">${node.name}</b>`],
+		["State", (node) => [status(...health(node)), remarks(node)], "wrap state"],
+		["Zone", (node) => node.zone, "wide"],
+		...(withFigures ? figures : []),
+	);
 }
 
 /** @param {{cluster: Cluster, old: boolean}} props */
 export function Now({ cluster: { attention, history, load, node, nodes }, old }) {
-  const { error, run } = useAction();
-  const urgent = attention.filter((item) => item.severity !== "note").length;
-  const regions = [...new Set(nodes.map((node) => node.region))];
-  const up = (/** @type {Member[]} */ some) =>
-    `${some.filter((node) => node.state === "alive").length} of ${plural(some.length, "node")} up`;
-  const download = async () => save(await (await request("recording")).blob(), `${node}-recording.jsonl`);
-  /** @param {string} title @param {unknown} figure @param {...keyof Load} fields */
-  const tile = (title, figure, ...fields) =>
-    html`<section class="card tile"><h2>${title}</h2><p>${figure}</p><${Chart} ...${{ history, fields, title }} /></section>`;
-  const limits = getToken() ? " Only an administrator can download it. A node sends at most two at a time." : "";
-  const calm = old ? "Last known state" : load ? "All is well" : "All nodes are up";
+	const { error, run } = useAction();
+	const urgent = attention.filter((item) => item.severity !== "note").length;
+	const regions = [...new Set(nodes.map((node) => node.region))];
+	const up = (/** @type {Member[]} */ some) =>
+		`${some.filter((node) => node.state === "alive").length} of ${plural(some.length, "node")} up`;
+	const download = async () => save(await (await request("recording")).blob(), `${node}-recording.jsonl`);
+	/** @param {string} title @param {unknown} figure @param {...keyof Load} fields */
+	const tile = (title, figure, ...fields) =>
+		html`<section class="card tile"><h2>${title}</h2><p>${figure}</p><${Chart} ...${{ history, fields, title }} /></section>`;
+	const limits = getToken() ? " Only an administrator can download it. A node sends at most two at a time." : "";
+	const calm = old ? "Last known state" : load ? "All is well" : "All nodes are up";
 
-  return html`<div class="row title">
-      <h1 aria-live="polite">${urgent ? `${plural(urgent, "thing needs", "things need")} attention` : calm}</h1>
-      ${note(up(nodes))}
-    </div>
-    <div class="findings">
-      ${attention.slice(0, 4).map(finding)}
-      ${attention.length > 4 && html`<details><summary>${count(attention.length - 4)} more</summary>${attention.slice(4).map(finding)}</details>`}
-    </div>
-    ${
-      load
-        ? html`<div class="grid">
-      ${tile("Requests per second", rate(load.requests_per_second), "requests_per_second")}
-      ${tile("Latency, estimated", html`${millis(load.p99_ms)} <small class="note">p99</small> ${millis(load.p50_ms)} <small>p50</small>`, "p99_ms", "p50_ms")}
-      ${tile("Errors per second", rate(load.errors_per_second), "errors_per_second")}
-    </div>`
-        : needsMonitor("load, disks and advice")
-    }
-    ${regions.map((region) => {
-      const members = nodes.filter((node) => node.region === region);
-      const title = regions.length > 1 ? html`Region ${region} <small>${up(members)}</small>` : "Nodes";
-      return card(title, html`<div class="nodes">${nodeTable(members, !!load)}</div>`);
-    })}
-    ${load && html`<div class="row">${button("Download flight recording", () => run(download))}${note(`The last decisions of ${node}, without values.${limits}`)}</div>`}
-    ${failure(error)}`;
+	return html`<div class="row title">
+			<h1 aria-live="polite">${urgent ? `${plural(urgent, "thing needs", "things need")} attention` : calm}</h1>
+			${note(up(nodes))}
+		</div>
+		<div class="findings">
+			${attention.slice(0, 4).map(finding)}
+			${attention.length > 4 && html`<details><summary>${count(attention.length - 4)} more</summary>${attention.slice(4).map(finding)}</details>`}
+		</div>
+		${
+			load
+				? html`<div class="grid">
+			${tile("Requests per second", rate(load.requests_per_second), "requests_per_second")}
+			${tile("Latency, estimated", html`${millis(load.p99_ms)} <small class="note">p99</small> ${millis(load.p50_ms)} <small>p50</small>`, "p99_ms", "p50_ms")}
+			${tile("Errors per second", rate(load.errors_per_second), "errors_per_second")}
+		</div>`
+				: needsMonitor("load, disks and advice")
+		}
+		${regions.map((region) => {
+			const members = nodes.filter((node) => node.region === region);
+			const title = regions.length > 1 ? html`Region ${region} <small>${up(members)}</small>` : "Nodes";
+			return card(title, html`<div class="nodes">${nodeTable(members, !!load)}</div>`);
+		})}
+		${load && html`<div class="row">${button("Download flight recording", () => run(download))}${note(`The last decisions of ${node}, without values.${limits}`)}</div>`}
+		${failure(error)}`;
 }

@@ -12,136 +12,136 @@ const MATRIX_SIDE = 10;
 
 /** The lag of each pair. A large cluster shows the nodes with the largest lags. @param {Member[]} nodes */
 function matrix(nodes) {
-  const pairs = nodes.flatMap(({ name, report }) => report?.peers.map((peer) => ({ ...peer, from: name })) ?? []);
-  pairs.sort((a, b) => b.behind - a.behind);
-  const first = (/** @type {string[]} */ names) =>
-    [...new Set([...names, ...nodes.map((node) => node.name)])].slice(0, MATRIX_SIDE).sort(byName);
-  /** @param {string} from @param {string} to */
-  function cell(from, to) {
-    const report = nodes.find((node) => node.name === from)?.report;
-    const behind = report && (report.peers.find((peer) => peer.name === to)?.behind ?? 0);
-    return from !== to && html`<span class=${behind ? "lag" : "muted"}>${count(behind)}</span>`;
-  }
-  /** @type {Column<string>[]} */
-  const columns = first(pairs.map((pair) => pair.name)).map((to) => [
-    `${to} lacks`,
-    (from) => cell(from, to),
-    "number",
-  ]);
-  return [
-    note("Under load, small numbers that come and go are normal. A dash means that the node sent no report."),
-    table(first(pairs.map((pair) => pair.from)), ["Writes on", (from) => html`<b>${from}</b>`], ...columns),
-    nodes.length > MATRIX_SIDE && note(`These are the largest lags among ${nodes.length} nodes.`),
-  ];
+	const pairs = nodes.flatMap(({ name, report }) => report?.peers.map((peer) => ({ ...peer, from: name })) ?? []);
+	pairs.sort((a, b) => b.behind - a.behind);
+	const first = (/** @type {string[]} */ names) =>
+		[...new Set([...names, ...nodes.map((node) => node.name)])].slice(0, MATRIX_SIDE).sort(byName);
+	/** @param {string} from @param {string} to */
+	function cell(from, to) {
+		const report = nodes.find((node) => node.name === from)?.report;
+		const behind = report && (report.peers.find((peer) => peer.name === to)?.behind ?? 0);
+		return from !== to && html`<span class=${behind ? "lag" : "muted"}>${count(behind)}</span>`;
+	}
+	/** @type {Column<string>[]} */
+	const columns = first(pairs.map((pair) => pair.name)).map((to) => [
+		`${to} lacks`,
+		(from) => cell(from, to),
+		"number",
+	]);
+	return [
+		note("Under load, small numbers that come and go are normal. A dash means that the node sent no report."),
+		table(first(pairs.map((pair) => pair.from)), ["Writes on", (from) => html`<b>${from}</b>`], ...columns),
+		nodes.length > MATRIX_SIDE && note(`These are the largest lags among ${nodes.length} nodes.`),
+	];
 }
 
 /** @param {Member[]} nodes */
 function hints(nodes) {
-  const rows = nodes.flatMap(({ name, report }) => report?.hints.map((hint) => ({ ...hint, at: name })) ?? []);
-  if (!rows.length) return note("No node keeps writes for an owner that is away.");
-  return table(
-    rows,
-    ["Kept by", (hint) => hint.at],
-    ["For", (hint) => hint.for],
-    ["Writes", (hint) => count(hint.count), "number"],
-    ["Size", (hint) => size(hint.bytes), "number"],
-  );
+	const rows = nodes.flatMap(({ name, report }) => report?.hints.map((hint) => ({ ...hint, at: name })) ?? []);
+	if (!rows.length) return note("No node keeps writes for an owner that is away.");
+	return table(
+		rows,
+		["Kept by", (hint) => hint.at],
+		["For", (hint) => hint.for],
+		["Writes", (hint) => count(hint.count), "number"],
+		["Size", (hint) => size(hint.bytes), "number"],
+	);
 }
 
 /** @param {{regions: Region[]}} answer */
 const regionTable = ({ regions }) =>
-  table(
-    regions,
-    ["Region", (row) => html`<b>${row.region}</b>`],
-    [
-      "State",
-      (row) =>
-        row.state === "away" ? status("critical", `Away since ${date(row.away_since)}`) : status("good", "Reachable"),
-    ],
-    ["Nodes", (row) => row.nodes.length, "number wide"],
-    ["Round trip", (row) => millis(row.round_trip_ms), "number wide"],
-    ["Behind", (row) => duration(row.behind_seconds), "number"],
-    ["Missing", (row) => size(row.behind_bytes), "number"],
-  );
+	table(
+		regions,
+		["Region", (row) => html`<b>${row.region}</b>`],
+		[
+			"State",
+			(row) =>
+				row.state === "away" ? status("critical", `Away since ${date(row.away_since)}`) : status("good", "Reachable"),
+		],
+		["Nodes", (row) => row.nodes.length, "number wide"],
+		["Round trip", (row) => millis(row.round_trip_ms), "number wide"],
+		["Behind", (row) => duration(row.behind_seconds), "number"],
+		["Missing", (row) => size(row.behind_bytes), "number"],
+	);
 
 /** @param {{consumers: Consumer[]}} answer */
 const consumerTable = ({ consumers }) =>
-  consumers.length
-    ? table(
-        consumers,
-        ["Consumer", (row) => html`<b>${row.consumer}</b>`],
-        ["Reads", (row) => `${row.bucket}/${label(toBytes(row.prefix))}*`, "wrap"],
-        ["Part", (row) => row.part, "wide"],
-        ["Position stored", (row) => date(row.updated), "wide"],
-        ["Behind", (row) => (row.token ? size(row.behind_bytes) : "not begun"), "number"],
-      )
-    : note("There are no named consumers of change feeds, or none that this account may see.");
+	consumers.length
+		? table(
+				consumers,
+				["Consumer", (row) => html`<b>${row.consumer}</b>`],
+				["Reads", (row) => `${row.bucket}/${label(toBytes(row.prefix))}*`, "wrap"],
+				["Part", (row) => row.part, "wide"],
+				["Position stored", (row) => date(row.updated), "wide"],
+				["Behind", (row) => (row.token ? size(row.behind_bytes) : "not begun"), "number"],
+			)
+		: note("There are no named consumers of change feeds, or none that this account may see.");
 
 /** @type {Record<Link["state"], Tone>} */
 const TONES = { copying: "note", following: "good", failing: "critical" };
 
 /** @param {{link: Link}} props */
 function LinkView({ link }) {
-  const { link: name, bucket, state, standby, error, warning, differs, checking, verified } = link;
-  const [asking, ask] = useState("");
-  const close = () => ask("");
-  const start = (/** @type {string} */ op) => () => json(`links/${name}?op=${op}`, { method: "POST" });
-  const verify = useAction();
-  // The dialogs repeat these, because they say what would be lost.
-  const progress = {
-    State: status(TONES[state], state),
-    Behind: link.current_at ? duration(link.behind_seconds) : "no full copy yet",
-    Differs: differs && "differs from its source",
-    Checking: checking,
-    Verified:
-      verified && `${date(verified.at)}: ${count(verified.different)} of ${count(verified.compared)} keys differ`,
-    "Keys that differ": verified?.keys.map((key) => label(toBytes(key))).join(", "),
-  };
-  const settings = {
-    Bucket: bucket,
-    Standby: standby ? "yes, refuses writes" : "no",
-    "Source bucket": link.source_bucket,
-    Source: link.from.join(", "),
-  };
-  return html`<article class="box" aria-label=${name}>
-    <div class="row title"><h2>${name}</h2><div class="row">
-      ${differs != null && !checking && button("Verify", () => verify.run(start("verify")))}
-      ${(differs || !!verified?.different) && button("Repair…", () => ask("repair"))}
-      ${standby && button("Promote…", () => ask("promote"))}</div></div>
-    ${failure(verify.error)}
-    ${facts({ ...progress, ...settings })}
-    ${error && html`<p class="box critical">${prose(error)}</p>`}
-    ${warning && html`<p class="box warning">${prose(warning)}</p>`}
-    ${
-      asking === "promote" &&
-      html`<${Confirm} title="Promote ${name}" verb="Promote the standby" action=${start("promote")} close=${close}>
-        <p>Bucket <b>${bucket}</b> will take writes from clients. The link goes on following, and the source is not stopped.</p>
-        ${facts(progress)}${note(prose(`For a planned switch without loss, use \`annulus link switch ${name}\`.`))}<//>`
-    }
-    ${
-      asking === "repair" &&
-      html`<${Confirm} title="Repair ${name}" verb="Drop the data" action=${start("repair&keep=source")} close=${close}>
-        <p>This permanently drops all data of bucket <b>${bucket}</b> that its source lacks, also what the source has lost.</p>
-        ${facts(progress)}${note(prose(`To keep it, use \`annulus link repair ${name} --keep both\`.`))}<//>`
-    }
-  </article>`;
+	const { link: name, bucket, state, standby, error, warning, differs, checking, verified } = link;
+	const [asking, ask] = useState("");
+	const close = () => ask("");
+	const start = (/** @type {string} */ op) => () => json(`links/${name}?op=${op}`, { method: "POST" });
+	const verify = useAction();
+	// The dialogs repeat these, because they say what would be lost.
+	const progress = {
+		State: status(TONES[state], state),
+		Behind: link.current_at ? duration(link.behind_seconds) : "no full copy yet",
+		Differs: differs && "differs from its source",
+		Checking: checking,
+		Verified:
+			verified && `${date(verified.at)}: ${count(verified.different)} of ${count(verified.compared)} keys differ`,
+		"Keys that differ": verified?.keys.map((key) => label(toBytes(key))).join(", "),
+	};
+	const settings = {
+		Bucket: bucket,
+		Standby: standby ? "yes, refuses writes" : "no",
+		"Source bucket": link.source_bucket,
+		Source: link.from.join(", "),
+	};
+	return html`<article class="box" aria-label=${name}>
+		<div class="row title"><h2>${name}</h2><div class="row">
+			${differs != null && !checking && button("Verify", () => verify.run(start("verify")))}
+			${(differs || !!verified?.different) && button("Repair…", () => ask("repair"))}
+			${standby && button("Promote…", () => ask("promote"))}</div></div>
+		${failure(verify.error)}
+		${facts({ ...progress, ...settings })}
+		${error && html`<p class="box critical">${prose(error)}</p>`}
+		${warning && html`<p class="box warning">${prose(warning)}</p>`}
+		${
+			asking === "promote" &&
+			html`<${Confirm} title="Promote ${name}" verb="Promote the standby" action=${start("promote")} close=${close}>
+				<p>Bucket <b>${bucket}</b> will take writes from clients. The link goes on following, and the source is not stopped.</p>
+				${facts(progress)}${note(prose(`For a planned switch without loss, use \`annulus link switch ${name}\`.`))}<//>`
+		}
+		${
+			asking === "repair" &&
+			html`<${Confirm} title="Repair ${name}" verb="Drop the data" action=${start("repair&keep=source")} close=${close}>
+				<p>This permanently drops all data of bucket <b>${bucket}</b> that its source lacks, also what the source has lost.</p>
+				${facts(progress)}${note(prose(`To keep it, use \`annulus link repair ${name} --keep both\`.`))}<//>`
+		}
+	</article>`;
 }
 
 function Links() {
-  /** @type {Loaded<{links: Link[]}>} */
-  const { data, error } = useLoad(() => json("links"), [], 2000);
-  const links = data?.links.map((link) => html`<${LinkView} key=${link.link} link=${link} />`) ?? [];
-  return (error || links.length > 0) && card("Links from other clusters", failure(error), links);
+	/** @type {Loaded<{links: Link[]}>} */
+	const { data, error } = useLoad(() => json("links"), [], 2000);
+	const links = data?.links.map((link) => html`<${LinkView} key=${link.link} link=${link} />`) ?? [];
+	return (error || links.length > 0) && card("Links from other clusters", failure(error), links);
 }
 
 /** @param {{cluster: Cluster}} props */
 export function Replication({ cluster: { load, node, nodes } }) {
-  const regions = useLoad(() => json("regions"), [], 2000);
-  const consumers = useLoad(() => json("consumers"), [], 2000);
-  return html`<h1>Replication</h1>
-    ${load && html`<${Links} />`}
-    ${load ? card("Lag between nodes", matrix(nodes)) : needsMonitor("the lag between nodes, hints, and links from other clusters")}
-    ${card(html`Regions <small>Compared with the region of ${node}</small>`, loaded(regions, regionTable))}
-    ${load && card("Hints", hints(nodes))}
-    ${card("Consumers", loaded(consumers, consumerTable))}`;
+	const regions = useLoad(() => json("regions"), [], 2000);
+	const consumers = useLoad(() => json("consumers"), [], 2000);
+	return html`<h1>Replication</h1>
+		${load && html`<${Links} />`}
+		${load ? card("Lag between nodes", matrix(nodes)) : needsMonitor("the lag between nodes, hints, and links from other clusters")}
+		${card(html`Regions <small>Compared with the region of ${node}</small>`, loaded(regions, regionTable))}
+		${load && card("Hints", hints(nodes))}
+		${card("Consumers", loaded(consumers, consumerTable))}`;
 }
