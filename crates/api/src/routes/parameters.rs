@@ -196,6 +196,20 @@ pub(super) const WAIT: Parameter = query(
     "Wait until the value no longer matches `If-None-Match`, from 1ms to 5m. The response comes after 45s at the latest",
     r#"{"type":"string","examples":["100ms"]}"#,
 );
+pub(super) const STALE: Parameter = query(
+    "stale",
+    "Whether the nearest copy answers alone, also without a majority. It may lack the latest writes. In an eventual bucket, this means `r=one`",
+    FLAG,
+);
+pub(super) const ATOMIC: Parameter = query(
+    "atomic",
+    "Whether all lines take effect together, or none. They must be about one strong bucket, and about different keys with the same part in braces. At most 100 lines and 4 MiB",
+    FLAG,
+);
+pub(super) const ATOMIC_TIMEOUT: Parameter = Parameter {
+    about: "Only with `atomic=true`: how long the batch may take, from 1ms to 5m",
+    ..TIMEOUT.known_as("atomicTimeout")
+};
 pub(super) const LINK_OP: Parameter = query(
     "op",
     "What the link should do",
@@ -213,11 +227,21 @@ pub(super) const ACCOUNT_OP: Parameter = query("op", "What to replace", r#"{"con
     .known_as("accountOp");
 pub(super) const ANNULUS_CONTEXT: Parameter = header(
     "Annulus-Context",
-    "The token of an earlier response for this key. The write replaces what it covers",
+    "The token of an earlier response for this key. The write replaces what it covers. Not for strong buckets",
     TEXT,
 );
 pub(super) const ANNULUS_SESSION: Parameter =
     header("Annulus-Session", "`new`, or the token of an earlier response", TEXT);
+pub(super) const IDEMPOTENCY_KEY: Parameter = header(
+    "Idempotency-Key",
+    "1 to 255 visible ASCII characters. In a strong bucket, a retry with the same key gets the first answer, and is never done twice. Eventual buckets, and batches that are not atomic, ignore it",
+    TEXT,
+);
+pub(super) const IDEMPOTENCY_TTL: Parameter = header(
+    "Idempotency-TTL",
+    "How long the answer for the `Idempotency-Key` is remembered, from 1s to 24h. Default: 24h",
+    r#"{"type":"string","examples":["90s"]}"#,
+);
 pub(super) const IF_MATCH: Parameter = header(
     "If-Match",
     "Only if the value has this `ETag`, or `*` for any value",

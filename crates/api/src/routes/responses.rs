@@ -59,7 +59,11 @@ pub const EVERYWHERE: &[Header] = &[
     ),
 ];
 
-pub(super) const CONTEXT: Header = header("Annulus-Context", "The token for the next write to this key", TEXT);
+pub(super) const CONTEXT: Header = header(
+    "Annulus-Context",
+    "The token for the next write to this key. Strong buckets have none",
+    TEXT,
+);
 pub(super) const SESSION: Header = header(
     "Annulus-Session",
     "The session's new token, if the request had one",
@@ -92,7 +96,21 @@ pub(super) const UNCONFIRMED: Header = header(
     "How many of the answers came from restarted nodes that may lack some writes. For a delete without a token, or of a counter: how many owners did not say what they have; a value that only they know stays",
     NUMBER,
 );
-pub(super) const ETAG: Header = header("ETag", "Identifies the value, or all siblings together", TEXT);
+pub(super) const ETAG: Header = header(
+    "ETag",
+    "Identifies the value, or all siblings together. In a strong bucket, it is the revision, or `\"0\"` if a read finds no value",
+    TEXT,
+);
+pub(super) const REVISION: Header = header(
+    "Annulus-Revision",
+    "Only in strong buckets: the revision of the value or of the write. It is below 2^53, and only rises",
+    NUMBER,
+);
+pub(super) const IS_STALE: Header = header(
+    "Annulus-Stale",
+    "`true` if one copy of a strong bucket has answered alone, for `stale=true`",
+    TEXT,
+);
 pub(super) const MODIFIED: Header = header("Last-Modified", "When the value was written", TEXT);
 pub(super) const EXPIRES_AT: Header = header(
     "Annulus-Expires",
@@ -155,7 +173,7 @@ pub(super) const NOT_FOUND: Refusal = refusal(
     "NotFound",
     "There is no such thing. The headers come only for a key",
 )
-.with(&[CONTEXT, ETAG, SESSION, REPLICAS, SIBLING_COUNT]);
+.with(&[CONTEXT, ETAG, SESSION, REPLICAS, SIBLING_COUNT, IS_STALE]);
 pub(super) const CONFLICT: Refusal = refusal(
     409,
     "Conflict",
@@ -164,9 +182,14 @@ pub(super) const CONFLICT: Refusal = refusal(
 pub(super) const CONDITION_FAILED: Refusal = refusal(
     412,
     "ConditionFailed",
-    "The condition does not hold, or a counter has changed since the context of a delete",
+    "The condition does not hold, or a counter has changed since the context of a delete. For an atomic batch, `line` says where",
 )
 .with(&[CONTEXT, ETAG]);
+pub(super) const KEY_REUSED: Refusal = refusal(
+    422,
+    "KeyReused",
+    "The `Idempotency-Key` was used for another request. Nothing was done",
+);
 pub(super) const TOO_LARGE: Refusal = refusal(413, "TooLarge", "The body is too large");
 pub(super) const UNSUPPORTED_TYPE: Refusal = refusal(
     415,

@@ -47,54 +47,54 @@ resources! {
         get("read", "Read a value")
             .takes(&[
                 R, W, SLOPPY, DURABILITY, TIMEOUT, SIBLINGS, WAIT, ANNULUS_SESSION, IF_NONE_MATCH, IF_MATCH, RANGE,
-                IF_UNMODIFIED_SINCE,
+                IF_UNMODIFIED_SINCE, STALE,
             ])
             .answers(&[
                 status(200, "The value, with the type and metadata that were stored with it", ANYTHING)
-                    .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED, MODIFIED, EXPIRES_AT]),
+                    .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED, MODIFIED, EXPIRES_AT, REVISION, IS_STALE]),
                 status(206, "The part of the value that `Range` asked for", ANYTHING)
-                    .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED, MODIFIED, EXPIRES_AT, CONTENT_RANGE]),
+                    .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED, MODIFIED, EXPIRES_AT, REVISION, IS_STALE, CONTENT_RANGE]),
                 status(300, "Values that were written concurrently (siblings)", &[
                     described("application/json", "Siblings"),
                     text("multipart/mixed"),
                 ])
                     .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED]),
                 status(304, "The value still has the `ETag` in `If-None-Match`, also after `wait`", &[])
-                    .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED, MODIFIED, EXPIRES_AT]),
+                    .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED, MODIFIED, EXPIRES_AT, REVISION, IS_STALE]),
             ])
             .refuses(&[NOT_FOUND, CONDITION_FAILED, NOT_IN_RANGE, DAMAGED, DEADLINE_PASSED]),
         put("write", "Store a value")
             .takes(&[
                 R, W, SLOPPY, DURABILITY, TIMEOUT, TTL, EXPIRES, ANNULUS_CONTEXT, ANNULUS_SESSION, IF_MATCH,
-                IF_NONE_MATCH, IF_UNMODIFIED_SINCE,
+                IF_NONE_MATCH, IF_UNMODIFIED_SINCE, IDEMPOTENCY_KEY, IDEMPOTENCY_TTL,
             ])
             .value("The value, 0 bytes to `--max-value-bytes`. `Content-Type` and `Annulus-Meta-*` headers are stored with it")
             .answers(&[
-                status(204, "Stored on as many replicas as `w` says", &[])
-                    .with(&[CONTEXT, REPLICAS, REGION, SESSION, FALLBACKS]),
+                status(204, "Stored on as many replicas as `w` says, or on a majority in a strong bucket", &[])
+                    .with(&[CONTEXT, REPLICAS, REGION, SESSION, ETAG, REVISION, FALLBACKS]),
             ])
-            .refuses(&[CONFLICT, CONDITION_FAILED, DAMAGED, DEADLINE_PASSED]),
+            .refuses(&[CONFLICT, CONDITION_FAILED, KEY_REUSED, DAMAGED, DEADLINE_PASSED]),
         post("change", "Change a counter, set or map, or when a value expires")
             .takes(&[
                 OP, BY, TO, FIELD, TTL, EXPIRES, R, W, SLOPPY, DURABILITY, TIMEOUT, ANNULUS_CONTEXT, ANNULUS_SESSION,
-                IF_MATCH, IF_UNMODIFIED_SINCE,
+                IF_MATCH, IF_UNMODIFIED_SINCE, IDEMPOTENCY_KEY, IDEMPOTENCY_TTL,
             ])
             .value("The element of a set, or the value of a field")
             .answers(&[
-                status(204, "Stored on as many replicas as `w` says", &[])
-                    .with(&[CONTEXT, REPLICAS, REGION, SESSION, FALLBACKS, COUNT, EXPIRES_AT]),
+                status(204, "Stored on as many replicas as `w` says, or on a majority in a strong bucket", &[])
+                    .with(&[CONTEXT, REPLICAS, REGION, SESSION, ETAG, REVISION, FALLBACKS, COUNT, EXPIRES_AT]),
             ])
-            .refuses(&[NOT_FOUND, CONFLICT, CONDITION_FAILED, DAMAGED, DEADLINE_PASSED]),
+            .refuses(&[NOT_FOUND, CONFLICT, CONDITION_FAILED, KEY_REUSED, DAMAGED, DEADLINE_PASSED]),
         delete("delete", "Delete a value")
             .takes(&[
                 R, W, SLOPPY, DURABILITY, TIMEOUT, ANNULUS_CONTEXT, ANNULUS_SESSION, IF_MATCH, IF_NONE_MATCH,
-                IF_UNMODIFIED_SINCE,
+                IF_UNMODIFIED_SINCE, IDEMPOTENCY_KEY, IDEMPOTENCY_TTL,
             ])
             .answers(&[
-                status(204, "Stored on as many replicas as `w` says", &[])
-                    .with(&[CONTEXT, REPLICAS, REGION, SESSION, FALLBACKS, UNCONFIRMED]),
+                status(204, "Stored on as many replicas as `w` says, or on a majority in a strong bucket", &[])
+                    .with(&[CONTEXT, REPLICAS, REGION, SESSION, ETAG, REVISION, FALLBACKS, UNCONFIRMED]),
             ])
-            .refuses(&[CONFLICT, CONDITION_FAILED, DAMAGED, DEADLINE_PASSED]),
+            .refuses(&[CONFLICT, CONDITION_FAILED, KEY_REUSED, DAMAGED, DEADLINE_PASSED]),
     }
     Keys Data "/v1/kv/{bucket}" {
         get("list", "List keys in the order of their bytes, one page at a time")
@@ -119,11 +119,14 @@ resources! {
             .refuses(&[NOT_FOUND, TOKEN_TOO_OLD, DAMAGED, DEADLINE_PASSED]),
     }
     Batch Data "/v1/batch" {
-        post("batch", "Run independent operations, one per line")
+        post("batch", "Run operations, one per line, independently or atomically")
+            .takes(&[ATOMIC, ATOMIC_TIMEOUT, IDEMPOTENCY_KEY, IDEMPOTENCY_TTL])
             .body(described("application/x-ndjson", "Operation"))
             .answers(&[
-                status(200, "One result per line, in the order of the operations", &[described("application/x-ndjson", "Result")]),
-            ]),
+                status(200, "One result per line, in the order of the operations", &[described("application/x-ndjson", "Result")])
+                    .with(&[REVISION]),
+            ])
+            .refuses(&[CONFLICT, CONDITION_FAILED, KEY_REUSED, DAMAGED, DEADLINE_PASSED]),
     }
     Follow Data "/v1/follow/{bucket}" {
         post("follow", "A page of keys for a link of another cluster. Only nodes use this; programs read /v1/changes/{bucket}")
