@@ -75,3 +75,15 @@ pub fn hash_idempotency_key(account: Option<&str>, key: &str) -> u128 {
     hash.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
     u128::from_le_bytes(hash)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idempotency_keys_of_accounts_differ() {
+        let hashes = [(None, "abc"), (Some("a"), "bc"), (Some("ab"), "c"), (Some("b"), "bc")];
+        let hashes = hashes.map(|(account, key)| hash_idempotency_key(account, key));
+        assert_eq!(std::collections::BTreeSet::from(hashes).len(), hashes.len());
+    }
+}

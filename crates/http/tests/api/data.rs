@@ -224,6 +224,7 @@ fn request_options_reach_the_node() {
             timeout: Some(Duration::from_millis(750)),
             ttl: None,
             expires: None,
+            is_stale: false,
         };
         for method in ["PUT", "GET", "HEAD", "DELETE"] {
             server.ask(&format!("{method} /v1/kv/b/k?{query}"), b"").await;

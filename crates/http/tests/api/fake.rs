@@ -2,6 +2,7 @@
 
 mod changes;
 mod consumers;
+mod strong;
 
 use std::{
     cell::{Cell, RefCell},
@@ -14,16 +15,16 @@ use std::{
 use annulus_api as api;
 use annulus_causality::{ConflictPolicy, Count, Timestamp, Version, etag};
 use annulus_coordinator::{
-    Answer, BucketConfig, BucketSpec, BucketView, BucketsView, Condition, Durability, Failure, Found, KeyRequest,
-    Level, ListRequest, Mode, NewValue, Operation, Outcome, Page, RegionView, Reply, Request, Spread, Traffic,
-    TrafficView, Written,
+    Answer, BucketConfig, BucketSpec, BucketView, BucketsView, Condition, Consistency, Durability, Failure, Found,
+    KeyRequest, Level, ListRequest, Mode, NewValue, Operation, Outcome, Page, RegionView, Reply, Request, Spread,
+    Traffic, TrafficView, Written,
 };
 use annulus_http::Service;
 use annulus_ring::{Bucket, Key, Placement};
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 
-use self::{changes::Changes, consumers::Consumers};
+use self::{changes::Changes, consumers::Consumers, strong::Strong};
 
 type Address = (String, Vec<u8>);
 
@@ -38,6 +39,7 @@ pub(crate) struct Fake {
     pub(crate) permits: Rc<Permits>,
     pub(crate) changes: Rc<Changes>,
     consumers: Consumers,
+    strong: Strong,
     pub(crate) unready: Cell<bool>,
     /// Another client writes this value right before the next write with an entity tag.
     pub(crate) rival: Cell<Option<NewValue>>,
@@ -117,7 +119,12 @@ impl Fake {
 
     /// The latest request, which must be about a key.
     pub(crate) fn last(&self) -> KeyRequest {
-        match self.requests.borrow().last() {
+        let requests = self.requests.borrow();
+        let last = match requests.last() {
+            Some(Request::Explained(request)) => Some(&**request),
+            last => last,
+        };
+        match last {
             Some(Request::Key(request) | Request::InSession { request, .. }) => request.clone(),
             other => panic!("not about a key: {other:?}"),
         }
@@ -134,6 +141,14 @@ impl Fake {
                 let answer = Box::new(self.key(request)?);
                 Ok(Answer::InSession { token, answer })
             }
+            Request::Transaction(transaction) if self.is_strong(&transaction.bucket) => {
+                let transacted = self.strong.transact(&transaction, &self.changes)?;
+                Ok(Answer::Transacted(Box::new(transacted)))
+            }
+            Request::Transaction(_) => Err(Failure::Invalid {
+                parameter: "atomic",
+                detail: "the bucket is eventual".to_owned(),
+            }),
             Request::List(request) => self.list(&request),
             Request::Changes(_) => unreachable!("`call` answers it"),
             Request::DeclareBucket(bucket, spec) => self.declare(bucket, &spec),
@@ -194,6 +209,7 @@ impl Fake {
                 position: format!("{:016x}", 0xab),
                 owners: vec!["n2".to_owned()],
                 fallbacks: vec!["n5".to_owned()],
+                group: None,
             })),
             Request::PlanRing(spec) | Request::ChangeRing(spec) if spec.add == ["n4"] => {
                 Ok(Answer::RingPlan(api::RingPlan {
@@ -273,11 +289,19 @@ impl Fake {
                 }],
                 partitions_recovering: 0,
                 storage: Some(api::Storage::default()),
+                groups: None,
             })),
             Request::Ready => Ok(Answer::Ready {
                 warning: Some("The disk is full.".to_owned()),
             }),
         }
+    }
+
+    fn is_strong(&self, bucket: &Bucket) -> bool {
+        let buckets = self.buckets.borrow();
+        buckets
+            .get(bucket.as_str())
+            .is_some_and(|config| config.placement.is_strong())
     }
 
     fn declare(&self, bucket: Bucket, spec: &BucketSpec) -> Reply {
@@ -287,8 +311,18 @@ impl Fake {
                 detail: "9 is more than 3".to_owned(),
             });
         }
+        let mut placement = Placement::anywhere(spec.n.unwrap_or(3));
+        if spec.consistency == Some(Consistency::Strong) {
+            if (spec.r, spec.w, spec.mode, spec.durability, spec.max_siblings) != (None, None, None, None, None) {
+                return Err(Failure::Invalid {
+                    parameter: "consistency",
+                    detail: "a strong bucket has no quorums".to_owned(),
+                });
+            }
+            placement = placement.strong();
+        }
         let config = BucketConfig {
-            placement: Placement::anywhere(spec.n.unwrap_or(3)),
+            placement,
             r: spec.r.unwrap_or(Level::Quorum),
             w: spec.w.unwrap_or(Level::Quorum),
             mode: spec.mode.unwrap_or(Mode::Sloppy),
@@ -306,6 +340,9 @@ impl Fake {
     fn key(&self, request: KeyRequest) -> Reply {
         if let Some(failure) = failure(request.bucket.as_str()) {
             return Err(failure);
+        }
+        if self.is_strong(&request.bucket) {
+            return self.strong.key(request, &self.changes);
         }
         let address = (request.bucket.as_str().to_owned(), request.key.as_bytes().to_vec());
         match request.operation {
@@ -348,6 +385,7 @@ impl Fake {
                     value: i128::MIN,
                     expires: request.options.ttl.map(|_| 1_800_000_000_000),
                 }),
+                revision: None,
                 seen: None,
                 spread: Spread::default(),
                 region: None,
@@ -396,7 +434,7 @@ impl Fake {
         let expires = ttl.map(|ttl| modified.millis + ttl.as_millis() as u64);
         versions.extend(value.map(|new| Version::new(new.value, new.content_type, new.meta, modified, expires)));
         if was_there || !versions.is_empty() {
-            self.changes.record(&address, versions);
+            self.changes.record(&address, versions, None);
         }
         Ok(Answer::Written(Written {
             token: self.token(),
@@ -405,6 +443,7 @@ impl Fake {
             fallbacks,
             unconfirmed: fallbacks,
             count: None,
+            revision: None,
             seen: None,
             spread: Spread::default(),
             region: None,
@@ -474,6 +513,17 @@ fn failure(bucket: &str) -> Option<Failure> {
             answered,
             outcome: Outcome::Unknown,
         },
+        "fail-leader" => Failure::NoLeader {
+            detail: "no majority".to_owned(),
+            outcome: Outcome::None,
+        },
+        "fail-commit" => Failure::NoLeader {
+            detail: "no answer".to_owned(),
+            outcome: Outcome::Unknown,
+        },
+        "fail-follower" => Failure::StrongFollower {
+            bucket: bucket.to_owned(),
+        },
         "fail-unready" => Failure::NotReady {
             reason: "draining".to_owned(),
         },
@@ -528,7 +578,8 @@ fn change() -> api::RingChangeStatus {
 
 fn view(bucket: Bucket, config: BucketConfig, is_declared: bool) -> BucketView {
     BucketView {
-        n: config.placement.number(),
+        n: config.placement.eventual().number(),
+        survives: config.placement.is_strong().then_some(api::Survives::Node),
         bucket,
         config,
         regions: None,

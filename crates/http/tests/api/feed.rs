@@ -366,7 +366,7 @@ fn overload_delays_a_stream_and_refuses_new_ones() {
         refused.problem(429, "overloaded");
         for number in 1..=3 {
             server.node.changes.is_awaited().await;
-            server.node.changes.record(&("b".to_owned(), b"k".to_vec()), &[]);
+            server.node.changes.record(&("b".to_owned(), b"k".to_vec()), &[], None);
             assert_eq!(feed.event().await["id"], format!("{number:032x}"));
         }
     });

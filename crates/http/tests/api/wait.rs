@@ -85,7 +85,7 @@ fn change_that_the_read_does_not_find_yet_is_read_again() {
         let (mut client, _) = wait_for_change(server).await;
         assert!(last_wait(server) > Duration::from_secs(1));
         // The feed knows that the key was deleted, but the replicas that are asked do not.
-        server.node.changes.record(&("b".to_owned(), b"k".to_vec()), &[]);
+        server.node.changes.record(&("b".to_owned(), b"k".to_vec()), &[], None);
         for _ in 0..3 {
             server.node.changes.is_awaited().await;
             assert!(last_wait(server) <= Duration::from_millis(100));

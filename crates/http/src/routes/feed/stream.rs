@@ -239,6 +239,10 @@ mod tests {
             server_sent: Rendered::default(),
         };
         let (event, step, heartbeat) = (page(&[Event::SnapshotBegin], false), page(&[], true), page(&[], false));
+        let whole = ChangesPage {
+            is_whole: true,
+            ..page(&[Event::SnapshotBegin], true)
+        };
         let (mut tokens, start) = (Tokens::default(), Instant::now());
         let mut after = |page, millis| tokens.is_due_after(page, start + Duration::from_millis(millis));
         assert!(after(&event, 0), "the first page");
@@ -248,5 +252,6 @@ mod tests {
         assert!(!after(&event, 1999));
         assert!(after(&heartbeat, 1999));
         assert!(after(&heartbeat, 2000));
+        assert!(after(&whole, 2001), "a whole token never waits");
     }
 }

@@ -39,7 +39,7 @@ impl Default for Changes {
 
 impl Changes {
     /// Records what a key holds after a write.
-    pub(crate) fn record(&self, (bucket, key): &(String, Vec<u8>), versions: &[Version]) {
+    pub(crate) fn record(&self, (bucket, key): &(String, Vec<u8>), versions: &[Version], revision: Option<u64>) {
         let mut events = self.events.borrow_mut();
         let number = events.len() as u128 + 1;
         let state = match versions {
@@ -56,6 +56,7 @@ impl Changes {
             id: number,
             token: format!("token-{number}"),
             state,
+            revision,
         };
         events.push((bucket.clone(), event));
         self.woken.notify_waiters();
@@ -132,7 +133,9 @@ impl Changes {
         if !has_more {
             end = all.len();
         }
+        let is_strong = |event: &Event| matches!(event, Event::Key(event) if event.revision.is_some());
         ChangesPage {
+            is_whole: !has_more && events.iter().any(is_strong),
             next_key: None,
             events,
             token: format!("{}:{end}", request.bucket),
