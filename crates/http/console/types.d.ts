@@ -150,8 +150,13 @@ interface Link {
   verified?: { at: string; compared: number; different: number; keys: Encoded[] };
 }
 
+/** The groups of strong buckets, as one node sees them. */
+type Groups = Record<"all" | "held" | "led" | "catching_up" | "without_leader" | "closed", number>;
+
 interface Bucket {
   bucket: string;
+  consistency?: "strong";
+  survives?: "region" | "node" | "nothing";
   n: number;
   regions?: Record<string, number>;
   home?: string;

@@ -18,6 +18,9 @@ const copies = ({ n, regions }) =>
 				.join(", ")
 		: n;
 
+/** @param {Bucket} bucket */
+const levels = ({ consistency, r, w }) => consistency ?? `${r} / ${w}`;
+
 function Buckets() {
 	/** @type {Loaded<{buckets: Bucket[], complete: boolean}>} */
 	const state = useLoad(() => json("buckets"), []);
@@ -38,7 +41,7 @@ function Buckets() {
 							["Bucket", ({ bucket }) => html`<a href="#/data/${bucket}">${bucket}</a>`, "wrap"],
 							["Conflicts", (row) => row.conflicts],
 							["Copies", copies],
-							["Read / write", (row) => `${row.r} / ${row.w}`, "wide"],
+							["Read / write", levels, "wide"],
 							["Expiry", (row) => row.ttl ?? "never", "wide"],
 							["Settings", (row) => (row.declared === false ? "defaults" : "declared"), "wide"],
 						)
@@ -53,11 +56,13 @@ const settingsView = (settings) =>
 		Conflicts: settings.conflicts,
 		Copies: copies(settings),
 		Home: settings.home,
-		"Read / write": `${settings.r} / ${settings.w}`,
+		"Read / write": levels(settings),
+		Survives:
+			settings.survives && `the loss of ${settings.survives === "nothing" ? "no node" : `one ${settings.survives}`}`,
 		Fallbacks: settings.sloppy ? "allowed" : "not allowed",
 		Durability: settings.durability,
 		Expiry: settings.ttl ?? "never",
-		"Most siblings": settings.max_siblings,
+		"Most siblings": !settings.consistency && settings.max_siblings,
 	});
 
 /** @param {{bucket: string, query: string}} props */

@@ -8,7 +8,7 @@ import { html, useState } from "./lib.js";
 import { useAction, useLoad } from "./load.js";
 import { Siblings } from "./merge.js";
 import { read } from "./read.js";
-import { button, card, failure, loaded, note, prose, status } from "./ui.js";
+import { button, card, facts, failure, loaded, note, prose, status } from "./ui.js";
 import { imageType, ValueView } from "./value.js";
 
 /** @param {{path: string, typed?: string}} props */
@@ -18,6 +18,8 @@ function Contents({ path, typed }) {
 	const [written, setWritten] = useState(/** @type {Headers | null} */ (null));
 	const state = useLoad(() => read(path, attempt.whole), [attempt]);
 	const copies = useLoad(() => json(`explain/${path}`), [attempt]);
+	const isStrong = /^"\d{1,16}"$/.test(state.data?.headers.get("etag") ?? "");
+	const group = useLoad(async () => isStrong && json(`ring/${path}`), [isStrong, attempt]).data?.group;
 	const { error, run } = useAction();
 	const again = () => setAttempt({ whole: false });
 	const loadAll = (/** @type {number} */ bytes) => button(`Load all ${size(bytes)}`, () => setAttempt({ whole: true }));
@@ -48,10 +50,11 @@ function Contents({ path, typed }) {
 	const headers = (state.data ?? state.error)?.headers;
 	return html`<section class="card">
 			<div class="row title"><h2>${siblings > 1 ? `${siblings} siblings` : "Value"}</h2>${button("Read again", again)}</div>
-			${written && html`<p role="status">${status("good", "The merged value was written.")}</p>`}
-			${loaded(state, show)}<${Siblings} ...${{ path, reading: state.data, onWrite }} />${failure(error)}
+			${written && html`<p role="status">${status("good", isStrong ? "The key was changed." : "The merged value was written.")}</p>`}
+			${isStrong && facts({ Revision: headers?.get("annulus-revision") })}
+			${loaded(state, show)}<${Siblings} ...${{ path, typed, reading: state.data, onWrite }} />${failure(error)}
 		</section>
-		${state.error?.status !== 403 && card("Where it lives", loaded(copies, copiesView))}
+		${state.error?.status !== 403 && card("Where it lives", group && facts({ Group: `${group.number}`, Leader: group.leader ?? "none", Voters: group.voters.join(", ") }), loaded(copies, copiesView))}
 		${written && card("Steps of the write", waterfall(written))}
 		${headers?.has("server-timing") && card("Steps of the read", waterfall(headers))}`;
 }

@@ -77,6 +77,17 @@ const consumerTable = ({ consumers }) =>
 			)
 		: note("There are no named consumers of change feeds, or none that this account may see.");
 
+/** @param {Groups} groups */
+const groupFacts = ({ all, held, led, catching_up, without_leader, closed }) =>
+	facts({
+		All: all,
+		"Held here": count(held),
+		"Led here": count(led),
+		"Catching up": count(catching_up),
+		"Without a leader": without_leader > 0 && status("critical", without_leader),
+		Closed: closed > 0 && status("critical", closed),
+	});
+
 /** @type {Record<Link["state"], Tone>} */
 const TONES = { copying: "note", following: "good", failing: "critical" };
 
@@ -137,11 +148,13 @@ function Links() {
 /** @param {{cluster: Cluster}} props */
 export function Replication({ cluster: { load, node, nodes } }) {
 	const regions = useLoad(() => json("regions"), [], 2000);
+	const groups = useLoad(async () => load && json("replication"), [!load], 2000).data?.groups;
 	const consumers = useLoad(() => json("consumers"), [], 2000);
 	return html`<h1>Replication</h1>
 		${load && html`<${Links} />`}
 		${load ? card("Lag between nodes", matrix(nodes)) : needsMonitor("the lag between nodes, hints, and links from other clusters")}
 		${card(html`Regions <small>Compared with the region of ${node}</small>`, loaded(regions, regionTable))}
+		${groups && card(html`Groups of strong buckets <small>As ${node} sees them</small>`, groupFacts(groups))}
 		${load && card("Hints", hints(nodes))}
 		${card("Consumers", loaded(consumers, consumerTable))}`;
 }

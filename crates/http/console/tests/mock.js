@@ -118,6 +118,7 @@ export async function startMock() {
       })),
     },
     consumers: { consumers: [] },
+    replication: {},
     links: { links },
     "cluster/changes": { changes: [] },
   };
