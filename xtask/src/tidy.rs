@@ -8,7 +8,7 @@ use walkdir::WalkDir;
 /// The allowed dependencies of each crate within this workspace.
 const MAY_USE: [(&str, &[&str]); 18] = [
     ("api", &[]),
-    ("consensus", &[]),
+    ("consensus", &["mutants"]),
     ("mutants", &[]),
     ("metrics", &[]),
     ("checker", &[]),

@@ -1,4 +1,4 @@
-//! Agreement on one value among a fixed set of voters, by Paxos (Lamport, "Paxos Made Simple", 2001).
+//! Agreement on one value among a fixed set of voters, by Paxos (Lamport, "Paxos Made Simple", 2001). Strong buckets agree on a whole [`log`].
 //!
 //! A [`Proposal`] asks the voters twice: first for a promise to ignore earlier ballots, then to accept a value. Each voter
 //! keeps a [`Vote`].
@@ -24,6 +24,7 @@
 //! assert_eq!(proposal.on_answer(1, votes[1].accept(ballot, "blue")), Progress::Decided("blue"));
 //! ```
 
+pub mod log;
 mod proposal;
 mod relearning;
 mod vote;

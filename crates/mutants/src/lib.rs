@@ -161,11 +161,35 @@ pub enum Mutant {
     UnlinkedStandbyFollowed,
     /// A node serves without its peers, although it was told that its disk is an old copy.
     RestoredServesAlone,
+    /// The leader of a group answers a read without asking whether it still leads.
+    ReadNotConfirmed,
+    /// The leader of a group acknowledges a write before a majority has it.
+    AnsweredBeforeCommit,
+    /// A new leader serves before it has applied the entries of earlier leaders.
+    ServesBeforeOwnTerm,
+    /// A leader checks conditions without the writes that it has proposed and not applied yet.
+    PendingIgnored,
+    /// A replica of a group votes and acknowledges entries before they are on disk.
+    VoteBeforeSync,
+    /// A node keeps its votes in groups, although it knows that its disk is an old copy.
+    OldVoterTrusted,
+    /// A follower takes a snapshot without the data that it stands for, and believes that it has that.
+    SnapshotWithoutData,
+    /// A retry with an idempotency key is carried out again.
+    RetryDoneAgain,
+    /// A leader ends a value by its wall clock alone.
+    LockEndsEarly,
+    /// A change of the ring ends before the groups have their new voters.
+    VotersNotMoved,
+    /// A change feed of a strong bucket goes on at a source that is behind the one before.
+    FeedSourceBehind,
+    /// A leader serves although its copy has lost writes.
+    IncompleteLeaderServes,
 }
 
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Mutant; 77] = [
+    pub const ALL: [Mutant; 89] = [
         Mutant::AcknowledgeBeforeSync,
         Mutant::FailedSyncIgnored,
         Mutant::HintCountsForRead,
@@ -243,6 +267,18 @@ impl Mutant {
         Mutant::DrainedEarly,
         Mutant::UnlinkedStandbyFollowed,
         Mutant::RestoredServesAlone,
+        Mutant::ReadNotConfirmed,
+        Mutant::AnsweredBeforeCommit,
+        Mutant::ServesBeforeOwnTerm,
+        Mutant::PendingIgnored,
+        Mutant::VoteBeforeSync,
+        Mutant::OldVoterTrusted,
+        Mutant::SnapshotWithoutData,
+        Mutant::RetryDoneAgain,
+        Mutant::LockEndsEarly,
+        Mutant::VotersNotMoved,
+        Mutant::FeedSourceBehind,
+        Mutant::IncompleteLeaderServes,
     ];
 }
 
