@@ -320,6 +320,12 @@ impl Object {
         visible
     }
 
+    /// The version of a key in a strong bucket, even if it has expired: there, only a write ends a value.
+    pub fn latest(&self) -> Option<&Version> {
+        let versions = self.versions.iter().map(|(_, version)| version);
+        versions.max_by_key(|version| version.revision)
+    }
+
     pub(crate) fn winner(&self) -> Option<&Version> {
         self.versions
             .iter()

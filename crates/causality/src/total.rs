@@ -4,6 +4,7 @@
 //! all that was deleted. So the delete leaves a *deduction*, which says what the total was. Readers subtract it from any total that includes it.
 //! ADR 36 has the reasons.
 
+use crate::object::ConflictPolicy;
 use crate::typed::ChangeError;
 use bytes::Bytes;
 
@@ -179,6 +180,18 @@ impl Version {
         checked_amount(&amount).ok_or(ChangeError::Overflow)?;
         let value = [&[1][..], &amount].concat();
         Ok(Version::new(value.into(), None, Vec::new(), modified, expires))
+    }
+
+    /// What a reader gets of the version of a key in a strong bucket.
+    #[must_use]
+    pub fn shown_as(self, policy: ConflictPolicy) -> Version {
+        if policy != ConflictPolicy::Counter {
+            return self;
+        }
+        let (value, content_type) = (self.count().to_string().into(), Some("application/json".to_owned()));
+        let mut shown = Version::new(value, content_type, Vec::new(), self.modified, self.expires);
+        shown.revision = self.revision;
+        shown
     }
 
     /// The reverse of [`Version::of_count`]. 0 for other versions.

@@ -29,6 +29,7 @@ mod record;
 mod replica;
 mod staged;
 pub mod stopped;
+mod transaction;
 
 pub use clocks::clock_hash;
 pub use directory::DataDirectory;
@@ -39,7 +40,8 @@ pub use history::DEFAULT_HISTORY_BYTES;
 pub use index::{Deletion, Page};
 pub use log::{Done, LogBatch, LogEntry};
 pub use replica::{
-    Applied, ApplyError, Brings, DEFAULT_LOG_LIMIT, Expiring, Forgotten, LayoutError, LogPosition, LoggedChange,
-    LoggedChanges, MAX_COUNTER, Replica, ReplicaSize, Scrubbed, StreamRequest, Streamed, StreamedPart, Supplied,
-    Supply, Volume,
+    Applied, ApplyError, Brings, DEFAULT_LOG_LIMIT, Expiring, Forgotten, GroupEntry, GroupState, LayoutError,
+    LogPosition, LoggedChange, LoggedChanges, MAX_COUNTER, Replica, ReplicaSize, Scrubbed, StoredGroup, StreamRequest,
+    Streamed, StreamedPart, Supplied, Supply, Volume,
 };
+pub use transaction::{Frontier, KeyWrite, Writes};

@@ -7,6 +7,7 @@ mod contents;
 mod deleted;
 mod discard;
 mod expiry;
+mod groups;
 mod hinted;
 mod index_check;
 mod keys;
@@ -33,6 +34,7 @@ pub use self::catch_up::{StreamRequest, Streamed, StreamedPart, Supplied, Supply
 pub use self::changes::{LogPosition, LoggedChange, LoggedChanges};
 pub use self::deleted::Forgotten;
 pub use self::expiry::Expiring;
+pub use self::groups::{GroupEntry, GroupState, StoredGroup};
 use self::index_check::Unchecked;
 pub(crate) use self::keys::SCOPE_OFFSET;
 use self::keys::{object_key, parse_scope, partition_of, position_of};

@@ -5,6 +5,8 @@
 mod directory;
 pub mod format_3;
 
+use crate::replica::ApplyError;
+use crate::transaction::Writes;
 use std::collections::{BTreeMap, VecDeque};
 
 use annulus_causality::Object;
@@ -76,6 +78,33 @@ impl StoppedNode {
     }
 }
 
+/// A write to a strong bucket is acknowledged once it is in the logs of a majority, and may be in no object yet. The most recent log of each group has
+/// all of these. Its last entries may not be committed, but then their clients were never told that they had failed.
+fn replay_logs(nodes: &mut [StoppedNode]) -> Result<(), EngineError> {
+    let mut latest = BTreeMap::<_, (Option<[u64; 3]>, _, _)>::new();
+    for (place, node) in nodes.iter().enumerate() {
+        for (group, stored) in node.replica.groups()? {
+            let recency = stored.state.map(|state| state.recency);
+            if latest.get(&group).is_none_or(|(known, ..)| *known < recency) {
+                latest.insert(group, (recency, place, stored.entries));
+            }
+        }
+    }
+    for (group, (_, place, entries)) in latest {
+        let entries = entries
+            .into_iter()
+            .filter_map(|(_, entry)| entry.filter(|entry| !entry.is_config));
+        for writes in entries.filter_map(|entry| Writes::from_bytes(entry.data).ok()) {
+            match nodes[place].replica.apply_writes(group, writes) {
+                // A damaged object is reported when it is read.
+                Err(ApplyError::Engine(error)) if !error.is_damage() => return Err(error),
+                _ => {}
+            }
+        }
+    }
+    nodes.iter_mut().try_for_each(|node| node.replica.commit().map(drop))
+}
+
 /// A key that at least one of the nodes has stored.
 #[derive(Debug)]
 pub struct JoinedKey {
@@ -91,12 +120,15 @@ pub struct JoinedKey {
 #[derive(Debug)]
 pub struct JoinedKeys {
     nodes: Vec<StoppedNode>,
+    /// Why the logs of the groups could not be applied.
+    failure: Option<EngineError>,
 }
 
 impl JoinedKeys {
     /// Joins these nodes, which must belong to the same cluster.
-    pub fn new(nodes: Vec<StoppedNode>) -> JoinedKeys {
-        JoinedKeys { nodes }
+    pub fn new(mut nodes: Vec<StoppedNode>) -> JoinedKeys {
+        let failure = replay_logs(&mut nodes).err();
+        JoinedKeys { nodes, failure }
     }
 
     /// The next key. `None` at the end.
@@ -104,13 +136,17 @@ impl JoinedKeys {
     /// # Errors
     /// If an engine fails. Damaged records are no error; see [`JoinedKey::damage`].
     pub fn next_key(&mut self) -> Result<Option<JoinedKey>, EngineError> {
+        self.failure.clone().map_or(Ok(()), Err)?;
         loop {
             let mut first: Option<Bytes> = None;
             for node in &mut self.nodes {
                 first = first.into_iter().chain(node.next_key()?).min();
             }
             let Some(key) = first else { return Ok(None) };
-            if let Some(joined) = self.join(&key)? {
+            let is_of_client = |JoinedKey { address, .. }: &JoinedKey| {
+                !(address.partition.placement.is_strong() && address.bucket.is_internal())
+            };
+            if let Some(joined) = self.join(&key)?.filter(is_of_client) {
                 return Ok(Some(joined));
             }
         }

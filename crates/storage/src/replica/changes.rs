@@ -203,6 +203,16 @@ impl<E: Engine> Replica<E> {
         })
     }
 
+    /// The keys of a placement whose changes are not committed yet.
+    pub fn staged_keys(&self, placement: Placement) -> impl Iterator<Item = Address> + '_ {
+        let entries = self
+            .log
+            .entries()
+            .iter()
+            .filter(move |entry| entry.partition.placement == placement);
+        entries.filter_map(move |entry| parse_scope(placement, &entry.scope, self.partitions))
+    }
+
     /// The keys that the log names from a position on, each as `bucket ‖ 0 ‖ key`. `None` if others may have changed, too.
     pub fn changed_scopes(&self, from: LogPosition) -> Result<Option<BTreeSet<Bytes>>, EngineError> {
         self.check()?;

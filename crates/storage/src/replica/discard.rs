@@ -60,18 +60,30 @@ impl<E: Engine> Replica<E> {
             if from < start && !planted(Mutant::NewWritesDiscarded) {
                 from = start;
             }
-            let (frames, stopped) = self.frames(&from, &until, budget)?;
-            self.recent.take();
-            for (key, frame) in frames {
-                budget = budget.saturating_sub(key.len() + frame.len());
-                let expires = read_object(&key, frame).ok().and_then(|object| object.first_expiry());
-                expiry::stage(&mut self.staged, &key, expires, &Object::default());
-                index::stage(&mut self.staged, &key, Liveness::Forever, Liveness::Absent);
-                self.staged.delete(Space::Object, key);
-            }
+            let stopped;
+            (stopped, budget) = self.discard_range(&from, &until, budget)?;
             from = stopped.unwrap_or(until);
         }
         Ok(Some(from))
+    }
+
+    /// Removes objects of about `budget` bytes. Returns where it has stopped before `until`, and what is left of the budget.
+    pub(super) fn discard_range(
+        &mut self,
+        from: &Bytes,
+        until: &Bytes,
+        mut budget: usize,
+    ) -> Result<(Option<Bytes>, usize), EngineError> {
+        let (frames, stopped) = self.frames(from, until, budget)?;
+        self.recent.take();
+        for (key, frame) in frames {
+            budget = budget.saturating_sub(key.len() + frame.len());
+            let expires = read_object(&key, frame).ok().and_then(|object| object.first_expiry());
+            expiry::stage(&mut self.staged, &key, expires, &Object::default());
+            index::stage(&mut self.staged, &key, Liveness::Forever, Liveness::Absent);
+            self.staged.delete(Space::Object, key);
+        }
+        Ok((stopped, budget))
     }
 
     /// The partition of the first object at or after this key.

@@ -5,6 +5,7 @@
 //! their object; [`Replica::check_expiry`] corrects them. Records change in the same batch as their object. Objects without an
 //! expiry have none.
 
+use annulus_ring::Placement;
 use std::ops::ControlFlow;
 
 use annulus_causality::Object;
@@ -46,23 +47,54 @@ pub(super) fn stage(staged: &mut Staged, object_key: &Bytes, before: Option<u64>
     }
 }
 
+/// Set in the time of a strong key. Only the leader of its group may end it, so the two kinds are looked for apart.
+const STRONG: u64 = 1 << 63;
+
 fn key(expires: u64, object_key: &[u8]) -> Bytes {
-    [&expires.to_be_bytes()[..], object_key].concat().into()
+    let placement = object_key.first().copied().and_then(Placement::numbered);
+    let kind = if placement.is_some_and(Placement::is_strong) {
+        STRONG
+    } else {
+        0
+    };
+    [&(expires | kind).to_be_bytes()[..], object_key].concat().into()
 }
 
 impl<E: Engine> Replica<E> {
-    /// Returns up to `limit` objects with a version that expires before `until` (milliseconds since the Unix epoch), earliest
+    /// Returns up to `limit` eventual objects with a version that expires before `until` (milliseconds since the Unix epoch), earliest
     /// first. Continues after `after`, if given.
     ///
     /// Staged changes are not included.
     pub fn expiring(&self, after: Option<&Expiring>, until: u64, limit: usize) -> Result<Vec<Expiring>, EngineError> {
+        self.expiring_of_kind(0, after, until.min(STRONG), limit)
+    }
+
+    /// The same for strong keys.
+    pub fn expiring_strong(
+        &self,
+        after: Option<&Expiring>,
+        until: u64,
+        limit: usize,
+    ) -> Result<Vec<Expiring>, EngineError> {
+        self.expiring_of_kind(STRONG, after, until | STRONG, limit)
+    }
+
+    fn expiring_of_kind(
+        &self,
+        kind: u64,
+        after: Option<&Expiring>,
+        until: u64,
+        limit: usize,
+    ) -> Result<Vec<Expiring>, EngineError> {
         self.check()?;
-        let mut from = after.map(|after| after.key().to_vec()).unwrap_or_default();
+        let mut from = after.map_or(kind.to_be_bytes().to_vec(), |after| after.key().to_vec());
         // The smallest key after it.
         from.extend(after.map(|_| 0));
         let mut found = Vec::new();
         let mut visit = |key: &[u8], _: &[u8]| {
-            let expires = key.first_chunk().map_or(0, |expires| u64::from_be_bytes(*expires));
+            let expires = key
+                .first_chunk()
+                .map_or(0, |expires| u64::from_be_bytes(*expires) & !kind);
             let object_key = Bytes::copy_from_slice(key.get(8..).unwrap_or_default());
             // Skip invalid keys: they do no harm.
             let address = address_of(&object_key, self.partitions);
@@ -94,7 +126,7 @@ impl<E: Engine> Replica<E> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use annulus_ring::{Bucket, Key, Partitions, Placement};
+    use annulus_ring::{Bucket, Key, Partitions};
 
     use super::*;
     use crate::engine::memory::MemoryEngine;

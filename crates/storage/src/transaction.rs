@@ -1,0 +1,173 @@
+//! What an entry in the log of a group says: the writes that its leader has decided, and the state of the group after them.
+//!
+//! Each write gets the next dot of the group's own actor, and replaces all earlier ones. So applying an entry is an ordinary join: it can be repeated,
+//! and catching up can bring the same writes in any order. A partition's clock then shows whether a copy has exactly the writes up to some entry.
+
+use annulus_causality::{
+    Actor, CausalContext, DecodeError, Dot, MAX_REVISION, Reader, Version, put_bytes, put_u8, put_varint,
+};
+use annulus_ring::{Bucket, Group, Key};
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::replica::MAX_COUNTER;
+
+/// How far a group has come.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Frontier {
+    /// The [generation](annulus_ring::Founding::generation) of the group.
+    pub generation: u64,
+    /// The counter of its last dot.
+    pub last_dot: u64,
+    /// The revision of its last write.
+    pub revision: u64,
+    /// The size of the answers that it remembers for retries.
+    pub remembered_bytes: u64,
+    /// The dots that it has taken over from earlier generations.
+    pub inherited: CausalContext,
+    /// Whether it was founded again, and `inherited` is not decided yet.
+    pub is_inheriting: bool,
+}
+
+impl Frontier {
+    /// What stands for a group in clocks, in the place of a node. No name of a node contains a zero byte.
+    pub fn node_of(group: Group) -> u64 {
+        xxh3_64(&[0, group.placement.number(), group.index])
+    }
+
+    /// The actor of the group's dots.
+    pub fn actor(&self, group: Group) -> Actor {
+        Actor {
+            node: Frontier::node_of(group),
+            incarnation: self.generation,
+        }
+    }
+
+    /// All dots of the group so far.
+    pub fn dots(&self, group: Group) -> CausalContext {
+        self.dots_until(group, self.last_dot)
+    }
+
+    pub(crate) fn dots_until(&self, group: Group, last: u64) -> CausalContext {
+        let mut dots = self.inherited.clone();
+        if last > 0 {
+            dots.insert_range(self.actor(group), 1..=last);
+        }
+        dots
+    }
+
+    /// Appends the encoding.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        for number in [self.generation, self.last_dot, self.revision, self.remembered_bytes] {
+            put_varint(out, number);
+        }
+        self.inherited.encode(out);
+        put_u8(out, u8::from(self.is_inheriting));
+    }
+
+    /// Reads the encoding of [`Frontier::encode`].
+    ///
+    /// # Errors
+    /// Also if a number leaves no room for the next one.
+    pub fn decode(reader: &mut Reader) -> Result<Frontier, DecodeError> {
+        let frontier = Frontier {
+            generation: reader.varint("generation")?,
+            last_dot: reader.varint("dot")?,
+            revision: reader.varint("revision")?,
+            remembered_bytes: reader.varint("size")?,
+            inherited: CausalContext::decode(reader)?,
+            is_inheriting: reader.u8("frontier")? != 0,
+        };
+        let is_plausible =
+            frontier.last_dot.max(frontier.remembered_bytes) < MAX_COUNTER && frontier.revision <= MAX_REVISION;
+        is_plausible
+            .then_some(frontier)
+            .ok_or_else(|| reader.malformed("frontier"))
+    }
+}
+
+/// One write of a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyWrite {
+    /// The bucket.
+    pub bucket: Bucket,
+    /// The key.
+    pub key: Key,
+    /// `None` for a delete.
+    pub version: Option<Version>,
+}
+
+/// The data of an entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Writes {
+    /// The writes. The last one has the last dot of `after`.
+    pub writes: Vec<KeyWrite>,
+    /// The group after them.
+    pub after: Frontier,
+}
+
+impl Writes {
+    /// Whether the writes with this encoding store any value of a client. A full disk takes only the others.
+    pub fn store_values(data: &[u8]) -> bool {
+        data.first() == Some(&1)
+    }
+
+    /// Each write with its dot.
+    pub(crate) fn with_dots(self, group: Group) -> impl Iterator<Item = (Dot, KeyWrite)> {
+        let (actor, first) = (
+            self.after.actor(group),
+            self.after.last_dot + 1 - self.writes.len() as u64,
+        );
+        (first..).map(move |counter| Dot::new(actor, counter)).zip(self.writes)
+    }
+
+    /// The encoding.
+    pub fn to_bytes(&self) -> Bytes {
+        let size = |write: &KeyWrite| {
+            128 + write.key.as_bytes().len() + write.version.as_ref().map_or(0, |version| version.value.len())
+        };
+        let mut out = Vec::with_capacity(64 + self.writes.iter().map(size).sum::<usize>());
+        let is_value = |write: &KeyWrite| write.version.is_some() && !write.bucket.is_internal();
+        put_u8(&mut out, u8::from(self.writes.iter().any(is_value)));
+        self.after.encode(&mut out);
+        put_varint(&mut out, self.writes.len() as u64);
+        for KeyWrite { bucket, key, version } in &self.writes {
+            put_bytes(&mut out, bucket.as_str().as_bytes());
+            put_bytes(&mut out, key.as_bytes());
+            put_u8(&mut out, u8::from(version.is_some()));
+            if let Some(version) = version {
+                version.encode(&mut out);
+            }
+        }
+        out.into()
+    }
+
+    /// The reverse of [`Writes::to_bytes`].
+    ///
+    /// # Errors
+    /// If the bytes are malformed.
+    pub fn from_bytes(data: Bytes) -> Result<Writes, DecodeError> {
+        let reader = &mut Reader::new(data);
+        reader.u8("writes")?;
+        let after = Frontier::decode(reader)?;
+        let count = reader.count(5, "writes")?;
+        if count as u64 > after.last_dot {
+            return Err(reader.malformed("writes"));
+        }
+        let writes = (0..count).map(|_| decode_write(reader)).collect::<Result<_, _>>()?;
+        reader.finish("writes")?;
+        Ok(Writes { writes, after })
+    }
+}
+
+fn decode_write(reader: &mut Reader) -> Result<KeyWrite, DecodeError> {
+    let name = reader.bytes("bucket")?;
+    let bucket = str::from_utf8(&name).ok().and_then(|name| Bucket::parse(name).ok());
+    Ok(KeyWrite {
+        bucket: bucket.ok_or_else(|| reader.malformed("bucket"))?,
+        key: Key::parse(reader.bytes("key")?).map_err(|_| reader.malformed("key"))?,
+        version: (reader.u8("version")? != 0)
+            .then(|| Version::decode(reader))
+            .transpose()?,
+    })
+}
