@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_api as api;
-use annulus_causality::{Difference, MergeEffect};
+use annulus_causality::{CausalContext, Difference, MergeEffect};
 use annulus_ring::{Bucket, Key};
 
 use crate::{
@@ -235,6 +235,8 @@ pub enum Answer {
     },
     /// The answer to a [`Request::Transaction`].
     Transacted(Box<Transacted>),
+    /// The dots that the groups of a strong bucket have committed. Only change feeds ask for this.
+    Committed(Box<CausalContext>),
     /// The answer to a listing.
     Page(Page),
     /// A page of changes. Requests for the same changes may share it.
@@ -312,6 +314,7 @@ impl Rights {
             | Answer::Written(_)
             | Answer::InSession { .. }
             | Answer::Transacted(_)
+            | Answer::Committed(_)
             | Answer::Page(_)
             | Answer::Changes(_)
             | Answer::Bucket(_)

@@ -1,5 +1,6 @@
 //! Messages with which a node collects the changes of a bucket from the nodes that store them.
 
+use annulus_causality::CausalContext;
 use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{KeyEvent, Part, Place, Values};
 use annulus_ring::{Bucket, NodeId, Placement};
@@ -28,6 +29,8 @@ pub struct Pull {
     pub limit: u32,
     /// Other sources close the gaps that the receiver's log has before this batch; see [`Pulled::gaps`].
     pub gaps_end: u64,
+    /// In a strong bucket: the receiver answers only once it has applied those of these dots that belong to its groups.
+    pub at_least: CausalContext,
 }
 
 /// Where a [`Pull`] begins.

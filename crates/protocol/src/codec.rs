@@ -9,6 +9,7 @@ mod catch_up;
 mod changes;
 mod closing;
 mod cluster;
+mod groups;
 mod inspect;
 mod links;
 mod replica;
@@ -122,6 +123,10 @@ value::wire_enum!(Message {
     42 => Links(records),
     43 => DeclareLink { request, record },
     44 => LinkProgress(reports),
+    45 => Groups(messages),
+    46 => Leads(leads),
+    47 => Ask(ask),
+    48 => Told { request, attempt, told },
 });
 
 value::wire_struct!(RegionReport {

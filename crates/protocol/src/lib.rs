@@ -17,6 +17,7 @@ mod changes;
 mod closing;
 mod codec;
 mod frame;
+mod groups;
 mod handshake;
 mod heartbeat;
 mod inspect;
@@ -32,6 +33,7 @@ pub use changes::{Pull, PullFrom, Pulled};
 pub use closing::{ClosingStep, PartitionDots};
 pub use codec::MessageError;
 pub use frame::{FRAME_HEADER_BYTES, FrameError, FrameReader, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES, append_frame};
+pub use groups::{Ask, Claim, GROUPS_SINCE, GroupMessage, Leads, Orphan, Successor, Told, Wish};
 pub use handshake::{
     Handshake, HandshakeError, MAGIC, MAX_REASON_BYTES, Opening, PINS_SINCE, PROTOCOL_MAX, PROTOCOL_MIN, RESET_SINCE,
     Refused, negotiate,

@@ -1,5 +1,6 @@
 //! The messages between nodes. Every request carries a number, and its answer repeats it.
 
+use crate::groups::{Ask, GroupMessage, Leads, Told};
 use std::sync::Arc;
 
 use annulus_causality::{CausalContext, Dot, Instant, Object, Timestamp};
@@ -456,6 +457,21 @@ pub enum Message {
         ballot: u64,
         /// The step.
         step: ClosingStep,
+    },
+    /// What the sender's replicas of groups have for the receiver's in one round.
+    Groups(Vec<GroupMessage>),
+    /// Which groups the sender leads. It comes each second, and after each change.
+    Leads(Leads),
+    /// A request to a strong bucket.
+    Ask(Box<Ask>),
+    /// The answer to a [`Message::Ask`].
+    Told {
+        /// See [`Ask::request`].
+        request: u64,
+        /// The second number of [`Ask::attempt`].
+        attempt: u64,
+        /// The answer.
+        told: Told,
     },
     /// A step in deciding the next topology.
     Ballot {

@@ -20,7 +20,8 @@ wire_struct!(Pull {
     before,
     from,
     limit,
-    gaps_end
+    gaps_end,
+    at_least since 11
 });
 
 wire_enum!(PullFrom {
@@ -62,7 +63,7 @@ wire_enum!(Asked {
     3 => Ends,
 });
 
-wire_struct!(KeyEvent { key, id, token, state });
+wire_struct!(KeyEvent { key, id, token, state, revision since 11 });
 
 wire_enum!(KeyState {
     0 => Present { etag, versions },

@@ -110,7 +110,8 @@ wire_struct!(Written {
     count since 10,
     seen,
     spread since 10,
-    region since 10
+    region since 10,
+    revision since 11
 });
 
 wire_struct!(Count { value, expires });
@@ -152,6 +153,10 @@ wire_enum!(Failure {
     28 => Standby { bucket, link },
     29 => NoSuchLink { name },
     30 => FeedRestored,
+    31 => LineFailed { line, revision },
+    32 => IdempotencyKeyReused,
+    33 => StrongFollower { bucket },
+    34 => NoLeader { detail, outcome },
 });
 
 /// The name of a request parameter. No other message field is a static string.

@@ -28,7 +28,8 @@ wire_struct!(KeyRequest {
     key,
     operation,
     options,
-    seen
+    seen,
+    idempotency since 11
 });
 
 wire_struct!(Seen {
@@ -110,5 +111,6 @@ wire_struct!(Options {
     durability,
     timeout,
     ttl,
-    expires since 10
+    expires since 10,
+    is_stale since 11
 });

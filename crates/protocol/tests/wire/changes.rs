@@ -28,6 +28,7 @@ pub(crate) fn samples(deadline: Instant, bucket: annulus_ring::Bucket, event: Ke
         from: PullFrom::Log(place),
         limit: 1000,
         gaps_end: 60_001,
+        at_least: Default::default(),
     };
     let pulled = Pulled {
         events: vec![event],
@@ -142,6 +143,7 @@ fn pull() -> impl Strategy<Value = Pull> {
                 from,
                 limit,
                 gaps_end,
+                at_least: Default::default(),
             },
         )
 }
@@ -169,5 +171,11 @@ fn key_event() -> impl Strategy<Value = KeyEvent> {
         (any::<u128>(), vec(version(), 1..3)).prop_map(|(etag, versions)| KeyState::Present { etag, versions }),
         removal.prop_map(|reason| KeyState::Absent { reason }),
     ];
-    (key(), any::<u128>(), text(), state).prop_map(|(key, id, token, state)| KeyEvent { key, id, token, state })
+    (key(), any::<u128>(), text(), state).prop_map(|(key, id, token, state)| KeyEvent {
+        key,
+        id,
+        token,
+        state,
+        revision: None,
+    })
 }

@@ -156,6 +156,7 @@ fn forward() -> Message {
         timeout: Some(Duration::from_millis(750)),
         ttl: Some(Duration::from_secs(90)),
         expires: Some(1_790_000_090_000),
+        is_stale: false,
     };
     let actor = Actor {
         node: 7,
@@ -192,6 +193,7 @@ fn forward() -> Message {
                 dots: [Dot::new(actor, 19)].into_iter().collect(),
                 forgotten: Some(Spread::Majority),
             })),
+            idempotency: None,
         },
         declared: Some((1_790_000_000_000 << 16) | 1),
         is_explained: true,
@@ -404,6 +406,7 @@ fn event() -> KeyEvent {
         id: u128::MAX,
         token: "token".to_owned(),
         state: KeyState::Present { etag: 7, versions },
+        revision: None,
     }
 }
 

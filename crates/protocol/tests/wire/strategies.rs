@@ -307,6 +307,7 @@ fn options() -> impl Strategy<Value = Options> {
             timeout,
             ttl,
             expires,
+            is_stale: false,
         })
 }
 
@@ -332,6 +333,7 @@ fn key_request() -> impl Strategy<Value = KeyRequest> {
             operation,
             options,
             seen: seen.map(Box::new),
+            idempotency: None,
         }
     })
 }
@@ -438,6 +440,7 @@ fn reply() -> impl Strategy<Value = Reply> {
                 seen: seen.map(Box::new),
                 spread,
                 region,
+                revision: None,
             },
         );
     prop_oneof![

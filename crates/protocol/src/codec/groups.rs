@@ -1,0 +1,162 @@
+//! Encodings of the messages about strong buckets.
+
+use annulus_causality::{DecodeError, Reader};
+use annulus_consensus::log::{Config, Entry, Envelope, Point, Snapshot, Step};
+use annulus_coordinator::{Action, Idempotency, Line, LineResult, ListRequest, Page, Transacted, Transaction};
+use annulus_ring::{Group, Placement};
+
+use super::value::{Wire, wire_enum, wire_struct};
+use crate::groups::{Ask, Claim, GROUPS_SINCE, GroupMessage, Leads, Orphan, Successor, Told, Wish};
+
+impl Wire for Group {
+    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
+        (self.placement, self.index).put(out, protocol);
+    }
+
+    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
+        let (placement, index): (Placement, u8) = Wire::read(reader, what, protocol)?;
+        let group = placement.is_strong().then_some(Group { placement, index });
+        group.ok_or_else(|| reader.malformed(what))
+    }
+}
+
+impl Wire for Config {
+    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
+        self.to_bytes().put(out, protocol);
+    }
+
+    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+        Config::from_bytes(&reader.bytes(what)?).ok_or_else(|| reader.malformed(what))
+    }
+}
+
+wire_struct!(GroupMessage {
+    group,
+    generation,
+    envelope
+});
+wire_struct!(Envelope { from, to, term, step });
+wire_struct!(Point { term, index });
+wire_struct!(Entry { term, is_config, data });
+wire_struct!(Snapshot { last, config, state });
+
+wire_enum!(Step {
+    0 => Append { after, entries, commit },
+    1 => Appended(index),
+    2 => Rejected { after, hint },
+    3 => Heartbeat { commit, round },
+    4 => Heard(round),
+    5 => Committed { commit, released },
+    6 => Campaign { is_trial, last, commit },
+    7 => Vote { is_trial, is_granted, commit },
+    8 => Snapshot(snapshot),
+    9 => WantsToLead,
+    10 => TakeOver,
+    11 => Invite,
+    12 => Offer,
+});
+
+wire_struct!(Leads { claims, orphans });
+wire_struct!(Claim {
+    group,
+    generation,
+    term,
+    committed,
+    successor
+});
+wire_struct!(Orphan {
+    group,
+    generation,
+    id,
+    last,
+    config,
+    is_ruined
+});
+
+wire_enum!(Successor {
+    0 => Preferred,
+    1 => WithSpace,
+    2 => Any,
+});
+
+wire_struct!(Ask {
+    request,
+    attempt,
+    deadline,
+    placement,
+    declared,
+    wish
+});
+
+wire_enum!(Wish {
+    0 => Transaction(transaction),
+    1 => Stale { bucket, key },
+    2 => List { groups, page },
+    3 => Dots { groups, bucket },
+});
+
+wire_struct!(Transaction {
+    bucket,
+    lines,
+    timeout,
+    idempotency
+});
+wire_struct!(Idempotency { key, request, lifetime });
+wire_struct!(Line {
+    key,
+    condition,
+    action,
+    ttl,
+    expires
+});
+wire_struct!(ListRequest {
+    bucket,
+    prefix,
+    start,
+    limit,
+    options
+});
+
+wire_enum!(Action {
+    0 => Get,
+    1 => Check,
+    2 => Put(value),
+    3 => Delete,
+    4 => Touch,
+    5 => Increment(by),
+    6 => Reset(to),
+});
+
+wire_enum!(Told {
+    0 => Transacted(transacted),
+    1 => Page(page),
+    2 => Dots(dots),
+    3 => Failed(failure),
+    4 => Later(reason),
+});
+
+wire_struct!(Transacted { revision, results });
+wire_struct!(Page { keys, next });
+
+wire_enum!(LineResult {
+    0 => Found(version),
+    1 => Absent,
+    2 => Checked,
+    3 => Written { expires },
+    4 => Counted(count),
+});
+
+impl Told {
+    /// Appends the encoding in which groups remember answers. It must be the same in all versions.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        self.put(out, GROUPS_SINCE);
+    }
+
+    /// Reads the encoding of [`Told::encode`].
+    ///
+    /// # Errors
+    /// If the bytes are malformed.
+    pub fn decode(reader: &mut Reader) -> Result<Told, DecodeError> {
+        Told::read(reader, "answer", GROUPS_SINCE)
+    }
+}
