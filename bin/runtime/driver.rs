@@ -215,13 +215,13 @@ impl Driver<'_> {
                 cluster,
                 copies,
                 has_had_links,
-                has_had_pin,
+                needs_format_6,
             } => {
                 let mut directory = self.directory.borrow_mut();
                 let bound = directory.bind_cluster(&cluster);
                 let noted = bound.and_then(|()| copies.map_or(Ok(()), |copies| directory.note_copies(copies)));
                 let noted = noted.and_then(|()| if has_had_links { directory.note_links() } else { Ok(()) });
-                let noted = noted.and_then(|()| if has_had_pin { directory.note_pin() } else { Ok(()) });
+                let noted = noted.and_then(|()| if needs_format_6 { directory.note_pin() } else { Ok(()) });
                 noted.map_err(|error| match error {
                     DirectoryError::Away { .. } | DirectoryError::Io { .. } => Ended::DiskFailed(error.to_string()),
                     error => Ended::Refused(error.to_string()),

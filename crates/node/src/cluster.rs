@@ -8,6 +8,7 @@ pub(crate) mod distance;
 pub(crate) mod epoch;
 mod full_connections;
 pub(crate) mod generations;
+mod groups;
 mod members;
 pub(crate) mod records;
 pub(crate) mod regions;

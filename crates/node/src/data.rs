@@ -7,7 +7,9 @@ mod participants;
 pub(crate) mod replication;
 pub(crate) mod request;
 pub(crate) mod store;
+pub(crate) mod strong;
 
+use annulus_coordinator::Failure;
 use std::time::Duration;
 
 use annulus_causality::Instant;
@@ -73,6 +75,20 @@ impl DataPath {
         }
     }
 
+    /// Whether a load balancer should send requests to this node, and whether the next node may be restarted.
+    pub(crate) fn check_ready(&self, cluster: &Cluster, store: &Store) -> Result<(), Failure> {
+        store.check_ready(cluster)?;
+        // A full disk does not catch up, but the node still serves.
+        match self.requests.groups.catching_up(cluster, store) {
+            count if count == 0 || cluster.is_full() || cluster.is_ring_changing() => Ok(()),
+            count => Err(Failure::NotReady {
+                reason: format!(
+                    "it is catching up with groups of strong buckets ({count} are left); this finishes by itself"
+                ),
+            }),
+        }
+    }
+
     /// Begins to check all stored data, without waiting for the next time.
     pub(crate) fn scrub_now(&mut self, now: Instant) {
         self.scrub = Scrub::starting(now);
@@ -82,8 +98,12 @@ impl DataPath {
     pub(crate) fn react(&mut self, cx: &mut Context<'_>) {
         let cluster = cx.cluster;
         if cx.store.failed.is_some() {
+            self.requests.groups.end_all();
+            self.requests.finish_groups(cx);
             self.requests.end_all(cx);
             self.feeds.end_all(cluster, cx.outbox);
+        } else {
+            self.requests.groups.follow_cluster(cx);
         }
         self.requests.split_if_halved(cx.store);
         self.catch_up.restart_recoveries(cluster, cx.store);
@@ -98,6 +118,7 @@ impl DataPath {
     pub(crate) fn on_reachable(&mut self, cx: &mut Context<'_>, peer: NodeId) {
         self.catch_up.catch_up_with(cx, peer);
         self.requests.forward_waiting_to(cx, peer);
+        self.requests.groups.on_reachable(cx.cluster, peer);
     }
 
     /// Ends all waiting for answers from `peer`. Requests ask other nodes instead.
@@ -107,6 +128,7 @@ impl DataPath {
         self.catch_up.drop_co_owner(cx.store, peer);
         self.closing.interrupt(peer);
         self.feeds.forget_peer(peer);
+        self.requests.groups.on_unreachable(cx.cluster, peer);
         for id in self
             .requests
             .tasks

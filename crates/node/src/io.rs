@@ -146,8 +146,8 @@ pub enum Effect {
         copies: Option<u8>,
         /// Whether the cluster has had a link. Then earlier versions must not open the directory.
         has_had_links: bool,
-        /// The same if the ring has had a pin, or has renamed a region.
-        has_had_pin: bool,
+        /// The same if the ring has had a pin or a strong bucket, or has renamed a region.
+        needs_format_6: bool,
     },
     /// Write a line to the log.
     Log {

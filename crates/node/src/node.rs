@@ -22,7 +22,7 @@ use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::control::ceiling::check_numbers_of;
 use crate::control::declaring::Declaring;
-use crate::control::merging::refuse_peers_without_links;
+use crate::control::merging::refuse_older_peers;
 use crate::control::topology::{advertise, confirm_epoch, log_ignored_options, note_cluster};
 use crate::control::views::recording_view;
 use crate::control::{Behaviour, Control, ControlPlane};
@@ -76,10 +76,12 @@ impl Node {
             resumed: VecDeque::new(),
             next_second: now.monotonic + SECOND,
         };
+        let (data, cx) = &mut node.data_path();
+        data.requests.groups.open(cx)?;
         let control = &mut node.control();
         confirm_epoch(control.cluster, control.store);
         log_ignored_options(control.cluster, control.outbox);
-        refuse_peers_without_links(control.cluster, control.catalog);
+        refuse_older_peers(control.cluster, control.catalog);
         note_cluster(control);
         control.cluster.note_ring();
         advertise(control);
@@ -206,6 +208,11 @@ impl Node {
     pub fn finish(&mut self, now: Now) {
         self.set_time(now);
         self.catalog.refresh_access(&self.cluster);
+        if self.data.requests.groups.has_work() {
+            let (data, cx) = &mut self.data_path();
+            data.requests.finish_groups(cx);
+            self.react();
+        }
         match self.store.commit(&mut self.outbox, now.monotonic) {
             Commit::NotDue => return,
             Commit::Applied { has_writes } => {
@@ -229,6 +236,7 @@ impl Node {
             self.store.hints_due(),
             self.store.commit_deadline(),
             data.requests.tasks.next_timer(),
+            data.requests.groups.next_deadline(&self.cluster),
             data.catch_up.next_deadline(),
             data.leftovers.next_deadline(),
             data.scrub.next_deadline(),
@@ -270,6 +278,7 @@ impl Node {
         data.expiry.drop_expired(cx);
         data.feeds.look(cx, &mut data.catch_up);
         data.forgetting.forget_some(cx);
+        data.requests.groups.on_deadline(cx);
         while let Some(task) = data.requests.tasks.take_due(now) {
             task.on_timer(data, cx);
         }
@@ -300,6 +309,7 @@ impl Node {
         cx.store.retain_history(cx.cluster, cx.catalog);
         data.catch_up.trim_log_if_idle(cx.store, cx.outbox);
         data.closing.closing_round(cx, &data.requests);
+        data.requests.groups.each_second(cx);
 
         let (plane, control) = &mut self.control_plane();
         plane.ring_changes.round(control);
@@ -312,14 +322,16 @@ impl Node {
         self.data.scrub_now(self.cluster.now());
     }
 
-    /// Begins no more requests for peers from now on, because this node is about to stop. Peers forward them to other owners instead.
+    /// Begins no more requests for peers from now on, because this node is about to stop. Peers forward them to other owners instead, and take over
+    /// its groups.
     pub fn leave(&mut self) {
         self.data.requests.is_leaving = true;
+        self.data.requests.groups.leave(&self.cluster);
     }
 
-    /// Whether any peer waits for the result of a request that it has forwarded to this node.
+    /// Whether any peer waits for the result of a request that it has forwarded to this node, or has yet to take over a group.
     pub fn works_for_peers(&self) -> bool {
-        self.data.requests.tasks.any_for_peers()
+        self.data.requests.tasks.any_for_peers() || self.data.requests.groups.is_needed(&self.cluster)
     }
 
     /// The hello for a call to this contact. `None` if the node no longer wants a connection to it.

@@ -51,6 +51,8 @@ pub struct Settings {
     pub replicas: u8,
     /// The cluster's number of partitions.
     pub partitions: Partitions,
+    /// How many groups a strong placement gets: 256, or in tests a smaller power of two. Then keys of the other groups cannot be used.
+    pub strong_groups: u16,
     /// Default request timeout.
     pub timeout: Duration,
     /// While the file system has fewer free bytes than this, other owners store new values.
@@ -111,6 +113,7 @@ impl Settings {
             newest_protocol: PROTOCOL_MAX,
             replicas: 3,
             partitions: Partitions::default(),
+            strong_groups: 256,
             timeout: Duration::from_secs(5),
             min_free_bytes: 256 << 20,
             hint_bytes_per_peer: DEFAULT_HINT_LIMIT_BYTES,

@@ -92,7 +92,7 @@ impl Cluster {
     /// How many copies of each key a placement has if the cluster has enough nodes.
     pub(crate) fn copies_of(&self, placement: Placement) -> u8 {
         let ring = self.topology().map(Topology::ring);
-        ring.map_or(placement.number(), |ring| ring.copies_of(placement))
+        ring.map_or(placement.copies_anywhere(), |ring| ring.copies_of(placement))
     }
 
     pub(crate) fn address(&self, bucket: &Bucket, key: &Key, placement: Placement) -> Result<Address, Failure> {
@@ -173,7 +173,9 @@ impl Cluster {
             return Vec::new();
         };
         let ring = topology.ring();
-        let all = ring.placements().flat_map(|placement| ring.partitions().ids(placement));
+        let all = topology
+            .placements()
+            .flat_map(|placement| ring.partitions().ids(placement));
         all.filter(|partition| wanted(*partition)).collect()
     }
 

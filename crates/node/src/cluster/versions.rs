@@ -1,5 +1,6 @@
 //! What the peers can do while the members run different versions.
 
+use annulus_protocol::GROUPS_SINCE;
 use std::collections::BTreeSet;
 
 use annulus_coordinator::Failure;
@@ -70,6 +71,26 @@ impl Cluster {
             return Err(Failure::NotReady { reason });
         }
         Ok(())
+    }
+
+    /// Fails while any node, also one outside the ring, may not know strong buckets.
+    pub(crate) fn check_all_know_groups(&self) -> Result<(), Failure> {
+        let nodes = self.shown_members().map(|(state, _)| state.record.id());
+        let is_older = |node: &NodeId| {
+            self.membership
+                .protocol_of(*node)
+                .is_some_and(|spoken| spoken < GROUPS_SINCE)
+        };
+        let mut older: Vec<NodeId> = nodes.filter(is_older).collect();
+        older.extend((self.settings.newest_protocol < GROUPS_SINCE).then_some(self.me));
+        if older.is_empty() {
+            return Ok(());
+        }
+        let reason = format!(
+            "strong buckets need this version on all nodes; upgrade {} first",
+            self.names_of(&older)
+        );
+        Err(Failure::NotReady { reason })
     }
 
     /// Fails while some member would ignore the `ttl` of a counter.

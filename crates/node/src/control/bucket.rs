@@ -1,5 +1,7 @@
 //! Declares and drops buckets. If a change is safe only for an empty bucket, checks that first.
 
+use annulus_api::Survives;
+use annulus_ring::Group;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -30,6 +32,8 @@ pub(super) struct EmptyCheck {
     owners: Level,
     /// How many nodes must store the record.
     required: usize,
+    /// The version of the bucket's declaration when the check began.
+    base: u64,
     /// Whether the nodes were asked to hold back writes of the bucket.
     is_held: bool,
     /// The nodes that have not promised that yet.
@@ -144,6 +148,7 @@ fn start_declare(
         _ => control.cluster.majority_to_declare(),
     };
     let work = EmptyCheck {
+        base: control.catalog.declared_version(&record.bucket),
         record,
         owners,
         required,
@@ -207,10 +212,21 @@ pub(super) fn on_checked(control: &mut Control<'_>, id: TaskId, reply: Reply) {
 /// Goes on with a declaration whose bucket has no keys.
 fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
     let work = &mut task.work;
-    let starts_over = |declaring: &mut Declaring| declaring.is_trial() || declaring.is_outdated(control.catalog);
+    let bucket = &work.record.bucket;
+    let must_yield = work.is_held && control.catalog.must_yield(control.cluster, bucket);
+    let is_overtaken =
+        control.cluster.has_groups() && (must_yield || work.base != control.catalog.declared_version(bucket));
+    let starts_over =
+        |declaring: &mut Declaring| is_overtaken || declaring.is_trial() || declaring.is_outdated(control.catalog);
     if let Some(declaring) = work.declaring.take_if(starts_over) {
         release_held_writes(control, work);
         control.resumed.push_back(declaring);
+    } else if is_overtaken {
+        let reason = format!(
+            "bucket {} is being declared at the same time; try again",
+            work.record.bucket
+        );
+        refuse_declaration(control, &task, Failure::NotReady { reason });
     } else if !work.is_held
         && changes_placement(
             control.cluster,
@@ -235,7 +251,9 @@ fn ask_to_hold_writes(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>
     let (request, work) = (task.id, &mut task.work);
     (work.is_held, work.owners) = (true, Level::All);
     work.waiting = peers_that_hold_writes(control.cluster);
-    control.catalog.hold_writes(control.cluster, work.record.bucket.clone());
+    control
+        .catalog
+        .hold_writes(control.cluster, work.record.bucket.clone(), control.cluster.me());
     for &to in &work.waiting {
         let bucket = work.record.bucket.clone();
         control.outbox.send(to, Message::Hold { request, bucket });
@@ -263,7 +281,7 @@ fn refuse_declaration(control: &mut Control<'_>, task: &Task<EmptyCheck>, failur
 fn release_held_writes(control: &mut Control<'_>, check: &EmptyCheck) {
     if check.is_held {
         let bucket = &check.record.bucket;
-        control.catalog.release_writes(bucket);
+        control.catalog.release_writes(bucket, control.cluster.me());
         for peer in peers_that_hold_writes(control.cluster) {
             control.outbox.send(peer, Message::Release { bucket: bucket.clone() });
         }
@@ -278,8 +296,11 @@ fn peers_that_hold_writes(cluster: &Cluster) -> BTreeSet<NodeId> {
 
 /// `config` is `None` if the bucket is dropped.
 fn changes_placement(cluster: &Cluster, catalog: &Catalog, bucket: &Bucket, config: Option<&BucketConfig>) -> bool {
+    let present = catalog.bucket_config(cluster, bucket);
     let next = config.map_or(cluster.usual_placement(), |config| config.placement);
-    next != catalog.bucket_config(cluster, bucket).placement
+    // In a strong bucket, no value may be left behind as a counter either.
+    next != present.placement
+        || (next.is_strong() && config.is_some_and(|config| config.conflicts != present.conflicts))
 }
 
 pub(super) fn bucket_view(cluster: &Cluster, bucket: Bucket, config: BucketConfig, is_declared: bool) -> BucketView {
@@ -288,10 +309,24 @@ pub(super) fn bucket_view(cluster: &Cluster, bucket: Bucket, config: BucketConfi
         .and_then(|topology| topology.regions_of(config.placement));
     BucketView {
         bucket,
-        n: regions.map_or(config.placement.number(), Regions::copies),
+        n: regions.map_or(config.placement.copies_anywhere(), Regions::copies),
+        survives: config
+            .placement
+            .is_strong()
+            .then(|| survives(cluster, config.placement, regions)),
         regions: regions.cloned(),
         config,
         is_declared,
+    }
+}
+
+/// What a strong bucket can lose, and still have a majority of its copies.
+fn survives(cluster: &Cluster, placement: Placement, regions: Option<&Regions>) -> Survives {
+    match regions {
+        Some(regions) if regions.iter().all(|(_, copies)| 2 * copies < regions.copies()) => Survives::Region,
+        Some(regions) if regions.copies() >= 3 => Survives::Node,
+        None if cluster.owners_of_group(Group { placement, index: 0 }).len() >= 3 => Survives::Node,
+        _ => Survives::Nothing,
     }
 }
 
@@ -307,6 +342,10 @@ pub(crate) fn read_bucket(cluster: &Cluster, catalog: &Catalog, bucket: Bucket) 
 /// Tells the client why a bucket that has keys cannot get this record, and what to do.
 fn why_keys_prevent(record: &BucketRecord, present: Placement) -> &'static str {
     match &record.config {
+        Some(config) if config.placement.is_strong() != present.is_strong() => {
+            "`consistency` can change only while it is empty, and a declaration without it means `eventual`; declare another bucket, and copy the \
+             keys with `annulus bucket copy`"
+        }
         Some(config) if config.placement.is_regional() && present.is_regional() && config.placement != present => {
             "it shares its placement with other buckets; move all of them with one request to /v1/cluster/changes"
         }

@@ -2,6 +2,7 @@
 
 use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{BucketConfig, BucketSpec, Counted, Failure};
+use annulus_coordinator::{Consistency, Durability, Level, Mode, Options, refuse_quorums};
 use annulus_ring::{Placement, Regions};
 
 use crate::catalog::default_config;
@@ -67,8 +68,12 @@ pub(super) fn declared_config(
             ConflictPolicy::Siblings | ConflictPolicy::LastWriteWins => {}
         }
     }
+    let placement = regional.unwrap_or_else(|| Placement::anywhere(n));
+    if spec.consistency == Some(Consistency::Strong) {
+        return strong_config(cluster, spec, placement);
+    }
     Ok(BucketConfig {
-        placement: regional.unwrap_or_else(|| Placement::anywhere(n)),
+        placement,
         r: spec.r.unwrap_or(defaults.r),
         w: spec.w.unwrap_or(defaults.w),
         mode: spec.mode.unwrap_or(defaults.mode),
@@ -76,5 +81,46 @@ pub(super) fn declared_config(
         conflicts,
         ttl: spec.ttl,
         max_siblings,
+    })
+}
+
+/// A strong bucket has no quorums and no siblings. Its configuration has the values that come closest.
+fn strong_config(cluster: &Cluster, spec: &BucketSpec, placement: Placement) -> Result<BucketConfig, Failure> {
+    let BucketSpec {
+        r, w, mode, durability, ..
+    } = *spec;
+    refuse_quorums(&Options {
+        r,
+        w,
+        mode,
+        durability,
+        ..Options::default()
+    })?;
+    let invalid = |parameter, detail: &str| {
+        Err(Failure::Invalid {
+            parameter,
+            detail: detail.to_owned(),
+        })
+    };
+    if spec.max_siblings.is_some() {
+        return invalid("max_siblings", "a strong bucket has no siblings; leave it out");
+    }
+    let conflicts = spec.conflicts.unwrap_or_default();
+    if !matches!(conflicts, ConflictPolicy::Siblings | ConflictPolicy::Counter) {
+        return invalid(
+            "conflicts",
+            "a strong bucket has no conflicts, and holds values or counters; leave it out, or use `counter`",
+        );
+    }
+    cluster.check_all_know_groups()?;
+    Ok(BucketConfig {
+        placement: placement.strong(),
+        r: Level::Quorum,
+        w: Level::Quorum,
+        mode: Mode::Strict,
+        durability: Durability::Disk,
+        conflicts,
+        ttl: spec.ttl,
+        max_siblings: 1,
     })
 }

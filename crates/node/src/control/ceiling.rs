@@ -67,6 +67,7 @@ fn highest_number(message: &Message) -> u64 {
         Message::LinkProgress(reports) => reports.iter().map(|report| report.version).max(),
         Message::ClockHashes { durable, synced, .. } => Some(durable.incarnation.max(durable.batch).max(*synced)),
         Message::Closing { below, .. } => Some(*below),
+        Message::Leads(leads) => leads.claims.iter().map(|claim| claim.term).max(),
         Message::Ballot { epoch, ballot, step } => {
             let other = match step {
                 BallotStep::Promised { accepted } => accepted.as_ref().map(|(ballot, _)| ballot.round),

@@ -1,5 +1,6 @@
 //! Connects the catalog to the disk and to peers, and reacts to its changes.
 
+use annulus_protocol::GROUPS_SINCE;
 use std::collections::BTreeSet;
 
 use annulus_protocol::{LINKS_SINCE, LinkProgress, Message};
@@ -66,7 +67,7 @@ fn on_merged(control: &mut Control<'_>, changed: Option<Changed>) {
         Kind::Consumers => control.store.retain_history(control.cluster, control.catalog),
         Kind::Access => hear_declarations(control.cluster, control.catalog),
         Kind::Links => {
-            refuse_peers_without_links(control.cluster, control.catalog);
+            refuse_older_peers(control.cluster, control.catalog);
             note_cluster(control);
             hear_declarations(control.cluster, control.catalog);
         }
@@ -114,9 +115,12 @@ pub(super) fn hear_declarations(cluster: &mut Cluster, catalog: &Catalog) {
     }
 }
 
-/// Nodes of protocol 9 cannot read versions from other clusters, and would let clients write to a standby.
-pub(crate) fn refuse_peers_without_links(cluster: &mut Cluster, catalog: &Catalog) {
-    if catalog.links().has_had_any() {
+/// Nodes of protocol 9 cannot read versions from other clusters, and would let clients write to a standby. Those of protocol 10 know no
+/// strong buckets.
+pub(crate) fn refuse_older_peers(cluster: &mut Cluster, catalog: &Catalog) {
+    if cluster.has_groups() {
+        cluster.membership_mut().require_protocol(GROUPS_SINCE);
+    } else if catalog.links().has_had_any() {
         cluster.membership_mut().require_protocol(LINKS_SINCE);
     }
 }

@@ -144,7 +144,7 @@ impl ControlPlane {
                     cluster: id.to_string(),
                     copies: None,
                     has_had_links: false,
-                    has_had_pin: false,
+                    needs_format_6: false,
                 });
             }
             Action::Outlived { seen } => self.take_incarnation(control, seen),
@@ -247,6 +247,8 @@ fn check_witness(control: &mut Control<'_>, answer: &Hello) {
         .is_some_and(|said| control.store.accept_if_later(cluster, said))
     {
         cluster.forget_votes(control.store);
+        let (data, cx) = &mut control.data_path();
+        data.requests.groups.distrust(cx);
         if control.store.has_recovered_all() {
             // The disk was lost before this process started, so one recovery is enough.
             return;
@@ -258,6 +260,6 @@ fn check_witness(control: &mut Control<'_>, answer: &Hello) {
              they answer no reads until the node has caught up with the other owners. It does so by itself."
         );
         control.outbox.warn_once("witness", text);
-        control.store.recover_all(cluster, control.outbox);
+        control.store.recover_all(control.cluster, control.outbox);
     }
 }

@@ -4,6 +4,7 @@
 //! present one and finished their work in it.
 
 mod awaited;
+mod founding;
 mod pin;
 mod placing;
 pub(crate) mod plan;

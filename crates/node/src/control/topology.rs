@@ -1,5 +1,6 @@
 //! Adopts a new ring, and tells the data, the peers and the data directory what follows from it.
 
+use crate::control::merging::refuse_older_peers;
 use annulus_membership::{Advertised, ClusterId, Secret};
 use annulus_ring::{PlanError, Ring, Stage, Topology};
 
@@ -126,6 +127,7 @@ fn adopt(control: &mut Control<'_>, (id, key): (ClusterId, Secret), topology: To
         log_ignored_options(control.cluster, control.outbox);
     }
     confirm_epoch(control.cluster, control.store);
+    refuse_older_peers(control.cluster, control.catalog);
     note_cluster(control);
     control.cluster.note_ring();
     control.cluster.persist_members(control.store);
@@ -145,7 +147,7 @@ pub(crate) fn note_cluster(control: &mut Control<'_>) {
         cluster: formed.id.to_string(),
         copies: Some(u8::try_from(owners).unwrap_or(u8::MAX)),
         has_had_links: control.catalog.links().has_had_any(),
-        has_had_pin: formed.topology.was_pinned_or_renamed(),
+        needs_format_6: formed.topology.was_pinned_or_renamed() || control.cluster.has_groups(),
     });
 }
 

@@ -1,8 +1,10 @@
 //! What clients see of the members and of the ring.
 
+use crate::data::strong::Groups;
 use annulus_api as api;
 use annulus_coordinator::{Answer, Recording, Reply};
 use annulus_membership::Liveness;
+use annulus_ring::Group;
 use annulus_ring::{Bucket, Key, NodeId, Topology};
 
 use crate::catalog::Catalog;
@@ -39,18 +41,21 @@ pub(crate) fn cluster_view(cluster: &Cluster) -> api::Cluster {
     }
 }
 
-pub(crate) fn locate(cluster: &Cluster, catalog: &Catalog, bucket: &Bucket, key: &Key) -> Reply {
+pub(crate) fn locate(cluster: &Cluster, catalog: &Catalog, groups: &Groups, bucket: &Bucket, key: &Key) -> Reply {
     let formed = cluster.formed()?;
     let address = cluster.address(bucket, key, catalog.bucket_config(cluster, bucket).placement)?;
     let list = formed.topology.preference_list(address.partition);
     let names = |nodes: &[NodeId]| nodes.iter().map(|&node| cluster.name_of(node)).collect();
+    let placement = address.partition.placement;
+    let group = placement.is_strong().then(|| Group::at(placement, address.position));
     Ok(Answer::Located(api::Location {
         epoch: formed.topology.epoch(),
         partition: address.partition.index as usize,
         // As a JSON number, 64 bits would lose precision in many clients.
         position: format!("{:016x}", address.position.0),
         owners: names(list.owners),
-        fallbacks: names(list.fallbacks),
+        fallbacks: names(if group.is_some() { &[] } else { list.fallbacks }),
+        group: group.map(|group| groups.view_of(cluster, group)),
     }))
 }
 

@@ -12,7 +12,9 @@ mod keys;
 mod page;
 mod read;
 mod sources;
+mod strong;
 
+use annulus_causality::CausalContext;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
@@ -47,7 +49,7 @@ const MAX_WAITING: usize = 16_384;
 /// Who asked. The task runs on that node, which may be this one.
 pub(crate) type Asker = (NodeId, TaskId);
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Waiting {
     pull: Pull,
     deadline: Instant,
@@ -72,6 +74,8 @@ pub(crate) struct Feeds {
     /// When to look for changes. `None` if there is nothing new in the log.
     look_at: Option<Instant>,
     last_look: Instant,
+    /// Requests about strong buckets for which this node is behind: when to look again, and when to give up.
+    behind: BTreeMap<Asker, (Waiting, Instant, Instant)>,
 }
 
 pub(crate) type Answer = (Asker, Result<Pulled, Refusal>);
@@ -79,7 +83,8 @@ pub(crate) type Answer = (Asker, Result<Pulled, Refusal>);
 impl Feeds {
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let first = self.deadlines.first().map(|(deadline, _)| *deadline);
-        first.into_iter().chain(self.look_at).min()
+        let behind = self.behind.values().map(|(_, again, _)| *again);
+        first.into_iter().chain(self.look_at).chain(behind).min()
     }
 
     /// The number of requests that wait for a change.
@@ -105,8 +110,18 @@ impl Feeds {
         deadline: Instant,
         mut pull: Pull,
     ) {
-        let read = read_changes(cx, &pull);
-        match read {
+        let now = cx.cluster.now();
+        let give_up = self
+            .behind
+            .remove(&asker)
+            .map_or(now + strong::PATIENCE, |(.., give_up)| give_up);
+        match read_changes(cx, &pull) {
+            Err(Refusal::Recovering)
+                if pull.placement.is_strong() && now < give_up && self.behind.len() < MAX_WAITING =>
+            {
+                self.behind
+                    .insert(asker, (Waiting { pull, deadline }, now + strong::LOOK_AGAIN, give_up));
+            }
             Ok(mut pulled) if is_worth_sending(&pulled, &pull) || deadline <= cx.cluster.now() => {
                 // A read of the log lacks the writes that are not in the log yet. So they must not count as seen. A read of present states has
                 // them.
@@ -117,7 +132,7 @@ impl Feeds {
             }
             Ok(_) if self.waiting.len() >= MAX_WAITING => self.answer(cx.store, asker, Err(Refusal::Overloaded)),
             Ok(pulled) => {
-                pull.from = PullFrom::Log(pulled.until);
+                (pull.from, pull.at_least) = (PullFrom::Log(pulled.until), CausalContext::new());
                 if self.waiting.is_empty() {
                     self.looked_to = cx.store.replica.log_end();
                 }
@@ -130,6 +145,9 @@ impl Feeds {
 
     /// Lets a waiting request be answered next, even if there was no change.
     pub(crate) fn make_due(&mut self, cluster: &Cluster, asker: Asker) {
+        if let Some((waiting, ..)) = self.behind.get_mut(&asker) {
+            waiting.deadline = cluster.now();
+        }
         if let Some((_, mut waiting)) = self.take(asker) {
             waiting.deadline = cluster.now();
             self.deadlines.insert((waiting.deadline, asker));
@@ -140,6 +158,7 @@ impl Feeds {
     /// Forgets the requests of a node that cannot be reached any more.
     pub(super) fn forget_peer(&mut self, peer: NodeId) {
         self.waiting.retain(|(node, _), _| *node != peer);
+        self.behind.retain(|(node, _), _| *node != peer);
         self.deadlines.retain(|(_, (node, _))| *node != peer);
     }
 
@@ -176,7 +195,9 @@ impl Feeds {
         }
         due.sort_unstable();
         due.dedup();
-        let due: Vec<(Asker, Waiting)> = due.into_iter().filter_map(|asker| self.take(asker)).collect();
+        let mut due: Vec<(Asker, Waiting)> = due.into_iter().filter_map(|asker| self.take(asker)).collect();
+        let behind = self.behind.iter().filter(|(_, (_, again, _))| *again <= now);
+        due.extend(behind.map(|(asker, (waiting, ..))| (*asker, waiting.clone())));
         for (asker, Waiting { pull, deadline }) in due {
             self.pull(cx, catch_up, asker, deadline, pull);
         }
@@ -217,7 +238,9 @@ impl Feeds {
         self.pages.clear();
         self.deadlines.clear();
         let answered = std::mem::take(&mut self.answers).into_values().map(|(asker, _)| asker);
-        let waiting = std::mem::take(&mut self.waiting).into_keys();
+        let waiting = std::mem::take(&mut self.waiting)
+            .into_keys()
+            .chain(std::mem::take(&mut self.behind).into_keys());
         // This node's own tasks end in the same way, so they need no answer.
         for (node, request) in waiting.chain(answered).filter(|(node, _)| *node != me) {
             let result = Err(Refusal::Storage);

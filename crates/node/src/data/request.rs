@@ -13,9 +13,12 @@ mod peer_forward;
 pub(crate) mod peer_write;
 pub(crate) mod read;
 mod session;
+mod strong;
+mod survey;
 mod traffic;
 pub(crate) mod write;
 
+use crate::data::strong::{Groups, unknown};
 use std::collections::{BTreeMap, VecDeque};
 
 use annulus_causality::CausalContext;
@@ -55,6 +58,9 @@ pub(crate) struct Requests {
     /// Forwarded writes whose requests have ended, but whose coordinators may still answer.
     pub(crate) unresolved: BTreeMap<TaskId, Unresolved>,
     pub(crate) sessions: Sessions,
+    pub(crate) groups: Groups,
+    /// The number of the last question to the leader of a group.
+    last_attempt: u64,
     pub(crate) latency: Latency,
     pub(crate) traffic: TrafficCounts,
     /// Replies that declarations and links have not taken yet.
@@ -97,6 +103,11 @@ pub(crate) trait Behaviour: AnyTask {
     fn only_reads(&self) -> bool {
         false
     }
+
+    /// Whether it is a request to a strong bucket. There, an unknown outcome has a failure of its own.
+    fn is_strong(&self) -> bool {
+        false
+    }
 }
 
 impl Requests {
@@ -113,6 +124,8 @@ impl Requests {
             unused: BTreeMap::new(),
             unresolved: BTreeMap::new(),
             sessions: Sessions::default(),
+            groups: Groups::default(),
+            last_attempt: 0,
             latency: Latency::default(),
             traffic: TrafficCounts::default(),
             for_control: VecDeque::new(),
@@ -136,7 +149,11 @@ impl Requests {
     /// Ends all requests in progress, because the disk has failed. None of them can be acknowledged any more.
     pub(crate) fn end_all(&mut self, cx: &mut Context<'_>) {
         while let Some(task) = self.tasks.take_first() {
-            let failure = failure_of_lost_task(cx.cluster, cx.store, task.only_reads());
+            let failure = if task.is_strong() && !task.only_reads() {
+                Some(unknown("this node's disk has failed during the write"))
+            } else {
+                failure_of_lost_task(cx.cluster, cx.store, task.only_reads())
+            };
             if let (Some(requester), Some(failure)) = (task.waiter(), failure) {
                 self.reply(cx, requester, Err(failure));
             }

@@ -6,6 +6,7 @@ mod calm;
 pub(crate) mod confirmation;
 pub(crate) mod damage;
 pub(crate) mod durable;
+mod frontiers;
 mod frozen;
 mod giving_back;
 pub(crate) mod heard;
@@ -22,6 +23,7 @@ mod staleness;
 mod stamps;
 mod witness;
 
+use self::frontiers::Frontiers;
 use annulus_causality::{HybridClock, Instant};
 use annulus_coordinator::EventKind;
 use annulus_ring::NodeId;
@@ -71,6 +73,7 @@ pub(crate) struct Store {
     /// Change feeds cannot continue at places that earlier incarnations have named: this may be another directory.
     history_from: u64,
     pub(super) frozen: Frozen,
+    pub(super) frontiers: Frontiers,
     /// Whether partitions that this node has handed over are still on its disk.
     pub(super) has_leftovers: bool,
     /// Whether the replica has hints for this node itself. See [`crate::cluster::epoch`].
@@ -133,6 +136,7 @@ impl Store {
             losses,
             history_from,
             frozen: Frozen::default(),
+            frontiers: Frontiers::default(),
             has_leftovers: false,
             has_own_hints: replica.hint_summary().contains_key(&cluster.me()),
             hints_due: Some(cluster.now() + HANDOFF_INTERVAL),
@@ -217,6 +221,7 @@ impl Store {
         if let Some(batch) = self.durable.on_applied(batch) {
             outbox.record(EventKind::Sync, "begun", batch, 0);
             outbox.push(Effect::Sync { batch });
+            self.durable.sync_began = now;
         }
         let has_writes = has_writes && batch.is_some();
         Commit::Applied { has_writes }

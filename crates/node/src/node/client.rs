@@ -54,6 +54,10 @@ impl Node {
                 let (data, cx) = &mut control.data_path();
                 return data.requests.start_in_session(cx, id, token, request);
             }
+            Request::Transaction(transaction) => {
+                let (data, cx) = &mut control.data_path();
+                return data.requests.start_transaction(cx, requester, *transaction);
+            }
             Request::List(request) => return control.start_list(requester, request),
             Request::Changes(request) => return control.start_changes(requester, request),
             Request::Follow(request) => {
@@ -101,9 +105,16 @@ impl Node {
                 .cluster
                 .formed()
                 .map(|formed| Answer::Ring(ring_view(&formed.topology))),
-            Request::Locate(bucket, key) => locate(control.cluster, control.catalog, &bucket, &key),
+            Request::Locate(bucket, key) => locate(
+                control.cluster,
+                control.catalog,
+                &control.data.requests.groups,
+                &bucket,
+                &key,
+            ),
             Request::Replication | Request::Repair => {
-                let view = control.data.catch_up.replication_view(control.cluster, control.store);
+                let mut view = control.data.catch_up.replication_view(control.cluster, control.store);
+                view.groups = control.data.requests.groups.view(control.cluster, control.store);
                 control.cluster.formed().map(|_| Answer::Replication(view))
             }
             Request::Regions => {
@@ -117,9 +128,12 @@ impl Node {
                 .cluster
                 .formed()
                 .map(|_| Answer::Traffic(control.data.requests.traffic.view(control.cluster))),
-            Request::Ready => control.store.check_ready(control.cluster).map(|()| Answer::Ready {
-                warning: control.cluster.disk_warning(),
-            }),
+            Request::Ready => control
+                .data
+                .check_ready(control.cluster, control.store)
+                .map(|()| Answer::Ready {
+                    warning: control.cluster.disk_warning(),
+                }),
             Request::ExplainKey(bucket, key) => return plane.overviews.explain_key(control, requester, &bucket, &key),
             Request::Overview => return plane.overviews.start_overview(control, requester),
             Request::Recording => Ok(Answer::Recording(Box::new(recording_view(

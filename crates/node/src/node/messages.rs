@@ -67,6 +67,12 @@ impl Node {
             Message::List(list) => on_peer_list(cx, from, &list),
             Message::Listed { request, result } => data.requests.on_listed(cx, request, from, result),
 
+            // Strong buckets.
+            Message::Groups(messages) => data.requests.groups.on_messages(cx, from, messages),
+            Message::Leads(leads) => data.requests.groups.on_leads(cx.cluster, from, leads),
+            Message::Ask(ask) => data.requests.groups.on_ask(cx, from, *ask),
+            Message::Told { request, attempt, told } => data.requests.on_told(cx, from, (request, attempt), told),
+
             // Change feeds.
             Message::Changes {
                 request,
@@ -165,10 +171,10 @@ impl Node {
             Message::DeclareLink { request, record } => on_declare(&mut self.control(), from, request, &*record),
             Message::Declared { request } => on_declared(&mut self.control(), request, from),
             Message::Hold { request, bucket } => {
-                self.catalog.hold_writes(&self.cluster, bucket);
+                self.catalog.hold_writes(&self.cluster, bucket, from);
                 self.outbox.send(from, Message::Declared { request });
             }
-            Message::Release { bucket } => self.catalog.release_writes(&bucket),
+            Message::Release { bucket } => self.catalog.release_writes(&bucket, from),
 
             // Operators' questions.
             Message::ListBuckets { request, after } => {
@@ -217,6 +223,7 @@ impl Node {
                     Some(((node, request), result)) => cx.outbox.send(node, Message::Changed { request, result }),
                     None => {}
                 },
+                Completion::Logged { group, id, number } => data.requests.groups.on_durable(group, id, number),
                 Completion::Counted { peer } => data.closing.send_counted(cx, &data.requests, peer),
                 Completion::Declare(id) => on_declared(&mut self.control(), id, me),
                 Completion::PeerDeclare { peer, request } => self.outbox.send(peer, Message::Declared { request }),

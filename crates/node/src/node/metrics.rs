@@ -87,6 +87,14 @@ gauges! {
     incarnations_open: u64 = "incarnations_open",
     /// Log entries that some owner may still lack.
     log_entries: u64 = "log_entries",
+    /// Groups of strong buckets that this node leads.
+    groups_led: u64 = "groups_led",
+    /// Groups whose copy on this node is not complete, or does not vote yet.
+    groups_catching_up: u64 = "groups_catching_up",
+    /// Groups for which this node has reached no leader for some seconds.
+    groups_without_leader: u64 = "groups_without_leader",
+    /// Groups that have lost most of their copies, and stay closed until the operator accepts the loss.
+    groups_closed: u64 = "groups_closed",
     /// Members that this node hears.
     alive: u64 = "members_alive",
     /// Members that have been silent for unusually long.
@@ -248,6 +256,12 @@ fn gauges(node: &Node) -> Gauges {
     let mut members = node.cluster.membership().members();
     members.retain(|member| !has_left(member));
     let count = |liveness| members.iter().filter(|member| member.liveness == liveness).count() as u64;
+    let groups = node
+        .data
+        .requests
+        .groups
+        .view(&node.cluster, &node.store)
+        .unwrap_or_default();
     Gauges {
         ready: node.store.check_contact(&node.cluster).is_ok().into(),
         disk_full: node.cluster.is_full().into(),
@@ -264,6 +278,10 @@ fn gauges(node: &Node) -> Gauges {
         unconfirmed: node.store.confirmation().unconfirmed_count() as u64,
         incarnations_open: (!node.data.closing.is_over()).into(),
         log_entries: usage.log_entries as u64,
+        groups_led: groups.led,
+        groups_catching_up: groups.catching_up,
+        groups_without_leader: groups.without_leader,
+        groups_closed: groups.closed,
         alive: count(Liveness::Alive),
         suspect: count(Liveness::Suspect),
         down: count(Liveness::Down),

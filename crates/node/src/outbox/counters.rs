@@ -33,6 +33,12 @@ counters! {
     writes: "writes_total",
     /// Copies that were not sent at once because the link to their region was full. Their owners get them by catching up.
     copies_postponed: "region_copies_postponed_total",
+    /// Times that this node has become the leader of a group of strong buckets.
+    elections_won: "group_elections_won_total",
+    /// Times that a replica of a group was too far behind for the leader's log, and has copied the keys instead.
+    snapshots: "group_snapshots_total",
+    /// Writes that were not carried out again, because their Idempotency-Key was known.
+    retries_recognised: "idempotent_retries_total",
     /// Listings that this node coordinated.
     lists: "lists_total",
     /// Requests forwarded to another coordinator.

@@ -245,6 +245,7 @@ pub(crate) fn on_key(bucket: &str, key: &str, operation: Operation, options: Opt
         operation,
         options,
         seen: None,
+        idempotency: None,
     })
 }
 

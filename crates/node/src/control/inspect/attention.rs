@@ -29,6 +29,7 @@ pub(super) struct Facts {
     pub(super) older: Vec<String>,
     pub(super) without_quorum: usize,
     pub(super) partitions: u32,
+    pub(super) groups: api::Groups,
     pub(super) regions: Vec<RegionView>,
     pub(super) change: Option<api::RingChangeStatus>,
     pub(super) consumers: Vec<ConsumerView>,
@@ -78,6 +79,7 @@ pub(super) fn attention(overview: &api::Overview, facts: &Facts) -> Vec<api::Att
     }
     between_nodes(overview, &mut items);
     requests(overview, facts, &mut items);
+    groups(&overview.node, facts, &mut items);
     ring(overview, facts, &mut items);
     consumers(&overview.node, facts, &mut items);
     links(facts, &mut items);
@@ -233,6 +235,34 @@ fn requests(overview: &api::Overview, facts: &Facts, items: &mut Items) {
         let what = format!("{percent:.0} % of the requests fail, at {}.", and(nodes));
         let advice = "Each response says why. Repeat a request with `?explain=true` to see its steps.";
         items.add(Critical, "requests-fail", &[], what, advice);
+    }
+}
+
+fn groups(node: &str, facts: &Facts, items: &mut Items) {
+    let api::Groups {
+        all,
+        without_leader,
+        closed,
+        ..
+    } = facts.groups;
+    if closed > 0 {
+        let what = format!(
+            "{closed} of the {all} groups of strong buckets have lost most of their copies. Their keys answer 503."
+        );
+        let advice = "`annulus ring recover --accept-loss` opens them with what the remaining copies have. Acknowledged writes may be missing then.";
+        items.add(Critical, "groups-closed", &[], what, advice);
+    }
+    if without_leader > closed {
+        let what = format!(
+            "For {} of the {all} groups of strong buckets, {node} reaches no leader. Their keys answer 503 there.",
+            without_leader - closed
+        );
+        let advice = if facts.unreached.is_empty() {
+            "Check the network between the nodes, and whether their disks hang.".to_owned()
+        } else {
+            format!("Bring back {}.", and(&facts.unreached))
+        };
+        items.add(Critical, "groups-without-leader", &[], what, advice);
     }
 }
 

@@ -129,10 +129,14 @@ impl Overviews {
                 bytes: hints.bytes,
             });
         NodeReport {
-            not_ready: control.store.check_ready(cluster).err().map(|failure| match failure {
-                Failure::NotReady { reason } => reason,
-                failure => failure.to_string(),
-            }),
+            not_ready: control
+                .data
+                .check_ready(cluster, control.store)
+                .err()
+                .map(|failure| match failure {
+                    Failure::NotReady { reason } => reason,
+                    failure => failure.to_string(),
+                }),
             uptime_seconds: measures.uptime.as_secs(),
             load: measures.load.clone(),
             storage: control.store.storage_view(cluster),
@@ -188,6 +192,12 @@ fn overview(control: &Control<'_>, mut findings: BTreeMap<NodeId, Finding>, late
         late: late.iter().map(|node| cluster.name_of(*node)).collect(),
         unreached: unreached_names(cluster),
         without_quorum: count_without_quorum(cluster),
+        groups: control
+            .data
+            .requests
+            .groups
+            .view(cluster, control.store)
+            .unwrap_or_default(),
         partitions: control.store.replica().layout().count(),
         regions: control.store.region_views(cluster),
         change: is_changing.then(|| change_views(cluster, control.store).swap_remove(0)),

@@ -63,6 +63,16 @@ fn existing_link<'a>(catalog: &'a Catalog, name: &LinkName) -> Result<(&'a LinkR
 fn put_link(control: &mut Control<'_>, name: LinkName, spec: LinkSpec) -> Result<LinkRecord, Failure> {
     control.cluster.check_all_know_links()?;
     check_not_own_address(control.cluster, &spec.from)?;
+    if control
+        .catalog
+        .bucket_config(control.cluster, &spec.bucket)
+        .placement
+        .is_strong()
+    {
+        return Err(Failure::StrongFollower {
+            bucket: spec.bucket.as_str().to_owned(),
+        });
+    }
     let mut link = Link {
         from: spec.from,
         bucket: spec.bucket,

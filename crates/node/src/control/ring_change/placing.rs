@@ -3,6 +3,8 @@
 //! The ring defines what each regional placement means, and each bucket has a placement of its own as long as there are numbers left. So the
 //! copies of one bucket can move to other regions like the data of any changing ring, and no key is stored anew.
 
+use crate::control::ring_change::founding::plan_founding;
+use annulus_coordinator::Consistency;
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_api as api;
@@ -26,6 +28,8 @@ enum Needs {
     Topology(Box<Topology>),
     /// The end of a change of the ring.
     EndOfChange,
+    /// The end of another declaration of the bucket.
+    Turn,
 }
 
 impl RingChanges {
@@ -42,16 +46,13 @@ impl RingChanges {
             Ok(spec) => spec,
             Err(failure) => return control.reply(declaring.requester, Err(failure)),
         };
-        let Some(regions) = &spec.regions else {
-            return declare_bucket(control, declaring, &spec, None);
-        };
-        let (placement, needs) = match needs_of(control, &declaring.bucket, &spec, regions) {
+        let (regional, needs) = match needs_of(control, &declaring.bucket, &spec) {
             Ok(needs) => needs,
             Err(failure) => return control.reply(declaring.requester, Err(failure)),
         };
         // Without a trial, the ring would change for a declaration that is then refused.
-        if matches!(needs, Needs::Nothing) || declaring.begin_trial() {
-            return declare_bucket(control, declaring, &spec, Some(placement));
+        if matches!(needs, Needs::Nothing) || (!matches!(needs, Needs::Turn) && declaring.begin_trial()) {
+            return declare_bucket(control, declaring, &spec, regional);
         }
         let failure = match needs {
             Needs::Topology(topology) if self.is_free() => match check_voters(control.cluster) {
@@ -59,6 +60,12 @@ impl RingChanges {
                 Err(failure) => failure,
             },
             _ if control.cluster.now() < declaring.deadline => return self.placing.push(declaring),
+            Needs::Turn => Failure::NotReady {
+                reason: format!(
+                    "bucket {} is being declared at the same time; try again",
+                    declaring.bucket
+                ),
+            },
             _ => busy(
                 "the bucket's copies get other places only after the change of the ring in progress; `annulus ring changes` shows what it waits for",
             ),
@@ -74,8 +81,40 @@ impl RingChanges {
     }
 }
 
-/// The placement that a declaration with these regions gets, and what it needs.
-fn needs_of(
+/// The placement that a declaration gets if it has regions, and what it needs.
+fn needs_of(control: &Control<'_>, bucket: &Bucket, spec: &BucketSpec) -> Result<(Option<Placement>, Needs), Failure> {
+    let cluster = &*control.cluster;
+    if cluster.has_groups() && control.catalog.must_yield(cluster, bucket) {
+        return Ok((None, Needs::Turn));
+    }
+    let is_strong = spec.consistency == Some(Consistency::Strong);
+    if is_strong && control.catalog.links().of_bucket(bucket).next().is_some() {
+        return Err(Failure::StrongFollower {
+            bucket: bucket.as_str().to_owned(),
+        });
+    }
+    let regional = spec
+        .regions
+        .as_ref()
+        .map(|regions| needs_of_regions(control, bucket, spec, regions));
+    let (regional, needs) = regional.transpose()?.unzip();
+    let needs = needs.unwrap_or(Needs::Nothing);
+    if !is_strong || !matches!(needs, Needs::Nothing) {
+        return Ok((regional, needs));
+    }
+    let placement = declared_config(cluster, spec, regional)?.placement;
+    if cluster.formed()?.topology.is_founded(placement) {
+        return Ok((regional, Needs::Nothing));
+    }
+    let founding = plan_founding(cluster, placement)?;
+    Ok((
+        regional,
+        founding.map_or(Needs::EndOfChange, |next| Needs::Topology(Box::new(next))),
+    ))
+}
+
+/// The placement that a declaration with these regions gets, and what that needs.
+fn needs_of_regions(
     control: &Control<'_>,
     bucket: &Bucket,
     spec: &BucketSpec,
@@ -102,7 +141,7 @@ fn needs_of(
         .catalog
         .buckets()
         .declared()
-        .any(|(_, config)| config.placement == placement);
+        .any(|(_, config)| config.placement.eventual() == placement);
     if defined.is_some_and(|defined| {
         defined.has_same_places(regions) && (is_in_use || defined.reserved_for() == Some(bucket))
     }) {
@@ -134,7 +173,7 @@ fn needs_of(
 
 /// A bucket gets another placement only while it is empty, and any member may have its only key.
 fn check_can_place(cluster: &Cluster, catalog: &Catalog, bucket: &Bucket, placement: Placement) -> Result<(), Failure> {
-    if catalog.bucket_config(cluster, bucket).placement == placement {
+    if catalog.bucket_config(cluster, bucket).placement.eventual() == placement {
         return Ok(());
     }
     let members = cluster.topology().map(Topology::members).unwrap_or_default();
@@ -170,7 +209,7 @@ pub(super) fn plan_regions(
     let mut changed = BTreeMap::new();
     for (name, copies) in &spec.regions {
         let bucket = Bucket::parse(name).map_err(|error| invalid(error.to_string()))?;
-        let placement = control.catalog.bucket_config(cluster, &bucket).placement;
+        let placement = control.catalog.bucket_config(cluster, &bucket).placement.eventual();
         let Some(present) = topology.regions_of(placement) else {
             return Err(invalid(format!(
                 "bucket {name} has no regions yet; declare it with `regions`"
@@ -184,7 +223,7 @@ pub(super) fn plan_regions(
             .catalog
             .buckets()
             .declared()
-            .filter(|(_, config)| config.placement == placement);
+            .filter(|(_, config)| config.placement.eventual() == placement);
         if let Some((other, _)) = sharing.find(|(other, _)| spec.regions.get(other.as_str()) != spec.regions.get(name))
         {
             return Err(invalid(format!(
@@ -265,8 +304,11 @@ fn placement_for(
     regions: &Regions,
 ) -> Result<Placement, Failure> {
     let others = catalog.buckets().declared().filter(|(other, _)| *other != bucket);
-    let used: BTreeSet<Placement> = others.map(|(_, config)| config.placement).collect();
-    let present = catalog.buckets().config(bucket).map(|config| config.placement);
+    let used: BTreeSet<Placement> = others.map(|(_, config)| config.placement.eventual()).collect();
+    let present = catalog
+        .buckets()
+        .config(bucket)
+        .map(|config| config.placement.eventual());
     let present = present.filter(|placement| placement.is_regional());
     let means_this = |placement: &Placement| {
         topology

@@ -1,5 +1,6 @@
 //! Plans a change: turns a client's request into the next ring, and describes what would move.
 
+use super::founding::plan_accepting_loss;
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_api as api;
@@ -41,6 +42,9 @@ pub(crate) fn plan_change(control: &Control<'_>, spec: &api::RingChange) -> Resu
             topology.epoch()
         );
         return Err(busy(&detail));
+    }
+    if spec.accept_loss {
+        return plan_accepting_loss(control, spec);
     }
     let Some(change) = topology.change() else {
         let (next, view) = plan_from(control, topology, spec)?;

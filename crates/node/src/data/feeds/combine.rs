@@ -1,5 +1,6 @@
 //! Combines the answers of a page's sources into the page, and into the position after it.
 
+use super::strong::drop_outdated;
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_coordinator::{ChangesPage, Event, Failure, FeedPosition, KeyState, Place, Rendered, SiblingsSeen, Values};
@@ -18,7 +19,7 @@ pub(super) fn page_of(cluster: &Cluster, work: &mut ChangesWork) -> Result<Chang
     let siblings = siblings_seen(cluster, work, &answers)?;
     let request = &work.request;
     let Sources {
-        ring,
+        mut ring,
         asked,
         places,
         mut gaps_end,
@@ -62,6 +63,8 @@ pub(super) fn page_of(cluster: &Cluster, work: &mut ChangesWork) -> Result<Chang
             // The client has everything that each source had after its gaps. So they can divide the keys among themselves again.
             sources = places;
             gaps_end.clear();
+            // One of them may be behind what another one has shown. Without this ring, the next page begins as if all were new.
+            ring = if work.placement.is_strong() { 0 } else { ring };
         }
     }
     let position = FeedPosition {
@@ -95,12 +98,16 @@ pub(super) fn page_of(cluster: &Cluster, work: &mut ChangesWork) -> Result<Chang
         events.extend(is_first.then_some(Event::SnapshotBegin));
     }
     events.extend(keys.into_iter().map(Event::Key));
+    if work.placement.is_strong() {
+        drop_outdated(&mut events);
+    }
     events.extend((in_snapshot && next_key.is_none()).then_some(Event::SnapshotEnd));
     Ok(ChangesPage {
         events,
         token: position.seal(&formed.key, &request.bucket),
         next_key,
         has_more,
+        is_whole: work.placement.is_strong() && !has_more,
         is_unanimous,
         lines: Rendered::default(),
         server_sent: Rendered::default(),

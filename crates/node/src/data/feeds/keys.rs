@@ -69,6 +69,11 @@ fn list_for(cluster: &Cluster, store: &Store, pull: &Pull, start: &[u8]) -> Resu
         Values::Exported { held, .. } if held.asked == Asked::Named => Ok(with_held(Page::default(), held, start)),
         Values::Exported { held, .. } => stored().map(|page| with_held(page, held, start)),
         Values::Digests { .. } => stored(),
+        Values::Included | Values::LeftOut if placement.is_strong() => {
+            store
+                .replica
+                .list_with_hidden(&pull.bucket, placement, &pull.prefix, start, limit)
+        }
         Values::Included | Values::LeftOut => {
             let now = cluster.wall_millis();
             store
@@ -103,6 +108,7 @@ fn present_event(
             key: address.key.clone(),
             id: 0,
             token: String::new(),
+            revision: None,
             state: KeyState::Digest(digest),
         })),
         Values::Exported { held, .. } if held.asked == Asked::Named => {

@@ -3,6 +3,9 @@
 //! A page begins at a [`FeedPosition`]. If its sources can go on, they do so exactly where they stopped. Otherwise other nodes continue,
 //! each from the place up to which the client has seen everything that this node had. See ADR 26 for the proof.
 
+use crate::data::request::Requests;
+use annulus_causality::CausalContext;
+use annulus_coordinator::{Answer, Reply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +50,12 @@ pub(crate) struct ChangesWork {
     pub(super) refused: BTreeMap<NodeId, Refusal>,
     /// What some nodes cannot serve.
     pub(super) gaps: Gaps,
+    /// In a strong bucket: what its groups had committed after the request arrived, if that was asked.
+    pub(super) committed: Option<CausalContext>,
+    /// Whether the request was not to wait for a change.
+    does_not_wait: bool,
+    /// Why the leaders of a strong bucket could not be asked.
+    failure: Option<Failure>,
     /// Whether a node that cannot serve this page has said that its log once reached the client's place.
     is_place_known: bool,
     /// Other clients that wait for the same page, and for how long.
@@ -80,11 +89,30 @@ impl Behaviour for Task<ChangesWork> {
     fn on_timer(self: Box<Self>, data: &mut DataPath, cx: &mut Context<'_>) {
         let work = &self.work;
         data.feeds.pages.remove(&work.request);
+        if let Some(failure) = work.failure.clone() {
+            return data.end_page(cx, *self, Err(failure));
+        }
         if work.sources.asked.is_empty() && cx.cluster.now() < self.deadline {
             return data.ask_sources(cx, self);
         }
         let failure = timed_out(work.sources.asked.len(), work.answers.len(), Outcome::None);
         data.end_page(cx, *self, Err(failure));
+    }
+
+    /// The leaders of a strong bucket have said what they have committed.
+    fn on_reply(mut self: Box<Self>, requests: &mut Requests, cx: &mut Context<'_>, _: usize, reply: Reply) {
+        match reply {
+            Ok(Answer::Committed(dots)) => {
+                self.work.committed = Some(*dots);
+                requests.tasks.keep_until(cx.cluster.now(), self);
+            }
+            reply => {
+                let why = reply.err().map(|failure| failure.to_string()).unwrap_or_default();
+                let detail = format!("{why}; nothing was skipped, so send the same request again");
+                self.work.failure = Some(Failure::FeedUnavailable { detail });
+                requests.tasks.keep_until(cx.cluster.now(), self);
+            }
+        }
     }
 
     fn only_reads(&self) -> bool {
@@ -106,7 +134,7 @@ impl DataPath {
         if let Some(task) = self.feeds.pages.get(&request)
             && let Some(work) = self.requests.tasks.work_mut::<ChangesWork>(*task)
             && work.wait_until <= wait_until
-            && (work.sources.asked.is_empty() || !needs_present)
+            && ((work.sources.asked.is_empty() && work.committed.is_none()) || !needs_present)
         {
             return work.also.push((requester, wait_until));
         }
@@ -130,6 +158,9 @@ impl DataPath {
             unheard: BTreeSet::new(),
             refused: BTreeMap::new(),
             gaps: Gaps::default(),
+            committed: None,
+            failure: None,
+            does_not_wait: wait_until == now,
             is_place_known: false,
             also: Vec::new(),
         };
@@ -164,6 +195,9 @@ impl DataPath {
             }
             Err(failure) => return self.end_page(cx, *task, Err(failure)),
         }
+        if work.committed.is_none() && work.needs_present(work.does_not_wait) {
+            return self.ask_leaders(cx, task);
+        }
         work.answers.clear();
         work.unheard = work.sources.asked.keys().copied().collect();
         let (pulls, wait_until) = (pulls(cluster, work), work.wait_until);
@@ -182,6 +216,17 @@ impl DataPath {
                 cx.outbox.send(node, message);
             }
         }
+    }
+
+    /// Finds out what the groups of a strong bucket have committed. The sources are chosen again afterwards.
+    fn ask_leaders(&mut self, cx: &mut Context<'_>, mut task: Box<Task<ChangesWork>>) {
+        task.work.sources = Sources::default();
+        task.work.unheard.clear();
+        task.id = self.requests.begin_task(cx.outbox, task.requester, "changes");
+        let (id, ChangesRequest { bucket, prefix, .. }) = (task.id, task.work.request.clone());
+        self.requests.tasks.keep(task);
+        self.requests
+            .start_survey(cx, Requester::Task(id, 0), (bucket, &prefix), None);
     }
 
     /// A source has answered.

@@ -1,6 +1,8 @@
 //! Reads the changes of a bucket from this node's log.
 
+use super::strong;
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 
 use annulus_causality::{ConflictPolicy, Object, Origin, etag};
 use annulus_coordinator::{KeyEvent, KeyState, Place, Removal, Values};
@@ -50,6 +52,7 @@ pub(super) fn read_changes(cx: &mut Context<'_>, pull: &Pull) -> Result<Pulled, 
     {
         return Err(Refusal::Recovering);
     }
+    strong::check_present(cx, pull)?;
     let is_for_link = matches!(pull.values, Values::Exported { .. });
     match &pull.from {
         PullFrom::End => Ok(empty_pull(place_in_log(cluster, cx.store.replica.log_end()))),
@@ -157,13 +160,7 @@ fn read_log(cx: &mut Context<'_>, pull: &Pull, from: Place) -> Result<Pulled, Re
         pulled.siblings_shown_by = pulled.siblings_shown_by.or(siblings_shown_by(cx, pull, &object));
         // The event comes again with the staged entry, and must have the same ID then.
         let staged = is_replaced.then(|| cx.store.replica.staged_change(&change.address));
-        let event = event_of(
-            cluster,
-            cx.catalog,
-            pull,
-            staged.flatten().as_ref().unwrap_or(change),
-            object,
-        )?;
+        let event = event_of(cx, pull, staged.flatten().as_ref().unwrap_or(change), object)?;
         bytes += size(&event);
         sent.insert(&change.address.key);
         pulled.events.push(event);
@@ -172,6 +169,9 @@ fn read_log(cx: &mut Context<'_>, pull: &Pull, from: Place) -> Result<Pulled, Re
             break;
         }
     }
+    if pull.placement.is_strong() && pulled.is_complete {
+        strong::add_staged(cx, pull, &mut pulled)?;
+    }
     Ok(pulled)
 }
 
@@ -179,13 +179,13 @@ fn read_log(cx: &mut Context<'_>, pull: &Pull, from: Place) -> Result<Pulled, Re
 ///
 /// A version that has expired is still stored for about a minute. A reader that did not learn of it in time may have an older value,
 /// which this version has replaced. So it learns now that the key has no value any more.
-fn event_of(
-    cluster: &Cluster,
-    catalog: &Catalog,
+pub(super) fn event_of(
+    cx: &Context<'_>,
     pull: &Pull,
     change: &LoggedChange,
     object: Object,
 ) -> Result<KeyEvent, Refusal> {
+    let (cluster, catalog) = (cx.cluster, cx.catalog);
     if let Values::Exported { receiver, .. } = pull.values {
         return export_event(cluster, catalog, &change.address, object, receiver);
     }
@@ -204,7 +204,11 @@ fn event_of(
         KeyEvent {
             key: change.address.key.clone(),
             id: xxh3_128(&identity),
-            token: cluster.seal(&change.address, object.context(), object.dots()),
+            token: token_of(cluster, &change.address, &object),
+            revision: cx
+                .store
+                .frontier(strong::group_of(&change.address))
+                .map(|frontier| frontier.revision),
             state: KeyState::Absent { reason },
         }
     }))
@@ -219,8 +223,13 @@ pub(super) fn state_event(
     object: &Object,
 ) -> Option<KeyEvent> {
     let policy = catalog.bucket_config(cluster, &address.bucket).conflicts;
-    let live = catalog.without_expired(cluster, &address.bucket, object);
-    let mut versions = live.shown(cluster.wall_millis(), policy);
+    let mut versions = if pull.placement.is_strong() {
+        strong::shown(object, policy)
+    } else {
+        catalog
+            .without_expired(cluster, &address.bucket, object)
+            .shown(cluster.wall_millis(), policy)
+    };
     if versions.is_empty() {
         return None;
     }
@@ -239,9 +248,19 @@ pub(super) fn state_event(
     Some(KeyEvent {
         key: address.key.clone(),
         id: xxh3_128(&identity),
-        token: cluster.seal(address, object.context(), object.dots()),
+        token: token_of(cluster, address, object),
+        revision: versions[0].revision.map(NonZeroU64::get),
         state: KeyState::Present { etag, versions },
     })
+}
+
+/// A strong key has no context.
+fn token_of(cluster: &Cluster, address: &Address, object: &Object) -> String {
+    if address.partition.placement.is_strong() {
+        String::new()
+    } else {
+        cluster.seal(address, object.context(), object.dots())
+    }
 }
 
 /// The event for a linked cluster, which needs neither an ID nor a token.
@@ -259,11 +278,15 @@ pub(super) fn export_event(
         key: address.key.clone(),
         id: 0,
         token: String::new(),
+        revision: None,
         state: KeyState::Exported(Box::new(export)),
     })
 }
 
 pub(super) fn read_for_feed(cx: &mut Context<'_>, address: &Address) -> Result<Object, Refusal> {
+    if address.partition.placement.is_strong() && !cx.store.is_exact(strong::group_of(address)) {
+        return Err(Refusal::Recovering);
+    }
     cx.store.replica.read(address).map_err(|error| {
         cx.store
             .on_damaged_record(cx.cluster, cx.outbox, address.partition, &error);

@@ -229,6 +229,7 @@ pub(super) fn pulls(cluster: &Cluster, work: &ChangesWork) -> Vec<(NodeId, Pull)
             from: from.clone(),
             limit: u32::try_from(limit).unwrap_or(u32::MAX),
             gaps_end: sources.gaps_end.get(node).copied().unwrap_or_default(),
+            at_least: work.committed.clone().unwrap_or_default(),
         };
         before.extend(divides_keys.then_some(*node));
         (*node, pull)

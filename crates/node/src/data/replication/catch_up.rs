@@ -298,7 +298,10 @@ impl CatchUp {
         }
         let mut with = BTreeMap::<NodeId, BTreeMap<Placement, Vec<PartitionId>>>::new();
         let mut held = BTreeSet::new();
-        for partition in ring.placements().flat_map(|placement| ring.partitions().ids(placement)) {
+        for partition in topology
+            .placements()
+            .flat_map(|placement| ring.partitions().ids(placement))
+        {
             let holders = topology.holders(partition);
             if holders.contains(&cluster.me()) {
                 held.insert(partition);
@@ -649,10 +652,7 @@ impl CatchUp {
 }
 
 fn send_clock_hashes(cx: &mut Context<'_>, to: NodeId, ranges: Vec<ClockRange>) {
-    let durable = cx
-        .store
-        .witness
-        .to_tell(cx.cluster.incarnation(), cx.store.durable.last_written());
+    let durable = cx.store.report_of_disk(cx.cluster);
     let synced = cx.store.durable.last_synced();
     cx.outbox.send(
         to,

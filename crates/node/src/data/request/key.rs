@@ -1,5 +1,6 @@
 //! Checks requests about keys, and determines who coordinates them.
 
+use annulus_coordinator::Level;
 use std::time::Duration;
 
 use annulus_causality::{ConflictPolicy, Instant};
@@ -42,9 +43,17 @@ impl Requests {
         }
     }
 
-    fn try_key(&mut self, cx: &mut Context<'_>, requester: Requester, request: KeyRequest) -> Result<(), Failure> {
+    fn try_key(&mut self, cx: &mut Context<'_>, requester: Requester, mut request: KeyRequest) -> Result<(), Failure> {
         let cluster = cx.cluster;
         self.check_admission(cluster, cx.store)?;
+        let config = cx.catalog.bucket_config(cluster, &request.bucket);
+        if config.placement.is_strong() {
+            return self.try_strong_key(cx, requester, &config, request);
+        }
+        request.idempotency = None;
+        if std::mem::take(&mut request.options.is_stale) {
+            request.options.r.get_or_insert(Level::One);
+        }
         if request.operation.writes() {
             cluster.check_time()?;
             check_may_write(cx.catalog, &request)?;
@@ -56,7 +65,6 @@ impl Requests {
             // The write must be later than what its client has seen, even if its coordinator lacks that (ADR 16).
             cx.store.observe_peer_clocks(cluster);
         }
-        let config = cx.catalog.bucket_config(cluster, &request.bucket);
         let address = cluster.address(&request.bucket, &request.key, config.placement)?;
         let options = resolve_options(cluster, &config, &request.options, address.partition, cluster.me())?;
         check_operation(&request, options.policy)?;
@@ -150,6 +158,7 @@ impl Requests {
         // The forwarding node has checked all this. If its result differs, it knows another declaration of the bucket.
         let identified = forwarded.as_deref().map(|forwarded| forwarded.identity.placement);
         if identified.is_some_and(|placement| placement != config.placement)
+            || config.placement.is_strong()
             || request
                 .seen
                 .as_ref()
@@ -376,7 +385,10 @@ pub(super) fn resolve_options(
     let deadline = cluster.now() + timeout;
     if !config.placement.is_regional() {
         let copies = cluster.topology().map_or(0, |topology| topology.ring().copies());
-        let owners = config.placement.number().min(u8::try_from(copies).unwrap_or(u8::MAX));
+        let owners = config
+            .placement
+            .copies_anywhere()
+            .min(u8::try_from(copies).unwrap_or(u8::MAX));
         return ResolvedOptions::new(config, options, cluster.me(), |_| owners, deadline);
     }
     let mode = options.mode.unwrap_or(config.mode);

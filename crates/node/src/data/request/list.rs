@@ -2,6 +2,7 @@
 //!
 //! The coordinator asks a small set of nodes that includes `r` owners of every partition. It reads the keys about which they differ.
 
+use annulus_coordinator::refuse_quorums;
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_causality::ConflictPolicy;
@@ -122,6 +123,14 @@ impl Requests {
     ) -> Result<(), Failure> {
         let cluster = cx.cluster;
         let config = cx.catalog.bucket_config(cluster, &request.bucket);
+        if config.placement.is_strong() {
+            if matches!(requester, Requester::Client(..)) {
+                refuse_quorums(&request.options)?;
+            }
+            let (bucket, prefix) = (request.bucket.clone(), request.prefix.clone());
+            self.start_survey(cx, requester, (bucket, &prefix), Some(request));
+            return Ok(());
+        }
         let first = cluster.formed()?.topology.ring().partitions().id(config.placement, 0);
         let options = resolve_options(cluster, &config, &request.options, first, cluster.me())?;
         let coverage = coverage(cluster, cx.store, config.placement, &options, &refused)?;
@@ -205,6 +214,7 @@ impl Requests {
                         operation: Operation::Get,
                         options,
                         seen: None,
+                        idempotency: None,
                     };
                     self.start_key(cx, Requester::Task(id, place), request);
                 }
@@ -278,6 +288,9 @@ fn local_part(cx: &mut Context<'_>, asked: &PeerList) -> Result<Part, String> {
         bucket, prefix, start, ..
     } = asked;
     let placement = cx.catalog.bucket_config(cluster, bucket).placement;
+    if placement.is_strong() {
+        return Err(format!("bucket {bucket} has just become strong"));
+    }
     let (limit, now) = (MAX_PART.min(asked.limit as usize), cluster.wall_millis());
     let listed = if asked.with_hidden {
         cx.store

@@ -60,7 +60,18 @@ fn store_peer_write(cx: &mut Context<'_>, write: PeerWrite) -> Result<(), Refusa
         .map_err(|_| Refusal::Storage)?;
     let address = cx.store.address_of(cluster, &delta.at).ok_or(Refusal::NotOwner)?;
     cluster.check_epoch(epoch)?;
-    if cx.catalog.refuses_write(cluster, &address) {
+    // A coordinator that has missed the declaration would acknowledge a write that no read finds.
+    let has_become_strong = || {
+        cx.catalog
+            .buckets()
+            .config(&address.bucket)
+            .is_some_and(|config| config.placement.is_strong())
+    };
+    if cx
+        .catalog
+        .refuses_write(cluster, &address.bucket, address.partition.placement)
+        || (cluster.has_groups() && has_become_strong())
+    {
         return Err(Refusal::Expired);
     }
     observe_stamps(cx, &delta);

@@ -228,6 +228,7 @@ mod tests {
             },
             options: Options::default(),
             seen: None,
+            idempotency: None,
         };
         counts.on_request(ClientId(1), &request);
         counts.on_reply(ClientId(1), &Ok(Answer::Dropped));

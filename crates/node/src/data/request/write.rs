@@ -229,7 +229,8 @@ pub(super) fn plan_write(
     stores: Stores,
 ) -> Result<WritePlan, Failure> {
     let cluster = cx.cluster;
-    cx.catalog.check_not_held(cluster, address)?;
+    cx.catalog
+        .check_not_held(cluster, &address.bucket, address.partition.placement)?;
     check_each_region(cluster, cx.store, address.partition, options, stores, true)?;
     let who = participants(cluster, cx.store, address, options, stores);
     let mut steps = Vec::new();
@@ -603,6 +604,7 @@ fn write_reply(cluster: &Cluster, work: &mut WriteWork) -> Option<Reply> {
             fallbacks: quorum.fallbacks(),
             unconfirmed: work.write.unconfirmed,
             count: work.write.count,
+            revision: None,
             seen: work.write.seen.clone().map(Box::new),
             spread: match quorum.owners_answered() {
                 0 => Spread::Nowhere,

@@ -1,5 +1,6 @@
 //! Acknowledges a write only after a disk sync that covers it. Many writes share one batch and one sync.
 
+use annulus_ring::Group;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -37,6 +38,8 @@ pub(crate) enum Completion {
     /// What the answer to a request for changes shows is durable here. The number finds the answer in
     /// [`Feeds`](crate::data::feeds::Feeds).
     Changes { number: u64 },
+    /// The votes and entries of a group's replica with this ID are durable, up to the ready with this number.
+    Logged { group: Group, id: u64, number: u64 },
     /// A bucket's declaration that a peer sent is durable here.
     PeerDeclare { peer: NodeId, request: u64 },
 }
@@ -48,6 +51,8 @@ const COLLECT_FOR: Duration = Duration::from_millis(1);
 const LARGE_BATCH: usize = 32;
 /// If recent batches had fewer completions than this on average, a batch does not wait. So a single writer is never delayed.
 const SMALL_BATCH: usize = 3;
+/// A sync that takes longer than this is stuck.
+const STUCK: Duration = Duration::from_secs(2);
 
 /// Completions that wait for a sync, in the order of their batches.
 #[derive(Debug, Default)]
@@ -62,6 +67,8 @@ pub(crate) struct Durable {
     first_written: Option<u64>,
     last_written: u64,
     syncing: bool,
+    /// When the last sync was requested.
+    pub(super) sync_began: Instant,
     /// When the current batch began to collect.
     since: Option<Instant>,
     /// Smoothed number of completions per batch, times eight.
@@ -74,10 +81,15 @@ impl Durable {
         self.staged.push(completion);
     }
 
-    /// Whether the next batch has a vote or a topology. Others rely on both, so they must notice if the disk loses them.
+    /// Whether the next batch has a vote, an entry or a topology. Others rely on these, so they must notice if the disk loses them.
     pub(super) fn has_staged_votes(&self) -> bool {
         let mut staged = self.staged.iter();
-        staged.any(|completion| matches!(completion, Completion::Voted { .. } | Completion::Topology { .. }))
+        staged.any(|completion| {
+            matches!(
+                completion,
+                Completion::Voted { .. } | Completion::Topology { .. } | Completion::Logged { .. }
+            )
+        })
     }
 
     /// Whether this batch survives power loss.
@@ -174,6 +186,16 @@ impl Durable {
 }
 
 impl Store {
+    /// Whether this batch survives power loss.
+    pub(crate) fn has_synced(&self, batch: u64) -> bool {
+        self.durable.has_synced(batch)
+    }
+
+    /// Whether the disk hangs.
+    pub(crate) fn is_sync_stuck(&self, now: Instant) -> bool {
+        self.durable.syncing && self.durable.sync_began + STUCK < now
+    }
+
     /// Lets a task wait until what is staged is on this node's disk.
     pub(crate) fn await_own_sync(
         &mut self,

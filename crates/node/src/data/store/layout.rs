@@ -79,6 +79,7 @@ impl Store {
             .filter(|partition| !defined.contains(&partition.placement))
         {
             if is_new || !before.is_holder(cluster.me(), partitions_before.containing(partition)) {
+                self.drop_given_up_writes(topology, outbox, partition);
                 if !planted(Mutant::GainedTrusted) {
                     self.recover(cluster, outbox, partition);
                 }
@@ -99,6 +100,15 @@ impl Store {
         }
     }
 
+    /// A node that returns with old data may have writes that a group has given up when it was founded again. They must not come back.
+    fn drop_given_up_writes(&mut self, topology: &Topology, outbox: &mut Outbox, partition: PartitionId) {
+        let mut groups = topology.groups().iter().filter(|(_, founding)| founding.is_repeated);
+        let has_given_up = groups.any(|(group, _)| group.partition(topology.ring().partitions()) == partition);
+        if has_given_up && let Err(error) = self.replica.erase(partition) {
+            self.on_unreadable(outbox, "erase", &error);
+        }
+    }
+
     /// How many partitions this node must still copy, and how many hints it must deliver, before the change can enter its next stage.
     pub(crate) fn unfinished(&self, cluster: &Cluster) -> u64 {
         let Some(topology) = cluster.topology().filter(|topology| topology.change().is_some()) else {
@@ -111,7 +121,7 @@ impl Store {
             let is_open = self.is_recovering(partition) || !self.confirmation.is_confirmed(partition);
             cluster.holds(partition) && is_open && !self.has_caught_up_without_absent(cluster, partition)
         };
-        let mut unfinished = cluster.partitions_where(is_open).len() as u64;
+        let mut unfinished = cluster.partitions_where(is_open).len() as u64 + self.unmoved_groups(cluster);
         unfinished += topology
             .members()
             .into_iter()

@@ -17,10 +17,10 @@ use crate::outbox::Outbox;
 pub(super) const HANDOFF_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Store {
-    /// `None` if this node does not know the present ring.
+    /// `None` if this node does not know the present ring. Also for a strong key: no write, hint or repair of a peer may reach it, only the log of its group.
     pub(crate) fn address_of(&self, cluster: &Cluster, at: &WireKey) -> Option<Address> {
         let address = cluster.address(&at.bucket, &at.key, at.placement).ok()?;
-        self.has_partitions_for(at.dot_bits).then_some(address)
+        (self.has_partitions_for(at.dot_bits) && !at.placement.is_strong()).then_some(address)
     }
 
     pub(crate) fn wire(&self, cluster: &Cluster, address: &Address) -> WireKey {
@@ -147,6 +147,10 @@ impl Store {
 }
 
 fn check_may_apply(cluster: &Cluster, address: &Address) -> Result<(), Failure> {
+    if address.partition.placement.is_strong() {
+        let reason = format!("bucket {} has just become strong; try again", address.bucket);
+        return Err(Failure::NotReady { reason });
+    }
     if !cluster.is_epoch_confirmed() {
         return Err(Failure::NotReady {
             reason: "it has restarted, and other members must confirm that its ring is the present one".into(),

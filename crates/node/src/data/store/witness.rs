@@ -115,6 +115,17 @@ impl Store {
         is_later
     }
 
+    /// What this node tells its peers about its disk. An incarnation that a crash could still lose is not named with a batch: the directory would then
+    /// look like an old copy.
+    pub(crate) fn report_of_disk(&self, cluster: &Cluster) -> Witnessed {
+        let durable = if self.has_synced(self.incarnation_batch) {
+            self.durable.last_written()
+        } else {
+            0
+        };
+        self.witness.to_tell(cluster.incarnation(), durable)
+    }
+
     /// What a peer has last reported about its own disk.
     pub(crate) fn witnessed(&self, peer: NodeId) -> Option<Witnessed> {
         self.witness.of_peer(peer)

@@ -1,6 +1,7 @@
 //! The words by which recordings and timelines describe messages and replies.
 
 use annulus_coordinator::{Answer, Failure, Outcome, Reply};
+use annulus_protocol::Told;
 use annulus_protocol::{Asks, Known, Message, PeerRead, PeerWrite, Refusal};
 
 pub(super) fn of_reply(reply: &Reply) -> &'static str {
@@ -8,7 +9,8 @@ pub(super) fn of_reply(reply: &Reply) -> &'static str {
         Ok(_) => "done",
         Err(Failure::TimedOut { .. }) => "timed out",
         Err(Failure::QuorumUnreachable { .. } | Failure::RegionUnreachable { .. }) => "no quorum",
-        Err(Failure::ConditionFailed { .. }) => "condition failed",
+        Err(Failure::NoLeader { .. }) => "no leader",
+        Err(Failure::ConditionFailed { .. } | Failure::LineFailed { .. }) => "condition failed",
         Err(Failure::SessionBehind { .. }) => "behind the session",
         Err(Failure::StampBehind { .. }) => "needs a later timestamp",
         Err(Failure::NotReady { .. }) => "not ready",
@@ -23,14 +25,19 @@ pub(super) fn of_reply(reply: &Reply) -> &'static str {
 pub(super) fn is_about_data(reply: &Reply) -> bool {
     matches!(
         reply,
-        Ok(Answer::Found(_) | Answer::Written(_) | Answer::Page(_)) | Err(_)
+        Ok(Answer::Found(_) | Answer::Written(_) | Answer::Transacted(_) | Answer::Page(_)) | Err(_)
     )
 }
 
 /// What a message asks or answers, and the number of its task. `None` for heartbeats and the like, which would crowd out the others.
 pub(super) fn of_message(message: &Message) -> Option<(&'static str, u64)> {
     Some(match message {
-        Message::Gossip { .. } | Message::Echo { .. } | Message::Echoed { .. } | Message::LinkProgress(_) => {
+        Message::Gossip { .. }
+        | Message::Groups(_)
+        | Message::Leads(_)
+        | Message::Echo { .. }
+        | Message::Echoed { .. }
+        | Message::LinkProgress(_) => {
             return None;
         }
         Message::Write(write) | Message::Relayed { write, .. } => (of_write(write), write.request),
@@ -47,6 +54,13 @@ pub(super) fn of_message(message: &Message) -> Option<(&'static str, u64)> {
         Message::Forwarded { number, reply, .. } => {
             (reply.as_ref().map_or("not begun: arrived too late", of_reply), *number)
         }
+        Message::Ask(ask) => ("Ask", ask.request),
+        Message::Told {
+            request,
+            told: Told::Later(_),
+            ..
+        } => ("not the leader now", *request),
+        Message::Told { request, .. } => ("answered", *request),
         Message::List(list) => ("List", list.request),
         Message::Listed { request, result } => (answered(result), *request),
         Message::Changed { request, result } => (answered(result), *request),

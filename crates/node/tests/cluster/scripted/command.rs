@@ -78,6 +78,7 @@ impl Words {
             timeout: self.parsed("timeout", duration)?,
             ttl: None,
             expires: None,
+            is_stale: false,
         })
     }
 

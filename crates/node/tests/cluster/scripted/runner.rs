@@ -341,6 +341,7 @@ impl Runner {
             operation,
             options,
             seen: None,
+            idempotency: None,
         };
         let session = words.parsed("session", |name| match name {
             "new" => Ok(None),
@@ -399,6 +400,7 @@ impl Runner {
             })?,
             ttl: words.parsed("ttl", command::duration)?,
             max_siblings: words.parsed("max_siblings", command::number)?,
+            consistency: None,
         };
         self.ask(words, node, Request::DeclareBucket(bucket, spec))
     }

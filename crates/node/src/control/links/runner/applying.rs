@@ -180,6 +180,7 @@ impl Runner {
             },
             options,
             seen: None,
+            idempotency: None,
         }
     }
 

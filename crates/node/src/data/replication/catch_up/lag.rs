@@ -69,6 +69,7 @@ impl CatchUp {
             peers,
             partitions: partitions.into_values().collect(),
             storage: Some(store.storage_view(cluster)),
+            groups: None,
         }
     }
 }

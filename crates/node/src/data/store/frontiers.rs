@@ -1,0 +1,84 @@
+//! Whether this node's copy of a group has the writes that its log says, and no others.
+//!
+//! Catching up treats strong partitions like all others. It repairs damage and fills new copies, and brings only what some owner has applied. But it may
+//! bring a part of a transaction, and before the log does.
+//!
+//! **The rule.** A leader serves, and a change feed shows a group, only while the copy is [exact](Store::is_exact).
+
+use std::collections::BTreeMap;
+
+use annulus_causality::CausalContext;
+use annulus_ring::Group;
+use annulus_storage::{Frontier, Writes};
+
+use super::Store;
+use crate::cluster::Cluster;
+use crate::outbox::Outbox;
+
+#[derive(Debug, Default)]
+pub(crate) struct Frontiers {
+    /// Each group as of its last applied entry. A new replica has none before its first snapshot.
+    pub(crate) applied: BTreeMap<Group, Frontier>,
+    /// An epoch, and how many groups its change of the ring must wait for at this node.
+    pub(crate) unmoved: (u64, u64),
+}
+
+impl Store {
+    pub(crate) fn frontier(&self, group: Group) -> Option<&Frontier> {
+        self.frontiers.applied.get(&group)
+    }
+
+    pub(crate) fn clock_of(&self, group: Group) -> &CausalContext {
+        self.replica.clock(group.partition(self.replica.layout()))
+    }
+
+    /// Whether the copy has all writes up to this frontier.
+    pub(crate) fn has_reached(&self, group: Group, frontier: &Frontier) -> bool {
+        let clock = self.clock_of(group);
+        let first = clock.ranges_of(frontier.actor(group)).next();
+        let without_gap = first
+            .filter(|range| *range.start() == 1)
+            .map_or(0, |range| *range.end());
+        without_gap >= frontier.last_dot && frontier.inherited.is_subset(clock)
+    }
+
+    /// Whether the copy has the writes of all applied entries.
+    pub(crate) fn is_complete(&self, group: Group) -> bool {
+        self.frontier(group)
+            .is_some_and(|frontier| self.has_reached(group, frontier))
+    }
+
+    /// Whether it has these, and no later ones.
+    pub(crate) fn is_exact(&self, group: Group) -> bool {
+        self.frontier(group).is_some_and(|frontier| {
+            let is_ahead = self.clock_of(group).max_counter(frontier.actor(group)) > frontier.last_dot;
+            !frontier.is_inheriting && !is_ahead && self.has_reached(group, frontier)
+        })
+    }
+
+    /// Applies the writes of an entry. If a record is damaged, the copy is incomplete until it has caught up.
+    pub(crate) fn apply_writes(&mut self, cluster: &Cluster, outbox: &mut Outbox, group: Group, writes: Writes) {
+        self.frontiers.applied.insert(group, writes.after.clone());
+        if let Err(error) = self.replica.apply_writes(group, writes) {
+            self.on_damaged_record(cluster, outbox, group.partition(self.replica.layout()), &error);
+        }
+    }
+
+    /// Makes this node catch up with all other owners of a group.
+    pub(crate) fn unconfirm_group(&mut self, cluster: &Cluster, group: Group) {
+        self.unconfirm(cluster, group.partition(self.replica.layout()));
+    }
+
+    /// Whether it has done so since it started or lost data. What it lacks then, nobody has applied.
+    pub(crate) fn has_caught_up_in(&self, cluster: &Cluster, group: Group) -> bool {
+        cluster.is_epoch_confirmed() && self.confirmation.is_confirmed(group.partition(self.replica.layout()))
+    }
+
+    /// How many groups the change of the ring must wait for at this node.
+    pub(super) fn unmoved_groups(&self, cluster: &Cluster) -> u64 {
+        match self.frontiers.unmoved {
+            (epoch, count) if epoch == cluster.epoch() => count,
+            _ => u64::from(cluster.has_groups()),
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Finds the groups that cannot serve again by themselves, and says how the groups are.
+//!
+//! A group is *closed* if most of its voters are gone for good: their nodes were declared lost, or have other replicas now. Acknowledged writes may be
+//! gone with them. So it stays closed until the operator accepts that, and the ring founds it again at the copy with the most recent log.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use annulus_api as api;
+use annulus_consensus::log::Member;
+use annulus_protocol::Orphan;
+use annulus_ring::{Group, NodeId, Topology};
+
+use super::Groups;
+use crate::cluster::Cluster;
+use crate::data::store::Store;
+
+/// No election takes this long.
+const WITHOUT_LEADER: Duration = Duration::from_secs(2);
+
+impl Groups {
+    pub(super) fn note_leaderless(&mut self, cluster: &Cluster) {
+        let groups = self
+            .generations
+            .keys()
+            .filter(|group| self.leader_of(cluster, **group).is_none());
+        let since = |group: &Group| self.claims.leaderless.get(group).copied().unwrap_or(cluster.now());
+        self.claims.leaderless = groups.map(|group| (*group, since(group))).collect();
+    }
+
+    /// Whether this node has reached no leader of a group for some seconds.
+    pub(crate) fn is_orphaned(&self, cluster: &Cluster, group: Group) -> bool {
+        let since = self.claims.leaderless.get(&group);
+        since.is_some_and(|since| *since + WITHOUT_LEADER <= cluster.now()) && self.leader_of(cluster, group).is_none()
+    }
+
+    pub(super) fn own_orphans(&self, cluster: &Cluster, store: &Store) -> Vec<Orphan> {
+        let orphans = self.held.iter().filter_map(|(&group, held)| {
+            let is_ruined =
+                held.replica.is_established() && !store.is_complete(group) && store.has_caught_up_in(cluster, group);
+            (is_ruined || self.is_orphaned(cluster, group)).then(|| Orphan {
+                group,
+                generation: held.generation,
+                id: held.replica.id(),
+                last: held.replica.last(),
+                config: held.replica.config().clone(),
+                is_ruined,
+            })
+        });
+        orphans.collect()
+    }
+
+    pub(super) fn closed(&self, cluster: &Cluster, store: &Store) -> BTreeMap<Group, NodeId> {
+        let topology = cluster.topology();
+        topology
+            .map(|topology| self.closed_in(cluster, store, topology))
+            .unwrap_or_default()
+    }
+
+    /// The groups that are closed in this topology, each with the node from which it could go on. All other holders must have said that they have no
+    /// leader, so none of them has a more recent log.
+    pub(crate) fn closed_in(&self, cluster: &Cluster, store: &Store, topology: &Topology) -> BTreeMap<Group, NodeId> {
+        let own = self.own_orphans(cluster, store);
+        let all = self
+            .claims
+            .orphans(cluster)
+            .chain(own.iter().map(|orphan| (cluster.me(), orphan)));
+        let mut reports = BTreeMap::<Group, BTreeMap<NodeId, &Orphan>>::new();
+        for (node, orphan) in all.filter(|(_, orphan)| self.generations.get(&orphan.group) == Some(&orphan.generation))
+        {
+            reports.entry(orphan.group).or_default().insert(node, orphan);
+        }
+        let founder = |group: Group| {
+            let holders = topology.holders(group.partition(topology.ring().partitions()));
+            let report = |node: &NodeId| reports.get(&group)?.get(node).copied();
+            if let Some(ruined) = holders
+                .iter()
+                .find(|holder| report(holder).is_some_and(|orphan| orphan.is_ruined))
+            {
+                return Some(*ruined);
+            }
+            // A node that is only about to get a copy has nothing to report.
+            let has_copy = |node: &NodeId| {
+                cluster
+                    .topology()
+                    .is_some_and(|now| now.is_holder(*node, group.partition(now.ring().partitions())))
+            };
+            let asked = holders.iter().filter(|holder| has_copy(holder));
+            let known: Vec<(NodeId, &Orphan)> = asked
+                .map(|holder| Some((*holder, report(holder)?)))
+                .collect::<Option<_>>()?;
+            let Some((founder, best)) = known.iter().rev().max_by_key(|(_, orphan)| orphan.last) else {
+                return holders.first().copied();
+            };
+            let remains = |voter: Member| {
+                known
+                    .iter()
+                    .any(|(node, orphan)| (node.0, orphan.id) == (voter.node, voter.id))
+            };
+            (!best.config.has_majority(remains)).then_some(*founder)
+        };
+        let groups = self.generations.keys();
+        let silent = groups.filter(|group| reports.contains_key(group) || self.is_orphaned(cluster, **group));
+        silent.filter_map(|group| Some((*group, founder(*group)?))).collect()
+    }
+
+    /// Why a group has no leader, for a client.
+    pub(crate) fn why_no_leader(&self, cluster: &Cluster, group: Group) -> String {
+        let owners = cluster.owners_of_group(group);
+        let away: Vec<&NodeId> = owners.iter().filter(|owner| !cluster.is_reachable(**owner)).collect();
+        let count = owners.len();
+        if 2 * away.len() >= count && count > 0 {
+            format!(
+                "a strong bucket needs a majority of the {count} copies of a key, and {} cannot be reached",
+                cluster.names_of(away)
+            )
+        } else if self.is_orphaned(cluster, group) {
+            "this node reaches no leader for the key; if most of its copies were lost or restored, it stays closed until `annulus ring recover \
+             --accept-loss`; `annulus status` shows that"
+                .to_owned()
+        } else {
+            "the copies of the key are electing a leader; try again".to_owned()
+        }
+    }
+
+    /// How many replicas cannot vote yet, although they should and their groups serve.
+    pub(crate) fn catching_up(&self, cluster: &Cluster, store: &Store) -> usize {
+        let is_behind = |(group, held): &(&Group, &super::Held)| {
+            let claimed = self.claims.of(**group).and_then(|(_, claim)| claim.committed);
+            let needs_snapshot = claimed.is_some_and(|(_, released)| released > held.replica.last().index);
+            let is_current =
+                store.is_complete(**group) && held.replica.config().stays(held.replica.id()) && !needs_snapshot;
+            !is_current
+                && cluster.owners_of_group(**group).contains(&cluster.me())
+                && self.leader_of(cluster, **group).is_some()
+        };
+        self.held.iter().filter(is_behind).count()
+    }
+
+    /// `None` if the cluster has no groups.
+    pub(crate) fn view(&self, cluster: &Cluster, store: &Store) -> Option<api::Groups> {
+        let orphaned = self
+            .generations
+            .keys()
+            .filter(|group| self.is_orphaned(cluster, **group));
+        (!self.generations.is_empty()).then(|| api::Groups {
+            all: self.generations.len() as u64,
+            held: self.held.len() as u64,
+            led: self.held.values().filter(|held| held.lead.is_some()).count() as u64,
+            catching_up: self.catching_up(cluster, store) as u64,
+            without_leader: orphaned.count() as u64,
+            closed: self.closed(cluster, store).len() as u64,
+        })
+    }
+
+    pub(crate) fn view_of(&self, cluster: &Cluster, group: Group) -> api::KeyGroup {
+        let voters = self
+            .held
+            .get(&group)
+            .into_iter()
+            .flat_map(|held| &held.replica.config().voters);
+        api::KeyGroup {
+            number: group.index,
+            leader: self.leader_of(cluster, group).map(|leader| cluster.name_of(leader)),
+            voters: voters.map(|voter| cluster.name_of(NodeId(voter.node))).collect(),
+        }
+    }
+}
