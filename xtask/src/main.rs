@@ -48,6 +48,8 @@ enum Task {
     Tidy,
     /// Check the licences and sources of all dependencies.
     Licences,
+    /// Test the judge of strong buckets, which `cargo test --workspace` does not build.
+    Judge,
     /// Check the dependencies for known vulnerabilities and yanked versions.
     Advisories,
     /// Run each fuzz target for a few seconds. Without a C++ compiler, run the property tests on random bytes instead.
@@ -124,6 +126,7 @@ fn main() -> ExitCode {
         Task::Doc => doc(),
         Task::Tidy => tidy::check(&root()),
         Task::Licences => licences::check(&root()),
+        Task::Judge => judge(),
         Task::Advisories => advisories::check(&root()),
         Task::FuzzSmoke { seconds } => fuzz::smoke(&root(), seconds),
         Task::Clients => clients::check(&root()),
@@ -151,13 +154,14 @@ fn main() -> ExitCode {
 /// Runs all checks, and prints how long each has taken.
 fn ci() -> Result<(), String> {
     type Check = fn() -> Result<(), String>;
-    let checks: [(&str, Check); 24] = [
+    let checks: [(&str, Check); 25] = [
         ("fmt", fmt),
         ("tidy", || tidy::check(&root())),
         ("clippy", clippy),
         ("doc", doc),
         ("licences", || licences::check(&root())),
         ("advisories", || advisories::check(&root())),
+        ("judge", judge),
         ("api", api),
         ("clients", || clients::check(&root())),
         // The other files have just run.
@@ -202,6 +206,16 @@ fn clippy() -> Result<(), String> {
     cargo(&[
         "clippy",
         "-p",
+        "annulus-checker",
+        "--all-targets",
+        programs::JUDGE,
+        "--",
+        "-D",
+        "warnings",
+    ])?;
+    cargo(&[
+        "clippy",
+        "-p",
         "annulus-api",
         "--all-features",
         "--all-targets",
@@ -209,6 +223,10 @@ fn clippy() -> Result<(), String> {
         "-D",
         "warnings",
     ])
+}
+
+fn judge() -> Result<(), String> {
+    cargo(&["test", "-p", "annulus-checker", "--test=strong", programs::JUDGE])
 }
 
 fn api() -> Result<(), String> {

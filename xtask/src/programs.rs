@@ -13,20 +13,23 @@ const VARIABLES: [(&str, &str); 4] = [
 
 /// Cargo chooses the features of dependencies for all selected packages together. With the whole workspace and an example, they are
 /// those of `cargo test --workspace`. With a single package, cargo would build many crates again.
-pub(crate) const BUILD: [&str; 8] = [
+pub(crate) const BUILD: [&str; 7] = [
     "build",
     "--quiet",
     "--workspace",
     "--bin=annulus",
-    "--bin=annulus-faults",
     "--bin=annulus-compare",
     "--bin=annulus-lower-bound",
     "--example=replication",
 ];
 
+/// The feature that judges histories of strong buckets. It changes the features of `rand`, so the other programs are built without it.
+pub(crate) const JUDGE: &str = "--features=annulus-checker/porcupine";
+
 /// Builds the programs, unless the tests have done that, and returns their folder.
 pub(crate) fn build(root: &Path) -> Result<PathBuf, String> {
     crate::cargo(&BUILD)?;
+    crate::cargo(&["build", "--quiet", "--workspace", "--bin=annulus-faults", JUDGE])?;
     let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
     Ok(root.join(target).join("debug"))
 }

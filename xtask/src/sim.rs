@@ -55,7 +55,15 @@ pub(crate) fn for_smoke(arguments: &[&str]) -> Command {
 
 fn command<'a>(build: Build, arguments: impl Iterator<Item = &'a str>) -> Command {
     let mut command = Command::new("cargo");
-    command.args(["run", "--quiet", "--profile", "sim", "-p", "annulus-sim"]);
+    command.args([
+        "run",
+        "--quiet",
+        "--profile",
+        "sim",
+        "-p",
+        "annulus-sim",
+        crate::programs::JUDGE,
+    ]);
     if matches!(build, Build::WithMutants) {
         command.args(["--features", "mutants"]);
     }

@@ -19,6 +19,8 @@ pub enum Record {
     Fault(Fault),
     /// What one owner stores at the end of the run, when all faults are over.
     Final(Final),
+    /// A request to a strong bucket and its answer.
+    Strong(crate::strong::Attempt),
 }
 
 /// The settings of a bucket.
@@ -203,6 +205,8 @@ pub struct History {
     pub faults: Vec<Fault>,
     /// What the owners store at the end.
     pub finals: Vec<Final>,
+    /// All requests to strong buckets. [`strong::judge`](crate::strong::judge) checks them.
+    pub strong: Vec<crate::strong::Attempt>,
 }
 
 /// Why a history cannot be read.
@@ -231,6 +235,7 @@ impl History {
             Record::Operation(operation) => self.operations.push(operation),
             Record::Fault(fault) => self.faults.push(fault),
             Record::Final(last) => self.finals.push(last),
+            Record::Strong(attempt) => self.strong.push(attempt),
         }
     }
 
@@ -269,7 +274,8 @@ impl History {
         let operations = self.operations.iter().cloned().map(Record::Operation);
         let faults = self.faults.iter().cloned().map(Record::Fault);
         let finals = self.finals.iter().cloned().map(Record::Final);
-        for record in buckets.chain(operations).chain(faults).chain(finals) {
+        let strong = self.strong.iter().cloned().map(Record::Strong);
+        for record in buckets.chain(operations).chain(faults).chain(finals).chain(strong) {
             serde_json::to_writer(&mut out, &record)?;
             out.write_all(b"\n")?;
         }

@@ -2,6 +2,7 @@
 
 mod check;
 mod history;
+pub mod strong;
 
 pub use check::{Answers, Promise, Promises, Violation, check, check_with};
 pub use history::{

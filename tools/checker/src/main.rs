@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Write};
 use std::process::ExitCode;
 
-use annulus_checker::{History, HistoryError, Violation, check};
+use annulus_checker::{History, HistoryError, Violation, check, strong};
 
 const USAGE: &str = "usage: annulus-check FILE
 
@@ -34,11 +34,15 @@ fn main() -> ExitCode {
             path.display()
         ));
     }
+    if !history.strong.is_empty() && !strong::CHECKS_ORDER {
+        return refuse("annulus-check: the history has strong buckets; build this program with `--features porcupine`");
+    }
     let violations = check(&history);
-    match print(&history, &violations) {
+    let strong = strong::judge(&history.strong, &strong::Rules::default());
+    match print(&history, &violations, &strong) {
         // The reader may close the pipe early, as `head` does. The exit status is still correct.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => refuse(&format!("annulus-check: {error}")),
-        _ => ExitCode::from(u8::from(!violations.is_empty())),
+        _ => ExitCode::from(u8::from(!violations.is_empty() || !strong.is_empty())),
     }
 }
 
@@ -61,12 +65,15 @@ fn duplicate_number(history: &History) -> Option<u64> {
     numbers.find(|&number| !seen.insert(number))
 }
 
-fn print(history: &History, violations: &[Violation]) -> io::Result<()> {
+fn print(history: &History, violations: &[Violation], strong: &[strong::Violation]) -> io::Result<()> {
     let mut out = BufWriter::new(io::stdout().lock());
     let mut counts = BTreeMap::new();
     for violation in violations {
         writeln!(out, "{}: {}: {}", violation.promise, violation.key, violation.detail)?;
         *counts.entry(violation.promise).or_insert(0) += 1;
+    }
+    for violation in strong {
+        writeln!(out, "{violation}")?;
     }
     let counts: Vec<String> = counts
         .iter()
@@ -80,10 +87,10 @@ fn print(history: &History, violations: &[Violation]) -> io::Result<()> {
     writeln!(
         out,
         "{} operations, {} final reads, {} faults, {} violations{counts}",
-        history.operations.len(),
+        history.operations.len() + history.strong.len(),
         history.finals.len(),
         history.faults.len(),
-        violations.len()
+        violations.len() + strong.len()
     )?;
     out.flush()
 }
