@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use annulus_client::{
     Bucket as Declaration, BucketPatch, Buckets, Client, Conflicts, Consistency, Durability, Error, Patch, Quorum,
+    Survives,
 };
 
 use super::{failure::Failure, output, table::Table, target::Target};
@@ -70,6 +71,9 @@ const SETTINGS: [&str; 11] = [
     "ttl",
     "max-siblings",
 ];
+
+/// Those that strong buckets do not have.
+const EVENTUAL_SETTINGS: [&str; 5] = ["r", "w", "sloppy", "durability", "max-siblings"];
 
 #[derive(clap::Args)]
 struct Settings {
@@ -226,9 +230,11 @@ fn resets(before: &Declaration, asked: &Declaration, after: &Declaration) -> Vec
             ("max-siblings", text(bucket.max_siblings)),
         ]
     };
+    // Settings that only one kind of bucket has are not reset when the kind changes.
+    let is_lost = |name: &str| is_strong(Some(before)) == is_strong(Some(after)) || !EVENTUAL_SETTINGS.contains(&name);
     let or_none = |value: String| if value.is_empty() { "none".to_owned() } else { value };
     let all = settings(before).into_iter().zip(settings(asked)).zip(settings(after));
-    let reset = all.filter(|(((_, old), (_, asked)), (_, new))| asked.is_empty() && old != new);
+    let reset = all.filter(|(((name, old), (_, asked)), (_, new))| asked.is_empty() && old != new && is_lost(name));
     let reset = reset.map(|(((name, old), _), (_, new))| format!("{name} from {} to {}", or_none(old), or_none(new)));
     reset.collect()
 }
@@ -280,6 +286,25 @@ pub(crate) async fn declaration_of(client: &Client, bucket: &str) -> Result<Opti
     }
 }
 
+/// Whether a bucket is strong. `None` stands for one that is not declared.
+pub(crate) fn is_strong(declaration: Option<&Declaration>) -> bool {
+    declaration.is_some_and(|bucket| bucket.consistency == Some(Consistency::Strong))
+}
+
+/// A declaration without the settings that have no meaning in it. Nodes show them, but refuse them.
+pub(crate) fn declarable(mut bucket: Declaration) -> Declaration {
+    if is_strong(Some(&bucket)) {
+        (
+            bucket.r,
+            bucket.w,
+            bucket.sloppy,
+            bucket.durability,
+            bucket.max_siblings,
+        ) = (None, None, None, None, None);
+    }
+    bucket
+}
+
 /// A declaration as `GET /v1/buckets` shows it.
 #[derive(serde::Serialize)]
 struct Named<'a> {
@@ -287,6 +312,8 @@ struct Named<'a> {
     name: &'a str,
     #[serde(flatten)]
     bucket: &'a Declaration,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    survives: Option<Survives>,
     declared: bool,
 }
 
@@ -295,6 +322,7 @@ fn show(buckets: &[Declaration], target: &Target) -> Result<(), Failure> {
         let named = buckets.iter().map(|bucket| Named {
             name: &bucket.name,
             bucket,
+            survives: bucket.survives,
             declared: bucket.declared,
         });
         return output::json(&named.collect::<Vec<_>>());
@@ -311,8 +339,10 @@ fn show(buckets: &[Declaration], target: &Target) -> Result<(), Failure> {
         "TTL",
         "MAX SIBLINGS",
         "DECLARED",
+        "CONSISTENCY",
     ]);
-    for bucket in buckets {
+    for bucket in buckets.iter().cloned().map(declarable) {
+        let bucket = &bucket;
         table.row([
             bucket.name.clone(),
             text(bucket.n),
@@ -325,6 +355,11 @@ fn show(buckets: &[Declaration], target: &Target) -> Result<(), Failure> {
             bucket.ttl.clone().unwrap_or_default(),
             text(bucket.max_siblings),
             if bucket.declared { "yes" } else { "no" }.to_owned(),
+            match bucket.survives {
+                Some(Survives::Nothing) => "strong, survives nothing".to_owned(),
+                Some(what) => format!("strong, survives a {}", text(Some(what))),
+                None => "eventual".to_owned(),
+            },
         ]);
     }
     table.print()

@@ -184,6 +184,8 @@ fn shown(event: &Event) -> String {
         Event::Token(token) => format!("token {token}"),
         Event::Key(event) => {
             let key = output::key(&event.key);
+            let revision = event.revision().map(|revision| format!(" (revision {revision})"));
+            let key = format!("{key}{}", revision.unwrap_or_default());
             match &event.state {
                 KeyState::Absent {
                     reason: Removal::Expired,

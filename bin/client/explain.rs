@@ -27,10 +27,19 @@ impl Explain {
         if self.target.json {
             return output::json(&explanation);
         }
+        // The copies can be explained without it.
+        let location = client.locate(&self.place.bucket, self.place.key()).await.ok();
+        let group = location
+            .and_then(|location| location.group)
+            .map(|group| match group.leader {
+                Some(leader) => format!(", and in group {}, which {leader} leads", group.number),
+                None => format!(", and in group {}, which has no leader", group.number),
+            });
         output::line(format!(
-            "{} is in partition {}\n",
+            "{} is in partition {}{}\n",
             self.place.shown(),
-            explanation.partition
+            explanation.partition,
+            group.unwrap_or_default()
         ))?;
         let mut table = Table::new(["OWNER", "STATE", "MISSING", "VERSION", "SIZE", "MODIFIED", "NOTE"]);
         explanation.owners.iter().for_each(|owner| add_rows(owner, &mut table));

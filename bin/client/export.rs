@@ -229,12 +229,15 @@ impl Exporter {
         self.patience.learn(&read);
         match read.map_err(|error| error.to_string())? {
             Read::One(value) => {
-                if !etag::matches(
-                    value.etag.as_deref(),
-                    &value.bytes,
-                    value.content_type.as_deref(),
-                    &value.meta,
-                ) {
+                // The entity tag of a strong bucket says nothing about the value.
+                if value.revision.is_none()
+                    && !etag::matches(
+                        value.etag.as_deref(),
+                        &value.bytes,
+                        value.content_type.as_deref(),
+                        &value.meta,
+                    )
+                {
                     return Err("the value does not match its ETag: it was damaged on its way".to_owned());
                 }
                 let size = value.bytes.len() as u64;
@@ -289,6 +292,11 @@ impl Exporter {
         let head = self.client.head(&self.bucket, key, &until(end, &self.options)).await;
         self.patience.learn(&head);
         let head = head.map_err(|error| error.to_string())?;
+        if head.revision.is_some() && head.length == Some(bytes.len() as u64) {
+            let read = self.client.get(&self.bucket, key, &until(end, &self.options)).await;
+            self.patience.learn(&read);
+            return Ok(matches!(read.map_err(|error| error.to_string())?, Read::One(value) if value.bytes == bytes));
+        }
         Ok(etag::matches(
             head.etag.as_deref(),
             bytes,

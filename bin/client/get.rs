@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use annulus_client::{Read, Value};
+use annulus_client::{Options, Read, Value};
 use serde_json::json;
 
 use super::{
@@ -27,9 +27,12 @@ pub(crate) struct Get {
     /// If there are concurrent values, take this one (counted from 1)
     #[arg(long, value_name = "N", conflicts_with = "json")]
     sibling: Option<usize>,
-    /// Also print the type, metadata, expiry, context, entity tag, replicas and region of the value, to stderr
+    /// Also print the type, metadata, expiry, context, entity tag, revision, replicas and region of the value, to stderr
     #[arg(long, short)]
     verbose: bool,
+    /// Let the nearest copy answer alone, also without a majority; it may lack the latest writes
+    #[arg(long, conflicts_with = "r")]
+    stale: bool,
     #[command(flatten)]
     options: ReadOptions,
     #[command(flatten)]
@@ -41,13 +44,15 @@ pub(crate) struct Get {
 impl Get {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let client = self.waterfall.apply(self.target.client()?);
-        let read = client
-            .get(&self.place.bucket, self.place.key(), &self.options.options())
-            .await?;
+        let options = Options {
+            stale: self.stale,
+            ..self.options.options()
+        };
+        let read = client.get(&self.place.bucket, self.place.key(), &options).await?;
         if self.target.json {
             return print_json(&read);
         }
-        if self.verbose {
+        if self.verbose && !read.context().is_strong() {
             eprintln!("context: {}", read.context());
         }
         let value = self.chosen(&read)?;
@@ -124,6 +129,10 @@ fn describe(value: &Value) {
         ("expires".to_owned(), value.expires.clone()),
         ("etag".to_owned(), value.etag.clone()),
         (
+            "revision".to_owned(),
+            value.revision.map(|revision| revision.to_string()),
+        ),
+        (
             "replicas".to_owned(),
             value.replicas.map(|replicas| replicas.to_string()),
         ),
@@ -154,13 +163,17 @@ fn print(value: &Value) -> Result<(), Failure> {
 
 fn print_json(read: &Read) -> Result<(), Failure> {
     let first = read.values().first();
-    output::json(&json!({
+    let mut document = json!({
         "context": read.context(),
         "etag": first.and_then(|value| value.etag.clone()),
         "replicas": first.and_then(|value| value.replicas).map(|replicas| replicas.to_string()),
         "region": first.and_then(|value| value.region.clone()),
         "siblings": read.values(),
-    }))?;
+    });
+    if let Some(revision) = first.and_then(|value| value.revision) {
+        document["revision"] = revision.into();
+    }
+    output::json(&document)?;
     if first.is_none() {
         Err(Failure::Missing(None))
     } else {

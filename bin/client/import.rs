@@ -178,8 +178,26 @@ impl Importer {
         if etag::matches(stored, &bytes, Some(&content_type), &BTreeMap::new()) {
             return Ok(Outcome::Unchanged);
         }
+        let is_alike = |head: &Head| {
+            head.length == Some(bytes.len() as u64)
+                && head.content_type.as_ref() == Some(&content_type)
+                && head.meta.is_empty()
+        };
+        // The entity tag of a strong bucket says nothing about the value.
+        if head
+            .as_ref()
+            .is_some_and(|head| head.revision.is_some() && is_alike(head))
+        {
+            let read = self
+                .client
+                .get(&self.bucket, &file.key, &until(end, &self.options))
+                .await;
+            if matches!(read, Ok(Read::One(value)) if value.bytes == bytes) {
+                return Ok(Outcome::Unchanged);
+            }
+        }
         let put = Put {
-            context: head.map(|head| head.context),
+            context: head.map(|head| head.context).filter(|context| !context.is_strong()),
             ..Put::new(bytes).content_type(content_type)
         };
         self.write_until_read_back(file, put, end).await
@@ -230,7 +248,7 @@ impl Importer {
                     output::key(&file.key)
                 ));
             }
-            put = put.context(read.context());
+            put.context = Some(read.context().clone()).filter(|context| !context.is_strong());
             tokio::time::sleep(PAUSE).await;
         }
     }

@@ -53,7 +53,7 @@ pub(crate) struct Guard {
     /// Replace only the values that this token covers; an earlier read or write returned it
     #[arg(long, value_name = "TOKEN")]
     context: Option<String>,
-    /// Do it only if the key still has this entity tag
+    /// Do it only if the key still has this entity tag, or in a strong bucket this revision
     #[arg(long, value_name = "ETAG")]
     if_match: Option<String>,
 }
@@ -64,10 +64,16 @@ impl Guard {
     }
 
     pub(crate) fn condition(&self) -> Condition {
-        match &self.if_match {
-            Some(etag) => Condition::Matches(etag.clone()),
-            None => Condition::Always,
-        }
+        if_match(self.if_match.as_deref())
+    }
+}
+
+/// The condition of `--if-match`. A revision needs no quotes. The entity tags of eventual buckets are too long for one.
+pub(crate) fn if_match(etag: Option<&str>) -> Condition {
+    match etag.map(|etag| (etag, etag.parse())) {
+        Some((etag, Ok(revision))) if etag.len() < 32 => Condition::revision(revision),
+        Some((etag, _)) => Condition::Matches(etag.to_owned()),
+        None => Condition::Always,
     }
 }
 
@@ -135,9 +141,11 @@ struct Acknowledged<'w> {
     #[serde(skip_serializing_if = "Option::is_none")]
     region: Option<&'w str>,
     replicas: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revision: Option<u64>,
 }
 
-/// Reports a successful write, with its context.
+/// Reports a successful write, with its revision or context.
 pub(crate) fn acknowledge(done: &str, written: &Written, target: &Target) -> Result<(), Failure> {
     let replicas = written.replicas.map(|replicas| replicas.to_string());
     if target.json {
@@ -148,6 +156,7 @@ pub(crate) fn acknowledge(done: &str, written: &Written, target: &Target) -> Res
             fallbacks: written.fallbacks,
             region: written.region.as_deref(),
             replicas,
+            revision: written.revision,
         });
     }
     let replicas = replicas
@@ -159,10 +168,11 @@ pub(crate) fn acknowledge(done: &str, written: &Written, target: &Target) -> Res
     };
     let region = written.region.as_deref().map(|region| format!(", region {region}"));
     let region = region.unwrap_or_default();
-    output::line(format!(
-        "{done}{replicas}{fallbacks}{region}\ncontext: {}",
-        written.context
-    ))
+    let next = match written.revision {
+        Some(revision) => format!("revision: {revision}"),
+        None => format!("context: {}", written.context),
+    };
+    output::line(format!("{done}{replicas}{fallbacks}{region}\n{next}"))
 }
 
 /// Parses how long a value lives.

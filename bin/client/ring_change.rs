@@ -114,8 +114,11 @@ pub(crate) struct Grow {
 #[derive(clap::Args)]
 pub(crate) struct Recover {
     /// The nodes that are down and will not return; writes that only they have are lost
-    #[arg(required = true)]
+    #[arg(required_unless_present = "accept_loss")]
     lost: Vec<String>,
+    /// Open the keys of strong buckets that have lost most of their copies, with what the other copies have; acknowledged writes may be lost
+    #[arg(long)]
+    accept_loss: bool,
     #[command(flatten)]
     options: Options,
 }
@@ -217,8 +220,9 @@ impl Grow {
 impl Recover {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let change = RingChange {
+            recover: !self.lost.is_empty(),
             lost: self.lost,
-            recover: true,
+            accept_loss: self.accept_loss,
             ..RingChange::default()
         };
         self.options.make(change).await
@@ -263,7 +267,7 @@ impl Options {
             output::json(&begun)
         } else {
             // The removal of a lost node often cannot be cancelled.
-            let undo = if change.lost.is_empty() {
+            let undo = if change.lost.is_empty() && !change.accept_loss {
                 ", `annulus ring cancel` cancels it"
             } else {
                 ""

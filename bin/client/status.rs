@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_client::{
-    Client, Cluster, Liveness, Member, Readiness, Region, Replication, Ring, RingChangeStatus, Security, Storage,
+    Client, Cluster, Groups, Liveness, Member, Readiness, Region, Replication, Ring, RingChangeStatus, Security,
+    Storage,
 };
 use serde::Serialize;
 
@@ -91,6 +92,7 @@ impl Status {
         }
         warnings.extend(unconfirmed(&nodes));
         warnings.extend(nodes.iter().flat_map(security_warnings));
+        warnings.extend(nodes.iter().flat_map(group_warnings));
         let report = Report {
             cluster,
             epoch,
@@ -155,6 +157,29 @@ fn security_warnings(line: &Line) -> impl Iterator<Item = String> {
     warnings.map(|warning| format!("{}: {warning}", line.member.name))
 }
 
+/// What is wrong with the strong buckets, as a node sees them.
+fn group_warnings(line: &Line) -> impl Iterator<Item = String> {
+    let groups = line.groups();
+    let findings = [
+        (
+            groups.closed,
+            "have lost most of their copies; `annulus ring recover --accept-loss` opens them, and may lose acknowledged writes",
+        ),
+        (
+            groups.without_leader.saturating_sub(groups.closed),
+            "have no leader; their keys get 503 until a majority of their copies is reachable",
+        ),
+        (groups.catching_up, "are still catching up on this node"),
+    ];
+    let findings = findings.into_iter().filter(|(count, _)| *count > 0);
+    findings.map(move |(count, what)| {
+        format!(
+            "{}: {count} of {} groups of strong buckets {what}",
+            line.member.name, groups.all
+        )
+    })
+}
+
 /// Warns of nodes that are alone in their region although other regions have several. The name of the region may have a typo.
 fn lone_nodes(regions: &[Region]) -> impl Iterator<Item = String> {
     let any_is_larger = regions.iter().any(|region| region.nodes.len() > 1);
@@ -183,6 +208,13 @@ fn unconfirmed(nodes: &[Line]) -> Option<String> {
 }
 
 impl Line {
+    fn groups(&self) -> Groups {
+        self.replication
+            .as_ref()
+            .and_then(|said| said.groups)
+            .unwrap_or_default()
+    }
+
     fn full_disk(&self) -> Option<Storage> {
         let storage = self.replication.as_ref()?.storage?;
         storage.is_full.then_some(storage)

@@ -96,6 +96,16 @@ pub(crate) struct ReadOptions {
 
 #[derive(Args)]
 pub(crate) struct WriteOptions {
+    /// A name for this write. For 24 hours, a strong bucket answers the same write with the same name without doing it again. Eventual buckets
+    /// ignore it
+    #[arg(long, value_name = "NAME")]
+    idempotency_key: Option<String>,
+    #[command(flatten)]
+    quorum: WriteQuorum,
+}
+
+#[derive(Args)]
+struct WriteQuorum {
     #[arg(long, help = format!("Replicas that must acknowledge: {}", Quorum::VALUES))]
     w: Option<Quorum>,
     /// Where a replica must have stored a write before it acknowledges: disk or memory
@@ -110,7 +120,7 @@ pub(crate) struct AllOptions {
     #[arg(long, help = format!("Replicas that must answer a read: {}", Quorum::VALUES))]
     r: Option<Quorum>,
     #[command(flatten)]
-    write: WriteOptions,
+    write: WriteQuorum,
 }
 
 #[derive(Args)]
@@ -135,6 +145,15 @@ impl ReadOptions {
 impl WriteOptions {
     pub(crate) fn options(&self) -> Options {
         Options {
+            idempotency_key: self.idempotency_key.clone(),
+            ..self.quorum.options()
+        }
+    }
+}
+
+impl WriteQuorum {
+    fn options(&self) -> Options {
+        Options {
             w: self.w,
             durability: self.durability,
             ..self.common.options()
@@ -158,6 +177,17 @@ impl CommonOptions {
             timeout: self.timeout,
             ..Options::default()
         }
+    }
+}
+
+/// These options without those that a strong bucket refuses, for commands that may also work on eventual ones.
+pub(crate) fn without_quorums(options: &Options) -> Options {
+    Options {
+        r: None,
+        w: None,
+        sloppy: None,
+        durability: None,
+        ..options.clone()
     }
 }
 

@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use annulus_client::Condition;
-
 use super::{
     failure::Failure,
-    put::{acknowledge, lifetime},
+    put::{acknowledge, if_match, lifetime},
     target::{Place, Target, WriteOptions},
 };
 
@@ -17,7 +15,7 @@ pub(crate) struct Touch {
     /// Delete the value after this time, such as 90s or 24h, or `never`
     #[arg(long, value_name = "TIME", value_parser = lifetime)]
     ttl: Duration,
-    /// Do it only if the key still has this entity tag
+    /// Do it only if the key still has this entity tag, or in a strong bucket this revision
     #[arg(long, value_name = "ETAG")]
     if_match: Option<String>,
     #[command(flatten)]
@@ -29,7 +27,7 @@ pub(crate) struct Touch {
 impl Touch {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let client = self.target.client()?;
-        let condition = self.if_match.map_or(Condition::Always, Condition::Matches);
+        let condition = if_match(self.if_match.as_deref());
         let options = self.options.options();
         let written = client
             .touch(&self.place.bucket, self.place.key(), self.ttl, &condition, &options)

@@ -28,6 +28,7 @@ use super::{
 };
 use crate::{
     client::{
+        bucket::declarable,
         failure::Failure,
         output,
         partial::Partial,
@@ -193,6 +194,8 @@ fn add(
     };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+    // In a strong bucket, only a write ends a value.
+    let now = if placement.is_strong() { 0 } else { now };
     let versions = object.shown(now, policy);
     match (&versions[..], damage.first()) {
         ([], Some(damage)) => {
@@ -347,7 +350,7 @@ impl Cluster {
     fn contents(&self, wanted: Option<&Bucket>) -> Contents {
         let declarations = self.buckets.values().filter_map(|record| {
             let declaration = self.ring.declaration(record.config.as_ref()?);
-            Some((record.bucket.as_str().to_owned(), declaration))
+            Some((record.bucket.as_str().to_owned(), declarable(declaration)))
         });
         let mut declarations: BTreeMap<_, _> = declarations.collect();
         match wanted {

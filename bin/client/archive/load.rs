@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use annulus_client::{Answer, Client, Conflicts, Error, Options, Put};
+use annulus_client::{Answer, Client, Conflicts, Error, Options, Problem, Put};
 
 use super::{
     Entry, Stored,
@@ -17,6 +17,7 @@ use crate::client::{
     output,
     patience::{Patience, until},
     report::{Outcome, Report},
+    target::without_quorums,
 };
 
 /// A batch ends when it has so many keys, or so many bytes.
@@ -73,8 +74,13 @@ impl Load {
     }
 
     /// The options of a request that begins now.
-    pub(super) fn options(&self) -> Options {
-        until(self.patience.end(), &self.options)
+    pub(super) fn options(&self, target: Target) -> Options {
+        let options = until(self.patience.end(), &self.options);
+        if target.is_strong {
+            without_quorums(&options)
+        } else {
+            options
+        }
     }
 
     /// Must be called with the result of each request.
@@ -91,7 +97,7 @@ impl Load {
             .iter()
             .flat_map(|entry| puts(entry, target).map(|put| (entry.key.0.clone(), put)));
         let lines: Vec<(Vec<u8>, Put)> = lines.collect();
-        let answers = self.client.put_many(&bucket, &lines, &self.options()).await;
+        let answers = self.client.put_many(&bucket, &lines, &self.options(target)).await;
         let mut answers = answers.unwrap_or_default().into_iter();
         let mut restored = Vec::new();
         for entry in singles.into_iter().chain(others) {
@@ -120,9 +126,10 @@ impl Load {
     async fn replace(&self, bucket: &str, entry: &Entry, target: Target) -> Result<(), String> {
         let (key, puts): (_, Vec<Put>) = (&entry.key.0, puts(entry, target).collect());
         let context = match &puts[..] {
+            [put] if target.is_strong => return self.overwrite(bucket, key, put.clone(), target).await,
             [Put { expires: None, .. }] => None,
             _ => Some(
-                self.learn(self.client.head(bucket, key, &self.options()).await)?
+                self.learn(self.client.head(bucket, key, &self.options(target)).await)?
                     .context,
             ),
         };
@@ -131,22 +138,40 @@ impl Load {
                 context: context.clone(),
                 ..put
             };
-            self.learn(self.client.put(bucket, key, put, &self.options()).await)?;
+            self.learn(self.client.put(bucket, key, put, &self.options(target)).await)?;
         }
         Ok(())
+    }
+
+    /// Writes a key of a strong bucket, or deletes it if the node finds that the value has expired.
+    async fn overwrite(&self, bucket: &str, key: &[u8], put: Put, target: Target) -> Result<(), String> {
+        let is_too_late = |problem: &Problem| problem.facts.get("parameter").is_some_and(|name| name == "expires");
+        let written = match self.client.put(bucket, key, put, &self.options(target)).await {
+            Err(error) if error.problem().is_some_and(is_too_late) => {
+                self.client.delete(bucket, key, None, &self.options(target)).await
+            }
+            written => written,
+        };
+        self.learn(written).map(drop)
     }
 }
 
 /// The writes that restore a key with values, the oldest first.
 fn puts(entry: &Entry, target: Target) -> impl Iterator<Item = Put> {
-    entry.values.iter().chain(&entry.parts).map(move |stored| Put {
-        bytes: stored.value.clone(),
-        content_type: stored.content_type.clone(),
-        meta: stored.meta.clone(),
-        expires: stored.expires.clone(),
-        ttl: (target.has_ttl && stored.expires.is_none()).then_some(Duration::MAX),
-        ..Put::default()
-    })
+    let all = || entry.values.iter().chain(&entry.parts);
+    // The parts equal the value, but expire later. A strong bucket keeps only the one that lasts longest.
+    let longest = all().max_by_key(|stored| (stored.expires.is_none(), &stored.expires));
+    let others = (!target.is_strong).then(all).into_iter().flatten();
+    others
+        .chain(longest.filter(|_| target.is_strong))
+        .map(move |stored| Put {
+            bytes: stored.value.clone(),
+            content_type: stored.content_type.clone(),
+            meta: stored.meta.clone(),
+            expires: stored.expires.clone(),
+            ttl: (target.has_ttl && stored.expires.is_none()).then_some(Duration::MAX),
+            ..Put::default()
+        })
 }
 
 /// Keys of one bucket that are restored together.

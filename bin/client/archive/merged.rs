@@ -8,38 +8,47 @@ use super::{Entry, Load, Stored, difference, plan::Target};
 impl Load {
     pub(super) async fn merge(&self, bucket: &str, entry: &Entry, target: Target) -> Result<(), String> {
         match target.conflicts {
-            Conflicts::Counter => self.reset(bucket, entry).await,
-            conflicts => self.change_entries(bucket, entry, conflicts).await,
+            Conflicts::Counter => self.reset(bucket, entry, target).await,
+            _ => self.change_entries(bucket, entry, target).await,
         }
     }
 
     /// Gives each part of a counter its archived value.
-    async fn reset(&self, bucket: &str, entry: &Entry) -> Result<(), String> {
+    async fn reset(&self, bucket: &str, entry: &Entry, target: Target) -> Result<(), String> {
         let (key, totals) = (&entry.key.0, entry.totals());
-        let present = self.learn(self.client.get_exact(bucket, key, &self.options()).await)?;
+        let present = self.learn(self.client.get_exact(bucket, key, &self.options(target)).await)?;
         let is_archived = |part: &Value| totals.iter().any(|total| total.expires == part.expires);
-        if !present.parts.iter().all(is_archived) {
-            self.learn(self.client.delete(bucket, key, None, &self.options()).await)?;
+        let parts = if target.is_strong {
+            &present.values
+        } else {
+            &present.parts
+        };
+        if !parts.iter().all(is_archived) {
+            self.learn(self.client.delete(bucket, key, None, &self.options(target)).await)?;
         }
         for total in totals {
             let (to, expires) = (total.parsed()?, total.expires.as_deref());
-            self.learn(self.client.reset_part(bucket, key, to, expires, &self.options()).await)?;
+            self.learn(
+                self.client
+                    .reset_part(bucket, key, to, expires, &self.options(target))
+                    .await,
+            )?;
         }
         Ok(())
     }
 
     /// Changes the elements of a set, or the fields of a map, that differ from the archived ones.
-    async fn change_entries(&self, bucket: &str, entry: &Entry, conflicts: Conflicts) -> Result<(), String> {
+    async fn change_entries(&self, bucket: &str, entry: &Entry, target: Target) -> Result<(), String> {
         let (key, archived) = (&entry.key.0, &entry.values[0]);
-        let read = self.learn(self.client.get(bucket, key, &self.options()).await)?;
-        let changes: Vec<Change> = match conflicts {
+        let read = self.learn(self.client.get(bucket, key, &self.options(target)).await)?;
+        let changes: Vec<Change> = match target.conflicts {
             Conflicts::Set => difference::set(archived.parsed()?, parsed(&read)?),
             _ => difference::map(archived.parsed()?, parsed(&read)?),
         };
         for change in changes {
             self.learn(
                 self.client
-                    .change(bucket, key, &change, Some(read.context()), &self.options())
+                    .change(bucket, key, &change, Some(read.context()), &self.options(target))
                     .await,
             )?;
         }

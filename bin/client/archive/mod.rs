@@ -23,6 +23,7 @@ use annulus_client::{Bucket, Conflicts, JsonKey, Value};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use super::bucket::is_strong;
 pub(crate) use disks::Disks;
 pub(crate) use load::Load;
 pub(crate) use plan::has_keys;
@@ -34,6 +35,8 @@ pub(crate) use writer::Destination;
 const ONE_BUCKET: u32 = 1;
 /// The format of an archive of all buckets. Each key names its bucket.
 const ALL_BUCKETS: u32 = 2;
+/// Either of these with a strong bucket. Versions that do not know this format would restore that bucket as an eventual one.
+const WITH_STRONG: u32 = 3;
 
 /// The longest line. Nodes send each other a key in at most 128 MiB, which base64 makes a third longer.
 const MAX_LINE_BYTES: usize = 192 << 20;
@@ -112,6 +115,8 @@ impl Contents {
 
     fn format(&self) -> u32 {
         match self {
+            Self::All { declarations } if declarations.values().map(Some).any(is_strong) => WITH_STRONG,
+            Self::One { declaration, .. } if is_strong(declaration.as_ref()) => WITH_STRONG,
             Self::All { .. } => ALL_BUCKETS,
             Self::One { .. } => ONE_BUCKET,
         }

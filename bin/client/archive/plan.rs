@@ -11,7 +11,12 @@ use annulus_client::{
 
 use super::{Contents, conflicts_of, needs::Needs, reader::Checked};
 use crate::{
-    client::{bucket::declaration_of, failure::Failure, output, report::Report},
+    client::{
+        bucket::{declaration_of, is_strong},
+        failure::Failure,
+        output,
+        report::Report,
+    },
     config::LARGEST_VALUE_BYTES,
 };
 
@@ -26,6 +31,7 @@ pub(super) struct Target {
     pub(super) conflicts: Conflicts,
     /// Whether values that do not name their expiry get one.
     pub(super) has_ttl: bool,
+    pub(super) is_strong: bool,
 }
 
 pub(super) struct Plan {
@@ -73,7 +79,14 @@ impl Plan {
             let target = Target {
                 conflicts,
                 has_ttl: declaration.is_some_and(|declaration| declaration.ttl.is_some()),
+                is_strong: is_strong(declaration),
             };
+            if is_strong(bucket.declaration) && !target.is_strong {
+                eprintln!(
+                    "note: the keys come from a strong bucket, and bucket {} stays eventual",
+                    bucket.name
+                );
+            }
             targets.insert(bucket.name.to_owned(), target);
             declarations.extend(new.map(|new| (bucket.name.to_owned(), new)));
         }
@@ -168,7 +181,10 @@ impl Archived<'_> {
                 advice: Some("Use another bucket."),
             });
         }
-        let Some(Needs { siblings, flaw, .. }) = self.needs else {
+        let Some(Needs {
+            siblings, parts, flaw, ..
+        }) = self.needs
+        else {
             return Ok(());
         };
         if let Some((key, why)) = flaw {
@@ -183,6 +199,16 @@ impl Archived<'_> {
             .unwrap_or(USUAL_SIBLINGS);
         let has = format!("it has {} siblings", siblings.number);
         match is {
+            Conflicts::Siblings if is_strong(declaration) && siblings.number > 1 => self.refuse(
+                &siblings.key,
+                &format!("{has}, and a strong bucket keeps only one value"),
+                "Merge the siblings at the source, and export again. `annulus get` shows how.",
+            ),
+            Conflicts::Counter if is_strong(declaration) && parts.number > 1 => self.refuse(
+                &parts.key,
+                "its parts expire at different times, and a counter in a strong bucket has only one",
+                "Export again when the earlier parts have expired.",
+            ),
             Conflicts::Lww if siblings.number > 1 => self.refuse(
                 &siblings.key,
                 &format!("{has}, and an lww bucket keeps only one"),
@@ -218,10 +244,13 @@ impl Archived<'_> {
             }
         }
         let is_usual = new.regions.is_none()
+            && !is_strong(Some(new))
             && new.n.is_none_or(|n| n == copies)
             && conflicts_of(Some(new)) == Conflicts::Siblings;
         if !is_usual && has_keys(client, self.name).await? {
-            return refuse("it has keys, and would get another `n`, `regions` or `conflicts`".to_owned());
+            return refuse(
+                "it has keys, and would get another `n`, `regions`, `consistency` or `conflicts`".to_owned(),
+            );
         }
         Ok(())
     }
@@ -282,9 +311,10 @@ impl Archived<'_> {
 
 /// Whether enough owners know a key of this bucket.
 pub(crate) async fn has_keys(client: &Client, bucket: &str) -> Result<bool, Failure> {
+    let is_strong = is_strong(declaration_of(client, bucket).await?.as_ref());
     let mut page = Page {
         limit: Some(1),
-        sloppy: Some(false),
+        sloppy: (!is_strong).then_some(false),
         ..Page::default()
     };
     loop {

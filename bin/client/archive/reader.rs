@@ -10,7 +10,7 @@ use std::{
 use annulus_http::text::{Foreign, without_mark};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{ALL_BUCKETS, Contents, Entry, Line, MAX_LINE_BYTES, ONE_BUCKET, conflicts_of, is_stream, needs::Needs};
+use super::{Contents, Entry, Line, MAX_LINE_BYTES, ONE_BUCKET, WITH_STRONG, conflicts_of, is_stream, needs::Needs};
 use crate::client::failure::Failure;
 
 /// The longest first line. The declarations of as many buckets as a cluster can have take much less.
@@ -96,11 +96,11 @@ fn read_first(source: &mut impl BufRead) -> Result<(Vec<u8>, Contents), String> 
         .then(|| serde_json::from_slice(&first));
     match line {
         Some(Ok(Line::First {
-            annulus_archive: ONE_BUCKET..=ALL_BUCKETS,
+            annulus_archive: ONE_BUCKET..=WITH_STRONG,
             contents,
         })) => Ok((first, contents)),
         Some(Ok(Line::First { annulus_archive, .. })) => Err(format!(
-            "the archive has format {annulus_archive}, and this version reads formats up to {ALL_BUCKETS}"
+            "the archive has format {annulus_archive}, and this version reads formats up to {WITH_STRONG}"
         )),
         Some(Err(error)) if error.is_eof() => Err("the archive was cut short in its first line".to_owned()),
         _ => Err(

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::client::{
     absent::Absent,
-    bucket::declaration_of,
+    bucket::{declarable, declaration_of, is_strong},
     each::each,
     etag,
     failure::Failure,
@@ -18,7 +18,7 @@ use crate::client::{
     output,
     patience::{Patience, until},
     report::{Outcome, Report},
-    target::Target,
+    target::{Target, without_quorums},
 };
 
 /// Pause before nodes are asked again for their buckets. Restarted nodes catch up within seconds.
@@ -49,29 +49,33 @@ impl Save<'_> {
         let contents = match &self.bucket {
             Some(bucket) => Contents::One {
                 bucket: Some(bucket.clone()),
-                declaration: buckets.iter().find_map(|(_, declaration)| declaration.clone()),
+                declaration: buckets
+                    .iter()
+                    .find_map(|(_, declaration)| declaration.clone())
+                    .map(declarable),
             },
             None => Contents::All {
                 declarations: buckets
                     .iter()
-                    .filter_map(|(name, declaration)| Some((name.clone(), declaration.clone()?)))
+                    .filter_map(|(name, declaration)| Some((name.clone(), declarable(declaration.clone()?))))
                     .collect::<BTreeMap<_, _>>(),
             },
         };
         let failed = |error| Failure::new(format!("cannot write {destination}: {error}"));
         let mut writer = Writer::create(destination, contents).map_err(failed)?;
         let mut report = Report::new("export", "written", None);
-        let shared = Arc::new((Patience::new(self.deadline), self.options.clone()));
+        let patience = Arc::new(Patience::new(self.deadline));
         for (bucket, declaration) in buckets {
+            let is_strong = is_strong(declaration.as_ref());
+            let options = if is_strong {
+                without_quorums(&self.options)
+            } else {
+                self.options.clone()
+            };
+            let shared = Arc::new((Arc::clone(&patience), options.clone()));
             let (before, mut lacks_parts) = (writer.keys, false);
             let conflicts = conflicts_of(declaration.as_ref());
-            let mut keys = Keys::new(
-                self.target,
-                &bucket,
-                self.prefix.clone(),
-                self.options.sloppy,
-                self.deadline,
-            )?;
+            let mut keys = Keys::new(self.target, &bucket, self.prefix.clone(), options.sloppy, self.deadline)?;
             loop {
                 let page = match keys.next_page().await {
                     Ok(Some(page)) => page,
@@ -96,7 +100,7 @@ impl Save<'_> {
                             report.add(name, 0, Outcome::Misfit)
                         }
                         Ok([values, parts]) => {
-                            lacks_parts |= parts.is_empty();
+                            lacks_parts |= parts.is_empty() && !is_strong;
                             let entry = Entry::new(self.bucket.is_none().then(|| bucket.clone()), key, values, parts);
                             report.add(name, entry.size(), Outcome::Done);
                             if written.is_ok() {
