@@ -19,6 +19,8 @@ pub(crate) enum Failure {
     OutputClosed,
     /// The output already reports the failure. Exit status 1.
     Reported,
+    /// The exit status of a command that this one has run.
+    Status(u8),
 }
 
 impl Failure {
@@ -60,6 +62,7 @@ impl Failure {
                 ExitCode::from(4)
             }
             Self::OutputClosed => ExitCode::SUCCESS,
+            Self::Status(status) => ExitCode::from(status),
             Self::Reported => ExitCode::FAILURE,
         }
     }
@@ -92,6 +95,9 @@ fn advice(error: &Error) -> Option<&'static str> {
         return Some("Read the key to see whether the write happened. A repeated increment would count twice.");
     }
     let is = |kind| error.problem().is_some_and(|problem| problem.kind.ends_with(kind));
+    if is("idempotency-key-reused") {
+        return Some("Use another --idempotency-key for another write.");
+    }
     if is("ring-conflict") {
         return Some("`annulus ring changes` shows the change in progress.");
     }
@@ -122,7 +128,7 @@ fn advice(error: &Error) -> Option<&'static str> {
         (_, Some(413)) => Some("Split the value, or raise --max-value-bytes on every node."),
         (_, Some(503)) if is("not-ready") => Some("`annulus status` shows which nodes are down."),
         (_, Some(503)) => Some(
-            "`annulus status` shows which nodes are down. A smaller --r or --w, or --sloppy true, needs fewer nodes.",
+            "`annulus status` shows which nodes are down. A smaller --r or --w, or --sloppy true, needs fewer nodes. In a strong bucket, only `get --stale` does.",
         ),
         _ => None,
     }

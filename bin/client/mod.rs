@@ -1,7 +1,7 @@
 //! The client commands. They use only the public HTTP API, except for `annulus export --data-dir` and those that make certificates.
 //!
 //! Exit status: 0 for success, 1 for a failure (stderr says why and what to do), 2 for wrong arguments, 4 if `get` finds no
-//! value.
+//! value. `lock` has the status of its command.
 
 mod absent;
 mod account;
@@ -26,6 +26,7 @@ mod import;
 mod keys;
 mod link;
 mod list;
+mod lock;
 mod output;
 mod overview;
 mod partial;
@@ -60,6 +61,10 @@ pub(crate) enum Command {
     Touch(touch::Touch),
     /// Delete a key
     Delete(delete::Delete),
+    // The help of these is defined in their module.
+    Lock(lock::Lock),
+    #[command(hide = true)]
+    LockWatchdog(lock::Watch),
     /// Show what each owner has of a key, who is behind, and why there are siblings
     ///
     /// MISSING is the number of writes that an owner lacks, at least. Unlike a read, this repairs nothing.
@@ -138,6 +143,8 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
         Command::Put(put) => put.run().await,
         Command::Touch(touch) => touch.run().await,
         Command::Delete(delete) => delete.run().await,
+        Command::Lock(lock) => lock.run().await,
+        Command::LockWatchdog(watch) => watch.run(),
         Command::Explain(explain) => explain.run().await,
         Command::Overview(overview) => overview.run().await,
         Command::Recording(recording) => recording.run().await,
