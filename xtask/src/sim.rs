@@ -32,6 +32,7 @@ pub(crate) fn smoke() -> Result<(), String> {
     let runs = [
         &["--first-seed", "0", "--seeds", "300"][..],
         &["--first-seed", "0", "--seeds", "10", "--twice"],
+        &["--first-seed", "1000", "--seeds", "50", "--strong"],
         &["--mutants"],
     ];
     for arguments in runs {

@@ -47,5 +47,6 @@ pub(crate) fn get_alone(bucket: &str, key: &str) -> Request {
             ..Options::default()
         },
         seen: None,
+        idempotency: None,
     })
 }

@@ -29,6 +29,8 @@ pub struct Campaign {
     pub scope: Scope,
     /// A known bug to plant. Ignored in builds that cannot plant bugs.
     pub mutant: Option<Mutant>,
+    /// Whether plans that fail are shrunk.
+    pub shrinks: bool,
 }
 
 /// The result of a campaign.
@@ -71,7 +73,7 @@ pub struct Failure {
     pub shown: Report,
 }
 
-/// A campaign stops after this many failures.
+/// A campaign stops after it has shrunk this many failures.
 const ENOUGH_FAILURES: usize = 5;
 
 /// Runs a plan. A panic counts as a broken promise.
@@ -109,12 +111,22 @@ pub fn campaign(campaign: &Campaign, progress: &(dyn Fn(&Summary) + Sync)) -> Su
                     }
                     let plan = Plan::draw(seed, &campaign.scope);
                     let report = run_safely(&plan, Readable::No);
-                    let failure = (!report.violations.is_empty()).then(|| explain(&plan, report.clone()));
+                    let failure = (!report.violations.is_empty()).then(|| {
+                        if campaign.shrinks {
+                            return explain(&plan, report.clone());
+                        }
+                        Failure {
+                            seed,
+                            violations: report.violations.clone(),
+                            smallest: plan,
+                            shown: Report::default(),
+                        }
+                    });
                     let mut summary = summary.lock().expect("the campaign itself does not panic");
                     summary.add(&report);
                     summary.failures.extend(failure);
                     summary.took = begun.elapsed();
-                    if summary.failures.len() >= ENOUGH_FAILURES {
+                    if summary.failures.len() >= ENOUGH_FAILURES && campaign.shrinks {
                         enough.store(true, Ordering::Relaxed);
                     }
                     progress(&summary);
@@ -169,6 +181,9 @@ impl Failure {
 
     /// The smallest plan, and what it breaks.
     pub fn shrunk_lines(&self) -> Vec<String> {
+        if self.shown.violations.is_empty() {
+            return Vec::new();
+        }
         let mut lines = vec!["shrunk to:".to_owned()];
         lines.extend(self.smallest.describe().into_iter().map(|line| format!("  {line}")));
         lines.push(format!(

@@ -154,6 +154,7 @@ impl Clients {
                     operation,
                     options,
                     seen: None,
+                    idempotency: None,
                 };
                 match manner {
                     Manner::Plain => Request::Key(request),

@@ -106,6 +106,10 @@ impl Connection {
             | Message::DeclareConsumer { .. }
             | Message::Inspect { .. }
             | Message::Inspected { .. }
+            | Message::Groups { .. }
+            | Message::Leads { .. }
+            | Message::Ask { .. }
+            | Message::Told { .. }
             | Message::Closing { .. }
             | Message::Ballot { .. } => false,
         }

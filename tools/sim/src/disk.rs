@@ -182,6 +182,20 @@ impl Disk {
         });
     }
 
+    /// The same for one of the node's own records, whose name begins with `prefix`.
+    pub(crate) fn rot_meta(&self, prefix: &[u8], place: u64) {
+        let records = self.records(Space::Meta);
+        let places = (0..).zip(records.keys()).filter(|(_, key)| key.starts_with(prefix));
+        let places: Vec<u64> = places.map(|(place, _)| place).collect();
+        if let Some(place) = place.checked_rem(places.len() as u64) {
+            self.rot(Space::Meta, places[place as usize]);
+        }
+    }
+
+    pub(crate) fn records(&self, space: Space) -> BTreeMap<Bytes, Bytes> {
+        self.state().records.of(space).clone()
+    }
+
     pub(crate) fn lose(&self, space: Space, place: u64) {
         self.change(space, place, |_, _| None);
     }

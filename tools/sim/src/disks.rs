@@ -32,6 +32,7 @@ impl World {
         }
         let others = disks_in_use(&self.processes, disk.owner());
         self.losses.change(&disk, others, self.partitions, change);
+        self.harm.nodes.insert(disk.owner());
     }
 
     pub(crate) fn swap_disks(&mut self, one: usize, other: usize) {
@@ -48,6 +49,7 @@ impl World {
         if let Some((_, backup)) = backup.filter(|(at, _)| at + WITNESSED_WITHIN <= now) {
             self.kill(node, Death::Killed);
             self.lose(node, |disk| disk.become_copy_of(&backup));
+            self.note_old_disk(node);
             self.start(node);
         }
     }
@@ -90,10 +92,12 @@ impl World {
                 let disk = self.disk_of(id).clone();
                 let others = disks_in_use(&self.processes, id);
                 self.losses.abandon(&disk, others, &topology);
+                self.harm.nodes.insert(id);
             } else if !is_lost && topology.member(process.id).is_some() {
                 process.is_declared_lost = false;
             }
         }
+        self.note_groups(&topology);
     }
 }
 

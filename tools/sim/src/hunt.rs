@@ -13,6 +13,7 @@ use crate::plan::linked::{Mishap, Shape};
 use crate::plan::{Plan, Scope};
 use crate::queue::SECOND;
 use crate::run::Readable;
+use crate::strong::Work;
 
 /// Each planted bug must be found within this many seeds.
 pub const SEEDS: u64 = 200;
@@ -108,6 +109,9 @@ fn pauses_joiner_during_change(plan: &Plan) -> bool {
 
 /// Most bugs are found with random faults and workloads. Those that need a rare sequence of events get a narrower choice.
 fn scope(mutant: Mutant) -> Scope {
+    if let Some(scope) = strong_scope(mutant) {
+        return scope;
+    }
     let (faults, workloads, nodes): (&[&str], &[&str], _) = match mutant {
         Mutant::SameMeansNothingSeen => (&["isolate", "no-catch-up"], &["cycles"], Some(3)),
         Mutant::SameNodeTwice => (&["isolate", "no-catch-up", "twice"], &["cycles"], Some(3)),
@@ -221,6 +225,35 @@ fn scope(mutant: Mutant) -> Scope {
         readers: Some(if is_about_feeds { 3 } else { 0 }),
         regions: Some(if is_about_regions { 2 } else { 1 }),
         links: shape.map(Some),
+        strong: false,
         measure: None,
     }
+}
+
+/// The same for the bugs of strong buckets.
+fn strong_scope(mutant: Mutant) -> Option<Scope> {
+    let (faults, work): (&[&str], _) = match mutant {
+        Mutant::ReadNotConfirmed => (&["pause", "one-way", "bridge"], Work::Registers),
+        Mutant::AnsweredBeforeCommit => (&["isolate"], Work::Registers),
+        Mutant::ServesBeforeOwnTerm => (&["crash", "stop", "slow-disk"], Work::Registers),
+        Mutant::PendingIgnored => (&["slow-disk"], Work::Transfers),
+        Mutant::VoteBeforeSync => (&["blackout", "slow-disk"], Work::Registers),
+        Mutant::OldVoterTrusted => (&["restored", "isolate"], Work::Registers),
+        Mutant::SnapshotWithoutData => (&["wipe", "stop"], Work::Registers),
+        Mutant::RetryDoneAgain => (&["lost-answer"], Work::Counters),
+        Mutant::LockEndsEarly => (&["clock-jump"], Work::Locks),
+        Mutant::VotersNotMoved => (&["ring-change"], Work::Registers),
+        Mutant::FeedSourceBehind => (&["isolate", "slow-disk", "crash"], Work::Transfers),
+        Mutant::IncompleteLeaderServes => (&["bit-rot", "wipe", "no-catch-up"], Work::Registers),
+        _ => return None,
+    };
+    Some(Scope {
+        faults: faults.iter().map(|&name| name.to_owned()).collect(),
+        workloads: vec![work.name().to_owned()],
+        nodes: Some(if mutant == Mutant::VotersNotMoved { 5 } else { 3 }),
+        joiners: Some(0),
+        readers: Some(if mutant == Mutant::FeedSourceBehind { 3 } else { 0 }),
+        regions: Some(1),
+        ..Scope::default()
+    })
 }

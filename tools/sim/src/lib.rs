@@ -19,6 +19,7 @@ mod queue;
 mod readers;
 mod run;
 mod shrink;
+mod strong;
 mod trace;
 mod workloads;
 mod world;
@@ -43,5 +44,6 @@ pub fn faults() -> Vec<(&'static str, &'static str, &'static str)> {
 
 /// The names of the workloads.
 pub fn workloads() -> Vec<&'static str> {
-    workloads::ALL.iter().map(|workload| workload.name()).collect()
+    let eventual = workloads::ALL.iter().map(|workload| workload.name());
+    eventual.chain(strong::Work::ALL.map(strong::Work::name)).collect()
 }

@@ -70,6 +70,12 @@ struct Arguments {
     /// Run several linked clusters, in this shape or in one that the seed draws. By default, one seed in 16 does.
     #[arg(long, value_name = "SHAPE", conflicts_with_all = ["regions", "workloads", "readers", "joiners"])]
     links: Option<Option<Shape>>,
+    /// Give every run strong buckets. By default, one seed in four has them.
+    #[arg(long, conflicts_with_all = ["links", "measure"])]
+    strong: bool,
+    /// With many seeds: report failures without shrinking them.
+    #[arg(long)]
+    no_shrink: bool,
     /// List all faults and workloads.
     #[arg(long)]
     list: bool,
@@ -136,6 +142,7 @@ fn main() -> ExitCode {
         readers: arguments.readers.map(usize::from),
         regions: arguments.regions.map(usize::from),
         links: arguments.links,
+        strong: arguments.strong,
         measure: arguments.measure.then_some((5, 50, 100)),
     };
     if let Err(error) = scope.check() {
@@ -162,6 +169,9 @@ fn main() -> ExitCode {
         Some((_, mutant)) => mutant,
         None => None,
     };
+    if !annulus_checker::strong::CHECKS_ORDER {
+        eprintln!("warning: this build does not check that strong buckets are linearizable; use `cargo xtask sim`");
+    }
     annulus_mutants::plant(mutant);
     // A panic is reported as a broken promise, together with its seed. Its backtrace is shown only on request.
     if std::env::var_os("RUST_BACKTRACE").is_none() {
@@ -257,6 +267,7 @@ fn many(arguments: &Arguments, scope: Scope, mutant: Option<Mutant>) -> bool {
         jobs: jobs(arguments),
         scope,
         mutant,
+        shrinks: !arguments.no_shrink,
     };
     let progress = Mutex::new((Instant::now(), 0));
     let summary = campaign(&campaign_, &|summary| {
@@ -317,6 +328,7 @@ fn narrowed(arguments: &Arguments) -> String {
         + &readers
         + &regions
         + &links
+        + if arguments.strong { " --strong" } else { "" }
         + &mutant
 }
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod linked;
 pub(crate) mod regions;
+pub(crate) mod strong;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -17,6 +18,7 @@ use crate::queue::{MICROSECOND, MILLISECOND, Nanos, SECOND};
 use crate::workloads::{self, Style};
 use linked::{PlannedLinks, Shape};
 use regions::PlannedRegions;
+use strong::PlannedStrong;
 
 /// Most members outside the ring in one plan.
 const MOST_JOINERS: usize = 2;
@@ -70,6 +72,9 @@ pub struct Plan {
     /// `None` if there is one cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) linked: Option<PlannedLinks>,
+    /// `None` if all buckets are eventual.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) strong: Option<PlannedStrong>,
 }
 
 fn default_history() -> u64 {
@@ -134,6 +139,8 @@ pub struct Scope {
     pub regions: Option<usize>,
     /// Several linked clusters, in this shape or in one that the seed draws.
     pub links: Option<Option<Shape>>,
+    /// Whether every plan has strong buckets. Otherwise some have.
+    pub strong: bool,
     /// For measuring speed, without faults: nodes, requests per simulated second, and simulated seconds.
     pub measure: Option<(usize, u32, u32)>,
 }
@@ -151,11 +158,15 @@ impl Plan {
             && (1..=plan.nodes).contains(&usize::from(plan.replicas))
             && plan.partitions.is_power_of_two()
             && plan.linked.as_ref().is_none_or(PlannedLinks::is_sound)
+            && plan.strong.as_ref().is_none_or(PlannedStrong::is_sound)
             && plan.regions.as_ref().is_none_or(|regions| regions.is_sound(plan.nodes));
         if is_sound {
             Ok(plan)
         } else {
-            Err("invalid plan: nodes, joiners, zones, replicas, partitions or regions are out of range".to_owned())
+            Err(
+                "invalid plan: nodes, joiners, zones, replicas, partitions, regions or groups are out of range"
+                    .to_owned(),
+            )
         }
     }
 
@@ -210,6 +221,7 @@ impl Plan {
             history_bytes: default_history(),
             regions: None,
             linked: None,
+            strong: None,
         };
         if rng.random_bool(0.5) {
             let node = rng.random_range(0..nodes);
@@ -241,7 +253,10 @@ impl Plan {
         }
         match Plan::shape_of(seed, scope) {
             Some(shape) => plan.link(shape, scope),
-            None => plan.draw_regions(scope),
+            None => {
+                plan.draw_regions(scope);
+                plan.draw_strong(scope);
+            }
         }
         plan
     }
@@ -430,6 +445,7 @@ impl Plan {
             }));
         }
         lines.extend(self.linked.iter().flat_map(PlannedLinks::describe));
+        lines.extend(self.strong.iter().map(PlannedStrong::describe));
         for fault in &self.faults {
             let seconds = |nanos: Nanos| nanos as f64 / SECOND as f64;
             lines.push(format!(
@@ -453,14 +469,18 @@ impl Scope {
     /// Whether the seed decides everything.
     fn is_open(&self) -> bool {
         let numbers = [self.nodes, self.joiners, self.readers, self.regions];
-        self.faults.is_empty() && self.workloads.is_empty() && numbers == [None; 4] && self.measure.is_none()
+        self.faults.is_empty()
+            && self.workloads.is_empty()
+            && numbers == [None; 4]
+            && self.measure.is_none()
+            && !self.strong
     }
 
     fn allows_fault(&self, fault: usize) -> bool {
         let fault = faults::ALL[fault];
         if self.faults.is_empty() {
-            // [`Plan::draw_regions`] draws the others.
-            !fault.needs_regions()
+            // [`Plan::draw_regions`] and [`Plan::draw_strong`] draw the others.
+            !fault.needs_regions() && !fault.needs_strong()
         } else {
             self.faults.iter().any(|name| name == fault.name())
         }
@@ -485,8 +505,8 @@ impl Scope {
             }
         }
         for name in &self.workloads {
-            if !workloads::ALL.iter().any(|workload| workload.name() == name) {
-                let known: Vec<&str> = workloads::ALL.iter().map(|workload| workload.name()).collect();
+            let known = crate::workloads();
+            if !known.contains(&name.as_str()) {
                 return Err(format!(
                     "unknown workload `{name}`; the known ones are {}",
                     known.join(", ")

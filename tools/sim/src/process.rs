@@ -38,6 +38,8 @@ pub(crate) struct Process {
     pub(crate) restores: u32,
     /// Whether the node was declared lost and has not been added to the ring again. Nobody asks it for its data.
     pub(crate) is_declared_lost: bool,
+    /// Whether it ends as soon as it has handed its work over.
+    pub(crate) is_leaving: bool,
     /// When the scheduled timer event is due.
     pub(crate) timer_at: Option<Nanos>,
     /// When the node was last told the free space of its disk.

@@ -1,5 +1,6 @@
 //! Runs a plan: forms a cluster, starts clients and faults, heals all faults, and checks every promise.
 
+mod strong;
 mod verdict;
 
 use std::collections::BTreeMap;
@@ -17,6 +18,7 @@ use crate::oracles::{Violation, access, clocks, expired, owners, typed};
 use crate::plan::{LostNode, Plan};
 use crate::queue::{MICROSECOND, MILLISECOND, Nanos, SECOND};
 use crate::readers::{self, Readers};
+use crate::strong::Strong;
 use crate::trace::Trace;
 use crate::workloads::{self, Ask, Call, Manner, Seen};
 use crate::world::{Counts, Outside, World};
@@ -68,6 +70,7 @@ pub(crate) struct Run<'a> {
     /// The final value of each counter and set at each of its owners.
     typed_finals: Vec<((&'static str, String), typed::Last)>,
     readers: Readers,
+    strong: Option<Strong>,
     /// The placements of the buckets whose copies live in given regions.
     placements: BTreeMap<&'static str, Placement>,
     asked: u64,
@@ -92,6 +95,7 @@ pub fn run(plan: &Plan, readable: Readable) -> Report {
         finals: Vec::new(),
         typed_finals: Vec::new(),
         readers: Readers::default(),
+        strong: plan.strong.as_ref().map(|strong| Strong::new(strong, plan.seed)),
         placements: BTreeMap::new(),
         asked: HARNESS_NUMBERS,
         alone_with_wrong_clock: false,
@@ -103,6 +107,7 @@ pub fn run(plan: &Plan, readable: Readable) -> Report {
     if let Err(violation) = run.run_stages() {
         run.world.watch.violations.push(violation);
     }
+    run.judge_strong();
     run.end()
 }
 
@@ -123,6 +128,7 @@ impl Run<'_> {
         self.declare()?;
         self.work();
         self.world.heal();
+        self.with_strong(|strong, world| strong.heal(world.now));
         self.read_while_owners_differ();
         self.check_all_answered()?;
         self.wait_until(CONVERGES_WITHIN, "lost nodes return", |run| {
@@ -138,11 +144,13 @@ impl Run<'_> {
             run.world
                 .all_nodes(|usage| usage.ring_change.is_none() && !usage.has_leftovers)
         })?;
+        self.settle_groups()?;
         self.check_liveness()?;
         self.converge()?;
         self.read_finals()?;
         self.check_readers()?;
         self.check_history();
+        self.finish_strong()?;
         self.check_eventually("clocks stay small", clocks::check)
     }
 
@@ -195,6 +203,7 @@ impl Run<'_> {
                 matches!(reply, Some(Ok(_)))
             })?;
         }
+        self.declare_strong()?;
         self.advance(2 * SECOND);
         Ok(())
     }
@@ -226,6 +235,7 @@ impl Run<'_> {
             self.world.schedule(begin + fault.at + fault.lasts, Outside::End(index));
             end = end.max(begin + fault.at + fault.lasts);
         }
+        self.with_strong(Strong::begin);
         self.world.begin_random_losses();
         self.advance(end + MILLISECOND - self.world.now);
     }
@@ -315,7 +325,7 @@ impl Run<'_> {
                 }
             }
         }
-        Ok(())
+        self.probe_groups(without)
     }
 
     fn must_succeed(&mut self, bucket: &'static str, node: usize, call: Call) -> Stage {
@@ -446,6 +456,7 @@ impl Run<'_> {
             let outside = self.world.step();
             self.collect();
             self.readers.act(&mut self.world);
+            self.with_strong(Strong::act);
             match outside {
                 Some(Outside::Call(index)) => self.on_call(index),
                 Some(Outside::Begin(index)) => self.on_fault(index, Edge::Begins),
@@ -494,12 +505,17 @@ impl Run<'_> {
             Edge::Reaches(step) => fault.step(&mut self.world, dice, step),
             Edge::Ends => fault.end(&mut self.world, dice),
         }
+        self.with_strong(|strong, world| strong.note_clocks(world));
     }
 
     /// Processes the replies that have arrived.
     fn collect(&mut self) {
         self.clients.fewest_copies = (self.world.fewest_copies, self.world.fewest_in_region);
         for answered in std::mem::take(&mut self.world.answers) {
+            if answered.client >= crate::strong::NUMBERS {
+                self.with_strong(|strong, world| strong.on_reply(world, answered.client, answered.at, answered.reply));
+                continue;
+            }
             if answered.client >= readers::NUMBERS {
                 let taken = self
                     .readers
@@ -567,10 +583,13 @@ impl Run<'_> {
 
     /// The keys of the run with their owners, coordinator first.
     fn owned_keys(&mut self) -> Vec<(Address, Vec<NodeId>)> {
-        let keys: Vec<_> = self.clients.keys.iter().cloned().collect();
+        let keys = self.clients.keys.iter();
+        self.locate(keys.map(|(bucket, key)| self.address(bucket, key.clone())).collect())
+    }
+
+    fn locate(&mut self, addresses: Vec<Address>) -> Vec<(Address, Vec<NodeId>)> {
         let mut owned = Vec::new();
-        for (bucket, key) in keys {
-            let address = self.address(bucket, key);
+        for address in addresses {
             let located = (0..self.world.count()).find_map(|node| {
                 match self.ask(node, Request::Locate(address.bucket.clone(), address.key.clone())) {
                     Some(Ok(Answer::Located(located))) => Some(located),

@@ -19,7 +19,10 @@ pub(crate) fn shrink(plan: &Plan, report: Report, promise: &str, run: &dyn Fn(&P
         run,
         left: BUDGET,
     };
-    let cuts: [fn(&Plan) -> Option<Plan>; 7] = [
+    let cuts: [fn(&Plan) -> Option<Plan>; 10] = [
+        no_strong,
+        only_strong,
+        plain_strong,
         one_region,
         fewer_placed,
         no_joiners,
@@ -40,6 +43,14 @@ pub(crate) fn shrink(plan: &Plan, report: Report, promise: &str, run: &dyn Fn(&P
     search.thin_out(
         |plan| plan.calls.len(),
         |plan, from, to| drop(plan.calls.drain(from..to)),
+    );
+    search.thin_out(
+        |plan| plan.strong.as_ref().map_or(0, |strong| strong.calls.len()),
+        |plan, from, to| {
+            plan.strong
+                .iter_mut()
+                .for_each(|strong| drop(strong.calls.drain(from..to)))
+        },
     );
     search.thin_out(
         |plan| plan.faults.len(),
@@ -110,6 +121,29 @@ impl Search<'_> {
     }
 }
 
+fn no_strong(plan: &Plan) -> Option<Plan> {
+    plan.strong.as_ref().map(|_| Plan {
+        strong: None,
+        ..plan.clone()
+    })
+}
+
+fn only_strong(plan: &Plan) -> Option<Plan> {
+    plan.strong.as_ref().map(|_| Plan {
+        calls: Vec::new(),
+        readers: 0,
+        ..plan.clone()
+    })
+}
+
+/// Declares the strong buckets at first, and leaves out their readers.
+fn plain_strong(plan: &Plan) -> Option<Plan> {
+    let mut plain = plan.clone();
+    let strong = plain.strong.as_mut()?;
+    (strong.declared_at, strong.readers) = (None, 0);
+    Some(plain)
+}
+
 fn one_region(plan: &Plan) -> Option<Plan> {
     plan.regions.as_ref().map(|_| Plan {
         regions: None,
@@ -130,7 +164,9 @@ fn fewer_placed(plan: &Plan) -> Option<Plan> {
 fn fewer_nodes(plan: &Plan) -> Option<Plan> {
     let placed = plan.regions.as_ref().map_or(0, PlannedRegions::least_nodes);
     let least = usize::from(plan.replicas).max(3).max(placed);
-    (plan.nodes > least).then(|| Plan {
+    let has_strong_regions =
+        plan.regions.is_some() && plan.strong.as_ref().is_some_and(|strong| !strong.copies.is_empty());
+    (plan.nodes > least && !has_strong_regions).then(|| Plan {
         nodes: least,
         zones: plan.zones.min(least),
         ..plan.clone()

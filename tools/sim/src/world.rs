@@ -19,6 +19,7 @@ use crate::plan::Plan;
 use crate::plan::regions::{self, PlannedRegions};
 use crate::process::{Clock, Process};
 use crate::queue::{MICROSECOND, MILLISECOND, Nanos, Queue};
+use crate::strong::harm::Harm;
 use crate::trace::Trace;
 
 /// Something that happens at a simulated time.
@@ -139,6 +140,8 @@ pub(crate) struct World {
     pub(crate) regions: Option<PlannedRegions>,
     /// Writes that the faults have removed from disks.
     pub(crate) losses: Losses,
+    /// What they may have done to the groups of strong buckets.
+    pub(crate) harm: Harm,
     /// Unanswered requests of clients, each with the node that received it.
     pub(crate) waiting: Vec<(u64, usize)>,
     pub(crate) answers: Vec<Answered>,
@@ -191,6 +194,7 @@ impl World {
             founders,
             regions: plan.regions.clone(),
             losses: Losses::default(),
+            harm: Harm::default(),
             waiting: Vec::new(),
             answers: Vec::new(),
             calls: Vec::new(),
@@ -232,6 +236,9 @@ impl World {
             // Partitions should come back while their former records are still being deleted.
             settings.discard_bytes = 1;
             settings.discard_pause = Duration::from_millis(200);
+            if let Some(strong) = &plan.strong {
+                settings.strong_groups = strong.groups;
+            }
             adjust(&mut settings);
             world.processes.push(Process {
                 id,
@@ -248,6 +255,7 @@ impl World {
                 kept_down: 0,
                 restores: 0,
                 is_declared_lost: false,
+                is_leaving: false,
                 timer_at: None,
                 looked_at_disk: None,
                 clock: Clock {
@@ -386,6 +394,7 @@ impl World {
         process.started = now;
         process.starts += 1;
         process.synced = 0;
+        process.is_leaving = false;
         process.held.clear();
         process.timer_at = None;
         process.looked_at_disk = None;
@@ -451,6 +460,16 @@ impl World {
             self.break_connection(node, other);
             self.connection_mut(node, other).contacts.clear();
         }
+    }
+
+    /// Stops a process gracefully.
+    pub(crate) fn leave(&mut self, node: usize) {
+        if !self.processes[node].is_running() {
+            return self.kill(node, Death::Killed);
+        }
+        self.trace.note(self.now, || format!("n{} leaves", node + 1));
+        self.processes[node].is_leaving = true;
+        self.drive(node, |state, _| state.leave());
     }
 
     pub(crate) fn pause(&mut self, node: usize) {
@@ -540,6 +559,9 @@ impl World {
             let pause = self.rng.random_range(10 * MILLISECOND..2000 * MILLISECOND);
             self.kill(node, Death::Killed);
             return self.queue.push(now + pause, Event::Reopen { node, starts });
+        }
+        if process.is_leaving && !state.works_for_peers() {
+            return self.kill(node, Death::Killed);
         }
         if let Err(detail) = self.watch.usage(|| state.usage(), &process.settings) {
             let detail = format!("n{}: {detail}", node + 1);

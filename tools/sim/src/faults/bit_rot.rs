@@ -22,7 +22,7 @@ impl Fault for BitRot {
 
     fn begin(&self, world: &mut World, mut dice: Dice) {
         let node = dice.node(world);
-        world.lose(node, |disk| {
+        world.damage(node, |disk| {
             for _ in 0..1 + dice.below(3) {
                 disk.rot(Space::Object, dice.below(u64::MAX));
             }

@@ -24,7 +24,7 @@ impl Fault for LostRecord {
         let node = dice.node(world);
         let (place, other) = (dice.below(u64::MAX), dice.below(u64::MAX));
         let vanishes = dice.chance(50);
-        world.lose(node, |disk| {
+        world.damage(node, |disk| {
             if vanishes {
                 disk.lose(Space::Object, place)
             } else {

@@ -16,6 +16,7 @@ mod crash_in_recovery;
 mod crossed;
 mod declared_lost;
 mod disk_full;
+mod group_rot;
 mod isolate;
 mod last_copies;
 mod lone_hints;
@@ -38,6 +39,7 @@ mod restored;
 mod ring_change;
 mod slow_disk;
 mod slow_link;
+mod stop;
 mod swapped_disks;
 mod thin_link;
 mod throughout;
@@ -97,6 +99,10 @@ pub(crate) trait Fault: Sync {
     fn needs_regions(&self) -> bool {
         false
     }
+    /// Whether only plans with strong buckets draw it.
+    fn needs_strong(&self) -> bool {
+        false
+    }
     /// The shortest useful duration.
     fn least(&self) -> Nanos {
         1
@@ -116,7 +122,7 @@ pub(crate) trait Fault: Sync {
     fn end(&self, _world: &mut World, _dice: Dice) {}
 }
 
-pub(crate) const ALL: [&dyn Fault; 52] = [
+pub(crate) const ALL: [&dyn Fault; 54] = [
     &administrators::Administrators,
     &astray::Astray,
     &bit_rot::BitRot,
@@ -133,6 +139,7 @@ pub(crate) const ALL: [&dyn Fault; 52] = [
     &declared_lost::DeclaredLost,
     &disk_full::DiskFull,
     &reshaped::FEWER_COPIES,
+    &group_rot::GroupRot,
     &ring_change::Halving,
     &isolate::ISOLATE,
     &last_copies::LastCopies,
@@ -161,6 +168,7 @@ pub(crate) const ALL: [&dyn Fault; 52] = [
     &ring_change::RingChange,
     &slow_disk::SlowDisk,
     &slow_link::SlowLink,
+    &stop::Stop,
     &swapped_disks::SwappedDisks,
     &thin_link::ThinLink,
     &throughout::TWICE,

@@ -41,6 +41,7 @@ impl Fault for Restored {
         if step == PUT_BACK {
             cut(world, connections_of(world, node));
             world.processes[node].restores += 1;
+            world.harm.nodes.insert(world.processes[node].id);
             world.put_back(node);
         }
         world.start(node);

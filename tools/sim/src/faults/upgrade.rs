@@ -22,6 +22,9 @@ impl Fault for Upgrade {
     }
 
     fn begin(&self, world: &mut World, dice: Dice) {
+        if world.harm.is_asked {
+            return;
+        }
         // Two thirds of the runs mix with the oldest version, and the others with the last one.
         let is_last = world.seed % 3 == 1;
         restart(world, dice, if is_last { PROTOCOL_MAX - 1 } else { PROTOCOL_MIN });

@@ -290,6 +290,7 @@ pub(super) fn request(((bucket, _), key): (Bucket, u32), operation: Operation, o
         operation,
         options,
         seen: None,
+        idempotency: None,
     })
 }
 

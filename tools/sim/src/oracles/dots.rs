@@ -26,7 +26,7 @@ impl Dots {
     /// # Errors
     /// If a dot was seen before with another value, or with another key of the same partition.
     pub(crate) fn delta(&mut self, delta: &Delta) -> Result<(), String> {
-        let position = Position::of(&delta.at.bucket, &delta.at.key);
+        let position = Position::within(delta.at.placement, &delta.at.bucket, &delta.at.key);
         for (dot, version) in delta.object.versions() {
             if dot.counter > MAX_COUNTER {
                 return Err(format!("the counter of {dot} is above the maximum"));

@@ -173,6 +173,7 @@ impl Seen<'_> {
             Style::WriteOneReadAll => (one_of(rng, &[None, all, all, all]), one_of(rng, &[None, one, one, one])),
         };
         Options {
+            is_stale: false,
             r,
             w,
             mode: *[None, None, Some(Mode::Strict), Some(Mode::Sloppy)]
