@@ -12,6 +12,12 @@ const INDEX: &str = "https://index.crates.io";
 /// Names a copy of the list, for machines that reach only the package registries.
 const COPY: &str = "ANNULUS_ADVISORIES";
 
+/// Vulnerabilities that cannot be reached, and why.
+const UNREACHABLE: [(&str, &str); 1] = [(
+    "RUSTSEC-2024-0437",
+    "protobuf's parser gets only bytes that the same node has just encoded (ADR 40)",
+)];
+
 struct Package {
     name: String,
     version: Version,
@@ -93,9 +99,11 @@ fn vulnerabilities(list: &Path, Package { name, version }: &Package) -> Result<V
             continue;
         }
         let id = about("id").unwrap_or_default();
-        match about("informational") {
-            Some(kind) => println!("advisories: notice {id}: {name} {version} is {kind}"),
-            None => found.push(format!("{name} {version} has the vulnerability {id}")),
+        let excuse = UNREACHABLE.iter().find(|(excused, _)| *excused == id);
+        match (about("informational"), excuse) {
+            (Some(kind), _) => println!("advisories: notice {id}: {name} {version} is {kind}"),
+            (None, Some((_, why))) => println!("advisories: {id} of {name} {version} does not apply: {why}"),
+            (None, None) => found.push(format!("{name} {version} has the vulnerability {id}")),
         }
     }
     Ok(found)
