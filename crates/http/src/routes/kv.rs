@@ -16,7 +16,7 @@ use crate::{
     headers::{self, Session},
     idempotency::Keyed,
     parameters::{self, ReadParameters, Wanted},
-    problem::{self, Handled, NO_SUCH_KEY, NOT_IN_RANGE, Problem, json_bytes},
+    problem::{self, Handled, INVALID_CONTEXT, NO_SUCH_KEY, NOT_IN_RANGE, Problem, json_bytes},
     range::WantedRange,
     response::{self, Body, Response},
     siblings::{self, Form},
@@ -37,6 +37,7 @@ pub(crate) async fn read<S: Service>(
         session: Session::of(&head.headers)?,
         form: Form::of(&head.headers),
         range: WantedRange::of(&head),
+        has_context: head.headers.contains_key(response::CONTEXT),
         options,
         wanted,
     };
@@ -55,6 +56,8 @@ pub(super) struct Read {
     session: Session,
     form: Form,
     range: Option<WantedRange>,
+    /// Eventual buckets ignore `Annulus-Context` in a read, and strong ones refuse it.
+    has_context: bool,
     options: Options,
     wanted: Wanted,
 }
@@ -71,6 +74,10 @@ impl Read {
             idempotency: None,
         };
         match call(connection, self.session, request, (&bucket, &key)).await? {
+            (Answer::Found(found), _) if self.has_context && revision_of(found.etag).is_some() => {
+                let problem = INVALID_CONTEXT.because("a strong bucket has no Annulus-Context; leave it out");
+                Err(about(problem, &bucket, &key))
+            }
             (Answer::Found(found), session) => {
                 let is_stale = self.options.is_stale && revision_of(found.etag).is_some();
                 let mut response = respond(found, &self.conditions, (self.form, self.wanted), (&bucket, &key));

@@ -113,6 +113,28 @@ fn bad_line_never_reaches_the_node() {
 }
 
 #[test]
+fn wrong_operation_names_its_line() {
+    test(async |server| {
+        let bucket = "fail-operation";
+        let batch = [
+            line("get", "a", json!({"bucket": bucket})),
+            line("put", "b", json!({"bucket": bucket, "text": "x"})),
+            line("increment", "c", json!({"bucket": bucket})),
+        ];
+        for (conflicts, wrong) in [("counter", 2), ("siblings", 3)] {
+            let declaration = json!({"consistency": "strong", "conflicts": conflicts}).to_string();
+            server
+                .put(&format!("/v1/buckets/{bucket}"), declaration.as_bytes())
+                .await;
+            assert_eq!(
+                send(server, &batch).await.problem(400, "wrong-operation")["line"],
+                wrong
+            );
+        }
+    });
+}
+
+#[test]
 fn batch_has_1_to_100_lines_and_4_mib() {
     test(async |server| {
         declare(server).await;

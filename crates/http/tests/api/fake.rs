@@ -141,6 +141,9 @@ impl Fake {
                 let answer = Box::new(self.key(request)?);
                 Ok(Answer::InSession { token, answer })
             }
+            Request::Transaction(transaction) if transaction.bucket.as_str() == "fail-operation" => {
+                Err(failure("fail-operation").expect("it has one"))
+            }
             Request::Transaction(transaction) if self.is_strong(&transaction.bucket) => {
                 let transacted = self.strong.transact(&transaction, &self.changes)?;
                 Ok(Answer::Transacted(Box::new(transacted)))

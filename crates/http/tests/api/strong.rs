@@ -49,6 +49,20 @@ fn responses_have_a_revision_instead_of_a_context() {
 }
 
 #[test]
+fn only_strong_buckets_refuse_a_context_in_a_read() {
+    test(async |server| {
+        declare(server).await;
+        let get = async |bucket| {
+            server
+                .ask(&format!("GET /v1/kv/{bucket}/k\nannulus-context: c"), b"")
+                .await
+        };
+        get("s").await.problem(400, "invalid-context");
+        get("b").await.problem(404, "no-such-key");
+    });
+}
+
+#[test]
 fn if_match_needs_the_exact_revision() {
     test(async |server| {
         declare(server).await;

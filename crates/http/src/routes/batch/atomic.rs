@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
-use annulus_coordinator::{Answer, Condition, Failure, Line, LineResult, MAX_LINES, Request, Transacted, Transaction};
+use annulus_coordinator::{
+    Action, Answer, Condition, Failure, Line, LineResult, MAX_LINES, Request, Transacted, Transaction,
+};
 use annulus_ring::{Bucket, Key};
 use http::{HeaderValue, StatusCode, request::Parts};
 
@@ -16,7 +18,7 @@ use crate::{
     parameters::invalid,
     problem::{Handled, INVALID_CONTEXT, INVALID_PARAMETER, Problem, json_bytes},
     response::{self, Body, Response},
-    routes::{kv, unexpected},
+    routes::{buckets, kv, unexpected},
     siblings::Sibling,
     state::{Connection, Service},
     text, write_headers,
@@ -50,6 +52,9 @@ pub(super) async fn run<S: Service>(
     let bucket = transaction.bucket.clone();
     let asked = |line: &Line| (line.key.clone(), line.condition.clone());
     let lines: Vec<_> = transaction.lines.iter().map(asked).collect();
+    let first = |is_wanted: fn(&Action) -> bool| transaction.lines.iter().position(|line| is_wanted(&line.action));
+    let first_put = first(|action| matches!(action, Action::Put(_)));
+    let first_increment = first(|action| matches!(action, Action::Increment(_)));
     let reply = connection.ask(Request::Transaction(Box::new(transaction))).await;
     match (reply, refusal) {
         (Ok(Answer::Transacted(transacted)), _) if transacted.results.len() == lines.len() => {
@@ -66,6 +71,21 @@ pub(super) async fn run<S: Service>(
                 .in_line(line)
                 .fact("bucket", bucket.as_str())
                 .fact("key", json_bytes(key.as_bytes())))
+        }
+        (Err(failure @ Failure::WrongOperation { .. }), _) => {
+            let view = buckets::declared(connection, &bucket).await.ok().flatten();
+            let view = view.filter(|view| view.config.placement.is_strong());
+            let at = view.and_then(|view| {
+                if view.config.conflicts.is_typed() {
+                    first_put
+                } else {
+                    first_increment
+                }
+            });
+            Err(match at {
+                Some(at) => Problem::from(failure).in_line(at + 1),
+                None => failure.into(),
+            })
         }
         (Err(failure), _) => Err(failure.into()),
     }
