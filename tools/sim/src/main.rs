@@ -73,7 +73,7 @@ struct Arguments {
     /// Give every run strong buckets. By default, one seed in four has them.
     #[arg(long, conflicts_with_all = ["links", "measure"])]
     strong: bool,
-    /// With many seeds: report failures without shrinking them.
+    /// Report failures without shrinking them.
     #[arg(long)]
     no_shrink: bool,
     /// List all faults and workloads.
@@ -233,6 +233,9 @@ fn one(plan: &Plan, arguments: &Arguments) -> bool {
     }
     // Shrinking can take minutes.
     show(&broken_lines(plan.seed, &report.violations));
+    if arguments.no_shrink {
+        return false;
+    }
     let failure = explain(plan, report);
     show(&failure.shrunk_lines());
     if prints_shrunk {

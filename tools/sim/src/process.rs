@@ -36,6 +36,8 @@ pub(crate) struct Process {
     pub(crate) kept_down: u32,
     /// Number of active faults that start the node with `--restored`, and with a clock that is [`SET_BACK_MILLIS`] behind.
     pub(crate) restores: u32,
+    /// Whether a fault starts it with `--restored`, and leaves its clock alone.
+    pub(crate) is_told_restored: bool,
     /// Whether the node was declared lost and has not been added to the ring again. Nobody asks it for its data.
     pub(crate) is_declared_lost: bool,
     /// Whether it ends as soon as it has handed its work over.
@@ -113,6 +115,11 @@ impl Process {
     /// Undoes all changes that faults made to the options. They apply from the next start.
     pub(crate) fn restore_options(&mut self) {
         self.settings = self.original.clone();
+    }
+
+    /// Whether it starts with `--restored`.
+    pub(crate) fn is_restored(&self) -> bool {
+        self.restores > 0 || self.is_told_restored
     }
 
     pub(crate) fn is_running(&self) -> bool {

@@ -26,7 +26,7 @@ pub(crate) use works::Work;
 /// The requests of these clients have numbers from here on.
 pub(crate) const NUMBERS: u64 = 1_000_000_000_000_000_000;
 /// The names of the buckets.
-const VALUES: &str = "strong";
+pub(crate) const VALUES: &str = "strong";
 const COUNTS: &str = "strong-counts";
 /// Tags that each workload uses at a time.
 const TAGS: u8 = 2;

@@ -254,6 +254,7 @@ impl World {
                 held: Vec::new(),
                 kept_down: 0,
                 restores: 0,
+                is_told_restored: false,
                 is_declared_lost: false,
                 is_leaving: false,
                 timer_at: None,
@@ -413,7 +414,7 @@ impl World {
                 replica.set_history_limit_bytes(process.settings.history_bytes);
                 let (now, seed) = (process.now(now), process.seed(seed));
                 let mut settings = process.settings.clone();
-                settings.is_restored = process.restores > 0;
+                settings.is_restored = process.is_restored();
                 Node::open(settings, replica, now, seed).map_err(|error| error.to_string())
             });
         match opened {

@@ -24,7 +24,9 @@ mod lone_writes;
 mod lost_answer;
 mod lost_record;
 mod moved_copies;
+mod moved_voters;
 mod old_copy_alone;
+mod old_vote;
 mod one_way;
 mod other_options;
 mod partition;
@@ -122,7 +124,7 @@ pub(crate) trait Fault: Sync {
     fn end(&self, _world: &mut World, _dice: Dice) {}
 }
 
-pub(crate) const ALL: [&dyn Fault; 54] = [
+pub(crate) const ALL: [&dyn Fault; 56] = [
     &administrators::Administrators,
     &astray::Astray,
     &bit_rot::BitRot,
@@ -149,9 +151,11 @@ pub(crate) const ALL: [&dyn Fault; 54] = [
     &lost_record::LostRecord,
     &moved_copies::MovedCopies,
     &reshaped::MOVED_NODE,
+    &moved_voters::MovedVoters,
     &throughout::NO_CATCH_UP,
     &throughout::NO_HANDOFF,
     &old_copy_alone::OldCopyAlone,
+    &old_vote::OldVote,
     &one_way::ONE_WAY,
     &other_options::OTHER_OPTIONS,
     &partition::PARTITION,

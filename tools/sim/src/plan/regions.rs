@@ -220,7 +220,12 @@ impl Plan {
     /// Whether copies may move to other regions, because an operator wants it, or because a region has lost all nodes.
     pub(crate) fn moves_copies(&self) -> bool {
         let mut names = self.faults.iter().map(|fault| faults::ALL[fault.fault].name());
-        names.any(|name| matches!(name, "moved-copies" | "fewer-copies" | "moved-node" | "declared-lost"))
+        names.any(|name| {
+            matches!(
+                name,
+                "moved-copies" | "moved-voters" | "fewer-copies" | "moved-node" | "declared-lost"
+            )
+        })
     }
 
     /// Whether buckets may change between `siblings` and `lww`.

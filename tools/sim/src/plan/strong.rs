@@ -122,8 +122,8 @@ impl Plan {
 
     fn draw_strong_faults(&mut self, rng: &mut StdRng) {
         for (fault, kind) in faults::ALL.iter().enumerate().filter(|(_, kind)| kind.needs_strong()) {
-            let most = if super::loses(fault) { 2 } else { 6 };
-            let times = if rng.random_bool(0.3) {
+            let (chance, most) = if super::loses(fault) { (0.15, 2) } else { (0.3, 4) };
+            let times = if rng.random_bool(chance) {
                 rng.random_range(1..=most)
             } else {
                 0

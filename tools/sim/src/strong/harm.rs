@@ -94,7 +94,7 @@ impl World {
 
     /// Notes that a node has got an old disk. Unless it is told, only its peers can notice that.
     pub(crate) fn note_old_disk(&mut self, node: usize) {
-        if self.processes[node].restores == 0 {
+        if !self.processes[node].is_restored() {
             self.harm.old.push((node, self.now, self.now));
         }
     }
