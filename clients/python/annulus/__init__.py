@@ -5,6 +5,7 @@
 """
 
 from ._accounts import Account, AccountLimits, Right
+from ._atomic import Check, Delete, Get, Increment, Line, LineResult, Put
 from ._changes import Change
 from ._clients import (
     AsyncBucket,
@@ -25,6 +26,8 @@ from ._errors import (
     BatchError,
     ConditionFailedError,
     ForbiddenError,
+    LockLostError,
+    LockTimeoutError,
     OutcomeUnknownError,
     SiblingsError,
     StandbyError,
@@ -34,8 +37,10 @@ from ._errors import (
 from ._inspect import (
     Attention,
     Explanation,
+    Groups,
     Hint,
     HintsFor,
+    KeyGroup,
     Load,
     NodeOverview,
     NodeReport,
@@ -46,8 +51,9 @@ from ._inspect import (
     StoredVersion,
 )
 from ._links import Link, Verification
+from ._locks import AsyncLock, Lock
 from ._tracing import Step, Timing, explaining
-from ._values import Entry, Version
+from ._values import Entry, Version, Written
 from ._warnings import UsageWarning
 
 __version__ = "0.1.0"
@@ -60,6 +66,7 @@ __all__ = [
     "AsyncChanges",
     "AsyncClient",
     "AsyncCounterBucket",
+    "AsyncLock",
     "AsyncMapBucket",
     "AsyncSetBucket",
     "Attention",
@@ -67,16 +74,27 @@ __all__ = [
     "Bucket",
     "Change",
     "Changes",
+    "Check",
     "Client",
     "ConditionFailedError",
     "CounterBucket",
+    "Delete",
     "Entry",
     "Explanation",
     "ForbiddenError",
+    "Get",
+    "Groups",
     "Hint",
     "HintsFor",
+    "Increment",
+    "KeyGroup",
+    "Line",
+    "LineResult",
     "Link",
     "Load",
+    "Lock",
+    "LockLostError",
+    "LockTimeoutError",
     "MapBucket",
     "NodeOverview",
     "NodeReport",
@@ -84,6 +102,7 @@ __all__ = [
     "Overview",
     "OwnerCopy",
     "PeerLag",
+    "Put",
     "Right",
     "SetBucket",
     "SiblingsError",
@@ -97,5 +116,6 @@ __all__ = [
     "UsageWarning",
     "Verification",
     "Version",
+    "Written",
     "explaining",
 ]

@@ -9,11 +9,12 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Literal, TypedDict
 
-from ._buckets import BaseClient, check_name, condition_headers, text_or_bytes
+from ._buckets import BaseClient, check_name, text_or_bytes
 from ._changes import json_key
 from ._cluster import Plan, Request
 from ._http import Response
 from ._methods import method
+from ._strong import condition_headers
 from ._values import Key, parse_time, time_text
 
 

@@ -8,10 +8,11 @@ import re
 import threading
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import quote
 
+from ._atomic import Check, Get, Line, LineResult, line_bytes, results_of
 from ._cluster import (
     ATTEMPT_SHARE,
     MAX_TOGETHER,
@@ -36,10 +37,11 @@ from ._errors import (
     error_for,
 )
 from ._http import Response
-from ._inspect import Explanation, Overview, explanation_of, overview_of
+from ._inspect import Explanation, Groups, KeyGroup, Overview, build, explanation_of, overview_of
 from ._methods import method
 from ._options import (
     Duration,
+    GetOptions,
     PutOptions,
     ReadOptions,
     Settings,
@@ -49,8 +51,9 @@ from ._options import (
     json_members,
 )
 from ._progress import Progress
+from ._strong import ABSENT, condition_headers, context_of, declarable, idempotency_headers, revision_of
 from ._tracing import Trace
-from ._values import META, Entry, Key, Merge, Version, encode, time_text
+from ._values import META, Entry, Key, Merge, Version, Written, encode, time_text
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -100,7 +103,10 @@ class BaseClient:
 
     @method
     def buckets(self) -> Plan[list[dict[str, Any]]]:
-        """Returns all buckets. `declared` is false if a bucket is not declared, but holds keys."""
+        """Returns all buckets. `declared` is false if a bucket is not declared, but holds keys.
+
+        Only strong buckets have `consistency`, and `survives`: `"region"`, `"node"` or `"nothing"`.
+        """
         buckets = yield from self._list("buckets", "/v1/buckets")
         return [{"declared": True} | bucket for bucket in buckets]
 
@@ -131,8 +137,26 @@ class BaseClient:
 
         Returns the ID of the change of the ring. The copies move in the background.
         """
-        content = json.dumps({"pin": [regions] if isinstance(regions, str) else list(regions)}).encode()
-        request = Request("pin the ring", "POST", "/v1/cluster/changes", is_write=True, content=content)
+        return self._change_ring("pin the ring", {"pin": [regions] if isinstance(regions, str) else list(regions)})
+
+    @method
+    def accept_loss(self, *, recover: bool = False) -> Plan[str]:
+        """Opens the keys of strong buckets that have lost most of their copies. Acknowledged writes may be lost.
+
+        With `recover`, the remaining nodes also decide alone about the ring. Only for administrators. Returns the ID of
+        the change of the ring.
+        """
+        return self._change_ring("accept loss", {"accept_loss": True} | ({"recover": True} if recover else {}))
+
+    @method
+    def groups(self) -> Plan[Groups | None]:
+        """Returns the state of strong buckets, as one node sees it. `None` if the cluster has never had one."""
+        response = yield from self._cluster.send(Request("groups", "GET", "/v1/replication"), self._cluster.end())
+        members = response.json().get("groups")
+        return build(Groups, members) if members else None
+
+    def _change_ring(self, operation: str, change: Mapping[str, Any]) -> Plan[str]:
+        request = Request(operation, "POST", "/v1/cluster/changes", is_write=True, content=json.dumps(change).encode())
         response = yield from self._cluster.send(request, self._cluster.end())
         return str(response.json()["id"])
 
@@ -187,16 +211,54 @@ class BaseBucket:
 
     @method
     def delete(
-        self, key: Key, *, context: str | None = None, if_match: str | None = None, **options: Unpack[WriteOptions]
+        self,
+        key: Key,
+        *,
+        context: str | None = None,
+        if_match: str | None = None,
+        idempotency_key: str | None = None,
+        **options: Unpack[WriteOptions],
     ) -> Plan[str]:
         """Deletes a key, whether it has a value or not. Takes the same context and condition as `Bucket.put`.
 
         Fails with `ConditionFailedError` if a counter has changed since the `context` was read.
         """
         response = yield from self._send(
-            "DELETE", key, *self._parameters(options), condition_headers(context, if_match)
+            "DELETE", key, *self._parameters(options), condition_headers(context, if_match), given_key=idempotency_key
         )
-        return response.headers["annulus-context"]
+        return context_of(response) if revision_of(response) is None else ABSENT
+
+    @method
+    def atomic(
+        self, lines: Iterable[Line], *, idempotency_key: str | None = None, timeout: Duration | None = None
+    ) -> Plan[list[LineResult]]:
+        """Performs all lines or none: `Get`, `Check`, `Put`, `Delete` and `Increment`. Returns a result for each.
+
+        The bucket must be strong. All keys must have the same part in braces, such as `{eve}/cart` and `{eve}/points`.
+        A batch has at most 100 lines, and each key once. If a condition fails, `ConditionFailedError` has the `line`.
+        """
+        lines = list(lines)
+        if not lines:
+            return []
+        for line in lines:
+            check_key(line.key)
+        content = b"".join(line_bytes(self.name, as_bytes(line.key), line) for line in lines)
+        name, end = f"atomic batch in {self.name}", self._cluster.end(timeout)
+        is_write = not all(isinstance(line, Get | Check) for line in lines)
+        headers = idempotency_headers(idempotency_key, end - self._cluster.now()) if is_write else {}
+        if not self._cluster.consistencies.is_strong(self.name):
+            yield from self._cluster.require_strong(name, self.name, end)
+        # An eventual bucket refuses the batch, so a retry is always safe.
+        request = Request(name, "POST", "/v1/batch", is_write, {"atomic": "true"}, headers, content, is_idempotent=True)
+        request = replace(request, key=self._place(lines[0].key), bucket=self.name)
+        return results_of((yield from self._cluster.send(request, end)))
+
+    @method
+    def group(self, key: Key, *, timeout: Duration | None = None) -> Plan[KeyGroup | None]:
+        """Returns the group of a key, with its leader. `None` if the bucket is not strong."""
+        request = Request(f"locate {self._full(key)}", "GET", self._path("/v1/ring", key))
+        members = (yield from self._cluster.send(request, self._cluster.end(timeout))).json().get("group")
+        return build(KeyGroup, members) if members else None
 
     @method
     def explain(self, key: Key, *, timeout: Duration | None = None) -> Plan[Explanation]:
@@ -210,11 +272,11 @@ class BaseBucket:
     def declare(self, **settings: Unpack[Settings]) -> Plan[None]:
         """Declares the bucket. Settings that you leave out get their defaults, also if it was declared before.
 
-        Counters, sets and maps must be declared before their use.
+        Counters, sets, maps and strong buckets must be declared before their use.
         """
         # If `siblings` were named, a forgotten `conflicts` would change an `lww` bucket that has keys.
         kind = None if self._conflicts == "siblings" else self._conflicts
-        document = json_members({"conflicts": kind, **settings})
+        document = json_members({"conflicts": kind, **declarable(settings)})
         return self._configure("declare", "PUT", json.dumps(document).encode())
 
     @method
@@ -233,7 +295,8 @@ class BaseBucket:
     def _configure(self, operation: str, verb: str, content: bytes = b"") -> Plan[None]:
         path = f"/v1/buckets/{self.name}"
         request = Request(f"{operation} {self.name}", verb, path, is_write=True, content=content)
-        yield from self._cluster.send(request, self._cluster.end())
+        response = yield from self._cluster.send(request, self._cluster.end())
+        self._cluster.consistencies.learn_from_declaration(self.name, response)
 
     @method
     def clear(self, **options: Unpack[WriteOptions]) -> Plan[int]:
@@ -270,7 +333,13 @@ class BaseBucket:
         return Entry.from_response(self._full(key), response, merge)
 
     def _operate(
-        self, operation: str, key: Key, options: WriteOptions, arguments: Mapping[str, str], content: Key = b""
+        self,
+        operation: str,
+        key: Key,
+        options: WriteOptions,
+        arguments: Mapping[str, str],
+        content: Key = b"",
+        given_key: str | None = None,
     ) -> Plan[Response]:
         """Changes a counter, set or map."""
         if not isinstance(content, str | bytes):
@@ -285,7 +354,7 @@ class BaseBucket:
             seen = yield from self._entry(key, {}, end)
             headers = condition_headers(seen.context)
         parameters = {"op": operation, **arguments, **params}
-        return (yield from self._send("POST", key, parameters, end, headers, as_bytes(content)))
+        return (yield from self._send("POST", key, parameters, end, headers, as_bytes(content), given_key=given_key))
 
     def _send(
         self,
@@ -296,15 +365,19 @@ class BaseBucket:
         headers: Mapping[str, str] | None = None,
         content: bytes = b"",
         is_idempotent: bool = False,
+        given_key: str | None = None,
     ) -> Plan[Response]:
-        """Sends a request about a key, as part of the session if there is one."""
+        """Sends a request about a key, as part of the session if there is one. `given_key` is an idempotency key."""
         path = self._path("/v1/kv", key)
         headers = dict(headers or {})
         session = self._client._session
         if session:
             headers["annulus-session"] = session.token
             if verb in ("PUT", "DELETE") and path in session.contexts and isinstance(self, Values):
-                headers.setdefault("annulus-context", session.contexts[path])
+                if not self._cluster.consistencies.is_strong(self.name):
+                    headers.setdefault("annulus-context", session.contexts[path])
+        if verb != "GET" and (given_key is not None or self._may_be_strong(headers)):
+            headers |= idempotency_headers(given_key, end - self._cluster.now())
         for name, text in headers.items():
             if not re.fullmatch(r"[\w-]+", name, re.ASCII) or not text.isprintable() or text != text.strip():
                 # Tokens must not get into logs.
@@ -312,13 +385,23 @@ class BaseBucket:
                 raise ValueError(f"{shown} cannot be sent as an HTTP header. Nothing was written")
         operation = as_text(params.get("op", verb.lower()))
         name = f"{operation} {self._full(key)}"
-        place = as_bytes(self.name) + b"\0" + as_bytes(key)
-        request = Request(name, verb, path, verb != "GET", params, headers, content, place, is_idempotent)
+        place = self._place(key)
+        request = Request(
+            name, verb, path, verb != "GET", params, headers, content, place, is_idempotent, bucket=self.name
+        )
         response = yield from self._cluster.send(request, end)
         if session:
             session.token = response.headers.get("annulus-session", session.token)
-            session.contexts[path] = response.headers["annulus-context"]
+            if "annulus-context" in response.headers:
+                session.contexts[path] = response.headers["annulus-context"]
+            else:
+                session.contexts.pop(path, None)
         return response
+
+    def _may_be_strong(self, headers: Mapping[str, str]) -> bool:
+        """Whether a strong bucket might get this write, and accept it."""
+        is_eventual = self._cluster.consistencies.is_eventual(self.name)
+        return not is_eventual and self._conflicts not in ("set", "map") and "annulus-context" not in headers
 
     def _batch(
         self, operation: str, members: Mapping[K, Mapping[str, str]], options: Mapping[str, Any]
@@ -350,10 +433,10 @@ class BaseBucket:
                     continue
                 for key, result in zip(keys, reply.results, strict=True):
                     status = result["status"]
-                    if "context" in result:
+                    if "context" in result or status in (200, 204) or (status == 404 and "etag" in result):
                         found = [result] if status == 200 else result.get("siblings", [])
                         versions = [Version.from_json(version) for version in found]
-                        entries[key] = Entry(self._full(key), versions, result["context"], None, self._merge)
+                        entries[key] = Entry(self._full(key), versions, result.get("context", ""), None, self._merge)
                         errors.pop(key, None)
                         progress.advance()  # It takes long to go through millions of results.
                         continue
@@ -405,6 +488,10 @@ class BaseBucket:
         segments = quote(key, safe="/").split("/")
         return "/".join(s.replace(".", "%2E") if s in (".", "..") else s for s in [route, self.name, *segments])
 
+    def _place(self, key: Key) -> bytes:
+        """What decides about the owners of a key."""
+        return as_bytes(self.name) + b"\0" + as_bytes(key)
+
     def _full(self, key: Key) -> str:
         """The bucket and key, for messages."""
         return f"{self.name}/{as_text(key)}"
@@ -418,14 +505,14 @@ class Values(BaseBucket):
         self._merge = merge
 
     @method
-    def get(self, key: Key, default: Any = None, **options: Unpack[ReadOptions]) -> Plan[Any]:
+    def get(self, key: Key, default: Any = None, **options: Unpack[GetOptions]) -> Plan[Any]:
         """Returns the value of a key, or `default` if it has none. Values that were written concurrently are merged."""
         entry = yield from self._entry(key, *self._parameters(options), self._merge)
         return entry.value if entry.versions else default
 
     @method
-    def read(self, key: Key, **options: Unpack[ReadOptions]) -> Plan[Entry]:
-        """Returns everything about a key: its versions with their metadata, its context and its ETag."""
+    def read(self, key: Key, **options: Unpack[GetOptions]) -> Plan[Entry]:
+        """Returns everything about a key: its versions with their metadata, its context, ETag and revision."""
         return self._entry(key, *self._parameters(options), self._merge)
 
     @method
@@ -440,6 +527,7 @@ class Values(BaseBucket):
         content_type: str | None = None,
         meta: Mapping[str, str] | None = None,
         idempotent: bool = False,
+        idempotency_key: str | None = None,
         **options: Unpack[PutOptions],
     ) -> Plan[str]:
         """Stores a value, and returns the context for the next write.
@@ -452,14 +540,54 @@ class Values(BaseBucket):
 
         With `idempotent`, the write is also sent again if it may have taken effect. Use this if it does no harm that
         the value may replace one that another client has written in the meantime.
+
+        A strong bucket needs no `idempotent`: the client retries, and the write is done once. With an `idempotency_key`
+        of your own, that also holds for other calls with the same key and arguments, for 24 hours.
         """
+        conditions = (context, if_match, if_absent)
+        written = yield from self._put(key, value, conditions, content_type, meta, idempotent, idempotency_key, options)
+        return written.context
+
+    @method
+    def write(
+        self,
+        key: Key,
+        value: Any,
+        *,
+        context: str | None = None,
+        if_match: str | None = None,
+        if_absent: bool = False,
+        content_type: str | None = None,
+        meta: Mapping[str, str] | None = None,
+        idempotent: bool = False,
+        idempotency_key: str | None = None,
+        **options: Unpack[PutOptions],
+    ) -> Plan[Written]:
+        """As `put`, but also returns the new ETag and revision of a key in a strong bucket."""
+        conditions = (context, if_match, if_absent)
+        return self._put(key, value, conditions, content_type, meta, idempotent, idempotency_key, options)
+
+    def _put(
+        self,
+        key: Key,
+        value: Any,
+        conditions: tuple[str | None, str | None, bool],
+        content_type: str | None,
+        meta: Mapping[str, str] | None,
+        idempotent: bool,
+        given_key: str | None,
+        options: PutOptions,
+    ) -> Plan[Written]:
+        context, if_match, if_absent = conditions
         if idempotent and (if_match is not None or if_absent):
             raise ValueError("a write with a condition cannot be idempotent: it would fail after its own first attempt")
         content, usual_type = encode(value)
         headers = {META + name: text for name, text in (meta or {}).items()}
         headers |= {"content-type": content_type or usual_type, **condition_headers(context, if_match, if_absent)}
-        response = yield from self._send("PUT", key, *self._parameters(options), headers, content, idempotent)
-        return response.headers["annulus-context"]
+        response = yield from self._send(
+            "PUT", key, *self._parameters(options), headers, content, idempotent, given_key
+        )
+        return Written(context_of(response), response.headers.get("etag"), revision_of(response))
 
     @method
     def touch(
@@ -492,7 +620,8 @@ class Values(BaseBucket):
 
         Updates of one key through one client run one after the other, in the order of their calls. If another client
         changes the key at the same time, this calls the function again with the new value. So the function should do
-        nothing but compute. While a node fails, both changes may be stored. Then they are merged.
+        nothing but compute. While a node fails, both changes may be stored. Then they are merged. In a strong
+        bucket, that never happens: each update is done exactly once, to the latest value.
 
         The value expires when it did before, unless you pass a `ttl`.
 
@@ -642,7 +771,7 @@ class Counters(BaseBucket):
     _conflicts = "counter"
 
     @method
-    def get(self, key: Key, **options: Unpack[ReadOptions]) -> Plan[int]:
+    def get(self, key: Key, **options: Unpack[GetOptions]) -> Plan[int]:
         """Returns the count, which is 0 for a new counter."""
         entry = yield from self._entry(key, *self._parameters(options))
         return self._convert(entry.value)
@@ -651,16 +780,20 @@ class Counters(BaseBucket):
         return int(value or 0)
 
     @method
-    def increment(self, key: Key, by: int = 1, **options: Unpack[PutOptions]) -> Plan[int | None]:
+    def increment(
+        self, key: Key, by: int = 1, *, idempotency_key: str | None = None, **options: Unpack[PutOptions]
+    ) -> Plan[int | None]:
         """Adds `by`, which may be negative, and returns the new total, as far as the node knows it.
 
         With a `ttl`, the counter begins anew so long after its first increment. Later ones do not prolong this.
 
         After an `OutcomeUnknownError`, it may or may not have been added. `None` means that it was added, but the total
         is not known, because a node of the first version has answered and cannot be asked.
+
+        In a strong bucket, the client retries, and the increment counts once. `idempotency_key` is as in `Bucket.put`.
         """
         end = self._cluster.end(options.get("timeout"))
-        response = yield from self._operate("increment", key, options, {"by": str(by)})
+        response = yield from self._operate("increment", key, options, {"by": str(by)}, given_key=idempotency_key)
         if "annulus-count" in response.headers:
             return int(response.headers["annulus-count"])
         try:
@@ -670,9 +803,11 @@ class Counters(BaseBucket):
         return self._convert(entry.value)
 
     @method
-    def reset(self, key: Key, to: int = 0, **options: Unpack[WriteOptions]) -> Plan[None]:
+    def reset(
+        self, key: Key, to: int = 0, *, idempotency_key: str | None = None, **options: Unpack[WriteOptions]
+    ) -> Plan[None]:
         """Gives the counter this value. Its window stays. Unlike an increment, it can be repeated."""
-        yield from self._operate("reset", key, options, {"to": str(to)})
+        yield from self._operate("reset", key, options, {"to": str(to)}, given_key=idempotency_key)
 
 
 class Sets(BaseBucket):
@@ -681,7 +816,7 @@ class Sets(BaseBucket):
     _conflicts = "set"
 
     @method
-    def get(self, key: Key, **options: Unpack[ReadOptions]) -> Plan[set[Key]]:
+    def get(self, key: Key, **options: Unpack[GetOptions]) -> Plan[set[Key]]:
         """Returns the elements. Those that are not UTF-8 are `bytes`."""
         entry = yield from self._entry(key, *self._parameters(options))
         return self._convert(entry.value)
@@ -706,7 +841,7 @@ class Maps(BaseBucket):
     _conflicts = "map"
 
     @method
-    def get(self, key: Key, **options: Unpack[ReadOptions]) -> Plan[dict[str, Key]]:
+    def get(self, key: Key, **options: Unpack[GetOptions]) -> Plan[dict[str, Key]]:
         """Returns the fields and their values. Values that are not UTF-8 are `bytes`."""
         entry = yield from self._entry(key, *self._parameters(options))
         return self._convert(entry.value)
@@ -754,12 +889,6 @@ def compute(function: Callable[[Any], Any], value: Any) -> Any:
 
 def is_computing() -> bool:
     return getattr(_thread, "is_computing", False)
-
-
-def condition_headers(context: str | None, if_match: str | None = None, if_absent: bool = False) -> dict[str, str]:
-    """The headers that say what a write may replace."""
-    headers = {"annulus-context": context, "if-match": if_match, "if-none-match": "*" if if_absent else None}
-    return {name: value for name, value in headers.items() if value is not None}
 
 
 def text_or_bytes(member: Any) -> Key:

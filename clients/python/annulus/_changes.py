@@ -13,6 +13,7 @@ from ._cluster import TRANSIENT, Pause, Plan, Request, T, log
 from ._errors import AnnulusError, TokenTooOldError, UnauthenticatedError, error_for
 from ._http import Response
 from ._options import Duration, seconds
+from ._strong import ABSENT
 from ._values import Entry, Key, Version
 
 if TYPE_CHECKING:
@@ -82,6 +83,8 @@ class Feed:
         """Everything before it was processed."""
         self._next_token: str | None = None
         """The token at the end of the present page."""
+        self._whole_tokens: set[str | None] = set()
+        """Those among the latest tokens that are not in the middle of an atomic batch."""
         self._limit = FIRST_PAGE
         self._changes: deque[Change] = deque()
         """The rest of the page."""
@@ -99,6 +102,10 @@ class Feed:
         self._was_accepted = False
         """Whether a node has accepted the client's credentials."""
         self._waits_for_token = self._timeout != 0 and self._cluster.credentials.has_token_file
+
+    @property
+    def is_whole(self) -> bool:
+        return self.token in self._whole_tokens
 
     def start(self) -> Plan[None]:
         """Finds the token to begin with, so that no later change is missed."""
@@ -262,6 +269,8 @@ class Feed:
             problem = next((event["error"] for event in events if "error" in event), None)
             if problem is not None:
                 raise error_for(self._name, problem, problem.get("status"), None, request_id=response.request_id)
+            whole = {event["token"] for event in events if event.get("whole")}
+            self._whole_tokens = (self._whole_tokens & {self.token, self._next_token}) | whole
             return events
 
         return (yield from self._renewing(page))
@@ -310,9 +319,10 @@ class Feed:
         return Change(
             self._bucket._full(key),
             [Version.from_json(version) for version in versions],
-            event["context"],
+            event.get("context") or (str(event["revision"]) if versions else ABSENT),
             event.get("etag"),
             self._bucket._merge,
+            revision=event.get("revision"),
             key=key,
             id=event["id"],
             reason=event.get("reason"),

@@ -1,34 +1,31 @@
-"""The sync and the async client. They carry out the plans of the other modules, and do all I/O."""
+"""The sync and the async client. They carry out the plans of the other modules."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import contextvars
 import copy
 import os
 import threading
-import time
 import weakref
-from collections import deque
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ._accounts import Accounts
-from ._async_pool import Gate as AsyncGate
-from ._async_pool import Pool as AsyncPool
 from ._async_pool import Pools
 from ._buckets import BaseBucket, Counters, Maps, Session, Sets, Values
 from ._changes import Change, Feed, FeedOptions
-from ._cluster import MAX_TOGETHER, Pause, Plan, Together, Turn, UpdateTurn
+from ._cluster import Plan
 from ._credentials import Cert, Credentials, File, Verify
 from ._errors import UnauthenticatedError
-from ._http import TransportError
+from ._lease import Lease
 from ._links import Links
+from ._locks import AsyncLock, Lock
 from ._methods import Awaiting, Blocking
 from ._options import Duration, ReadOptions, check_names
-from ._pool import Pool, PoolClosedError, Ticket
+from ._pool import Pool, PoolClosedError
+from ._running import carry_out, carry_out_async
 from ._tracing import Trace
 from ._values import Key, Merge
 
@@ -118,65 +115,6 @@ class Client(Accounts, Links, Blocking):
             return carry_out(plan, self._pool)
 
 
-def carry_out(plan: Plan[T], pool: Pool) -> T:
-    ticket, update = Ticket(), Ticket()
-    try:
-        result: object = None
-        while True:
-            try:
-                step = plan.send(result)
-            except StopIteration as stop:
-                value: T = stop.value
-                return value
-            if isinstance(step, Turn):
-                result = pool.gate.enter(ticket, step.end)
-            elif isinstance(step, UpdateTurn):
-                result = pool.updates.enter(update, step)
-            elif isinstance(step, Pause):
-                time.sleep(step.seconds)
-                result = None
-            elif isinstance(step, Together):
-                result = carry_out_together(step.plans, pool)
-            else:
-                try:
-                    result = pool.request(step)
-                except TransportError as error:
-                    result = error
-                pool.gate.leave(ticket)
-    finally:
-        pool.gate.leave(ticket)
-        pool.updates.leave(update)
-
-
-def carry_out_together(plans: Sequence[Plan[Any]], pool: Pool) -> list[Any]:
-    """This thread does its share, so it also works when no other thread can be started."""
-    results: list[Any] = [None] * len(plans)
-    remaining = deque(enumerate(plans))
-
-    def work() -> None:
-        while remaining:
-            try:
-                number, plan = remaining.popleft()
-            except IndexError:
-                return  # Another thread was faster.
-            results[number] = carry_out(plan, pool)
-
-    # The caller's context has its trace, and says whether requests are explained.
-    contexts = [contextvars.copy_context() for _ in range(min(MAX_TOGETHER, len(plans)) - 1)]
-    threads = [threading.Thread(target=context.run, args=(work,), daemon=True) for context in contexts]
-    try:
-        with contextlib.suppress(RuntimeError):  # At the end of the program, no thread can be started.
-            for thread in threads:
-                thread.start()
-        work()
-        for thread in threads:
-            if thread.ident:
-                thread.join()
-    finally:
-        remaining.clear()  # After an exception, such as Ctrl-C, the rest is not sent.
-    return results
-
-
 _sessions: weakref.WeakSet[Client] = weakref.WeakSet()
 
 
@@ -255,54 +193,6 @@ class AsyncClient(Accounts, Links, Awaiting):
             return await carry_out_async(plan, pool)
 
 
-async def carry_out_async(plan: Plan[T], pool: AsyncPool) -> T:
-    has_turn = False
-    update: AsyncGate | None = None
-    try:
-        result: object = None
-        while True:
-            try:
-                step = plan.send(result)
-            except StopIteration as stop:
-                value: T = stop.value
-                return value
-            if isinstance(step, Turn):
-                result = has_turn = await pool.gate.enter(step.end)
-            elif isinstance(step, UpdateTurn):
-                if not update:
-                    gate = pool.updates.setdefault(step.key, AsyncGate(1))
-                    update = gate if await gate.enter(step.start_by) else None
-                result = update is not None
-            elif isinstance(step, Pause):
-                await asyncio.sleep(step.seconds)
-                result = None
-            elif isinstance(step, Together):
-                result = await carry_out_together_async(step.plans, pool)
-            else:
-                try:
-                    result = await pool.request(step)
-                except TransportError as error:
-                    result = error
-                if has_turn:
-                    has_turn = False
-                    pool.gate.leave()
-    finally:
-        if has_turn:
-            pool.gate.leave()
-        if update:
-            update.leave()
-
-
-async def carry_out_together_async(plans: Iterable[Plan[Any]], pool: AsyncPool) -> list[Any]:
-    room = asyncio.Semaphore(MAX_TOGETHER)
-
-    async def one(plan: Plan[Any]) -> Any:
-        async with room:
-            return await carry_out_async(plan, pool)
-
-    return await asyncio.gather(*map(one, plans))
-
-
 class Changes(Iterator[Change]):
     """The changes of a bucket. See `Bucket.changes`."""
 
@@ -319,6 +209,11 @@ class Changes(Iterator[Change]):
         During the iteration, it may lag behind by about a second. After `close` or the `with` block, it is up to date.
         """
         return self._feed.token
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether the changes up to `token` are known to have no part of an atomic batch without the rest."""
+        return self._feed.is_whole
 
     def __next__(self) -> Change:
         change = None
@@ -359,6 +254,11 @@ class AsyncChanges(AsyncIterator[Change]):
     def token(self) -> str | None:
         """As `Changes.token`."""
         return self._feed.token
+
+    @property
+    def is_whole(self) -> bool:
+        """As `Changes.is_whole`."""
+        return self._feed.is_whole
 
     async def _carry_out(self, plan: Plan[T]) -> T:
         return await carry_out_async(plan, await self._client._pools.get())
@@ -436,6 +336,19 @@ class BlockingBucket(BaseBucket, Blocking):
 class Bucket(BlockingBucket, Values):
     """A bucket of values. See `Client.bucket`."""
 
+    def lock(
+        self, key: Key, ttl: Duration, *, timeout: Duration | None = None, on_lost: Callable[[], object] | None = None
+    ) -> Lock:
+        """A lock in a strong bucket: `with bucket.lock("report", ttl=30) as lock: ...`. Not part of a session.
+
+        `with` waits for the lock: for ever, or until the `timeout`, which may be 0. A thread renews it. If this process
+        dies, others get it after the `ttl`. Give `lock.token` to what the lock protects, to keep earlier holders out.
+
+        If the lock is lost, that thread sets `lock.lost` and calls `on_lost`, and the end of the block raises
+        `LockLostError`.
+        """
+        return Lock(self._client, Lease(self, key, ttl), timeout, on_lost)
+
 
 class CounterBucket(BlockingBucket, Counters):
     """A bucket of counters. See `Client.counters`."""
@@ -485,6 +398,12 @@ class AwaitingBucket(BaseBucket, Awaiting):
 
 class AsyncBucket(AwaitingBucket, Values):
     """A bucket of values. See `Client.bucket`."""
+
+    def lock(
+        self, key: Key, ttl: Duration, *, timeout: Duration | None = None, on_lost: Callable[[], object] | None = None
+    ) -> AsyncLock:
+        """As `Bucket.lock`, for `async with`. With `on_lost=task.cancel`, a loss cancels that task."""
+        return AsyncLock(self._client, Lease(self, key, ttl), timeout, on_lost)
 
 
 class AsyncCounterBucket(AwaitingBucket, Counters):

@@ -19,11 +19,12 @@ from typing import Any, TypeVar
 from urllib.parse import urlencode, urlsplit
 
 from ._credentials import Credentials
-from ._errors import Outcome, error_for
+from ._errors import AnnulusError, Outcome, error_for
 from ._http import HandshakeError, Response, TransportError
 from ._options import Duration, seconds
 from ._owners import Owners
 from ._route import origin_of, parse_origin
+from ._strong import Consistencies, is_strong_answer
 from ._tracing import Trace, is_explaining, report, trace_headers
 
 T = TypeVar("T")
@@ -113,6 +114,12 @@ class Request:
     """How many seconds the node may wait for something to happen."""
     attempt_share: float = ATTEMPT_SHARE
     """The part of the request's time that one attempt may take."""
+    bucket: str | None = None
+    """The bucket, if the request has a `key`."""
+    is_urgent: bool = False
+    """Whether it must not wait for the client's other requests."""
+    is_optional: bool = False
+    """Whether to give up when each node has failed once."""
 
 
 TRANSIENT = {429, 502, 503, 504}
@@ -216,6 +223,7 @@ class Cluster:
         if self.nodes.scheme == "https" and self.credentials.wants_tls:
             self.credentials.context()  # So that an unusable file is reported now.
         self.now = now
+        self.consistencies = Consistencies()
         self._owners = Owners()
         self._timeout = seconds(timeout)
         self._discover = discover
@@ -246,24 +254,23 @@ class Cluster:
         source = "no node"
         tried: list[str] = []
         refusing: set[str] = set()  # The nodes whose TLS handshake has failed.
-        has_renewed = False
+        has_renewed, has_key = False, "idempotency-key" in request.headers
         attempts, pause, asked_pause, connect_timeout = 0, FIRST_PAUSE, 0.0, FIRST_CONNECT
         while self.now() < end:
-            owners = self._owners.of(request.key) if request.key else ()
             if len(tried) >= len(self.nodes.urls):
                 wait = max(pause * random.uniform(0.5, 1), asked_pause)
-                if self.now() + wait >= end:
+                if request.is_optional or self.now() + wait >= end:
                     break
                 yield Pause(wait)
                 tried, pause, asked_pause = [], min(2 * pause, LONGEST_PAUSE), 0.0
                 connect_timeout *= 4
                 continue
             # Requests that wait for changes would keep the others from their turn.
-            if not request.wait and not (yield Turn(end)):
+            if not request.wait and not request.is_urgent and not (yield Turn(end)):
                 if not attempts:
                     problem = {**problem, "detail": "the client had too many other requests in progress"}
                 break
-            node = self.nodes.pick(tried, owners, request.is_write)
+            node = self._pick(request, tried)
             if node is None:
                 tried = list(self.nodes.urls)
                 continue
@@ -276,9 +283,12 @@ class Cluster:
                 if is_explained:
                     report(request.operation, node, reply)
                 # A 404 for an unknown path or bucket has no context.
-                missing_key = reply.status == 404 and "annulus-context" in reply.headers
-                if reply.is_success or reply.status == 300 or missing_key:
-                    yield from self._learn(node)
+                missing_key = reply.status == 404 and ("annulus-context" in reply.headers or is_strong_answer(reply))
+                if reply.is_success or reply.status in (300, 304) or missing_key:
+                    if request.bucket:
+                        self.consistencies.learn_from_answer(request.bucket, reply)
+                    if not request.is_urgent:
+                        yield from self._learn(node)
                     return reply
             else:
                 self.nodes.failed(node)
@@ -288,8 +298,11 @@ class Cluster:
             if latest_status or not status:  # An answer says more than a failure to connect to another node.
                 problem, status, source = latest, latest_status, place
                 request_id = reply.request_id if isinstance(reply, Response) else None
-            if outcome and outcome_of(latest, latest_status) == "unknown":
+            may_be_done = request.is_write and outcome_of(latest, latest_status) == "unknown"
+            if may_be_done:
                 outcome = "unknown"
+            elif latest_status == 412 and has_key and self.consistencies.is_strong(request.bucket):
+                outcome = "none"  # All attempts with one idempotency key get the same answer.
             if latest_status == 401 and self.credentials.is_anonymous:
                 advice = "This client has no token. Pass token=, token_file= or cert=, or set ANNULUS_TOKEN"
                 problem = with_advice(latest, advice)
@@ -310,9 +323,10 @@ class Cluster:
                 refusing.add(node)
                 if refusing.issuperset(self.nodes.urls):
                     break
-            # A write that may have taken effect is not sent again: it could undo a newer change of another client.
-            may_repeat = outcome != "unknown" or request.is_idempotent
-            if (latest_status and latest_status not in TRANSIENT) or not may_repeat:
+            if latest_status and latest_status not in TRANSIENT:
+                break
+            # A second write could count twice, or undo a newer change of another client. Strong buckets prevent that.
+            if may_be_done and not request.is_idempotent and not (has_key and (yield from self._confirm(request, end))):
                 break
             reason = ": ".join(filter(None, [str(latest["title"]), str(latest.get("detail", ""))]))
             log.warning("%s: %s (%s). The client tries again", request.operation, reason, place)
@@ -320,9 +334,45 @@ class Cluster:
         where = f"{f'status {status} from ' if status else ''}{source}, attempts: {attempts}"
         raise error_for(request.operation, problem, status, outcome, where, request_id=request_id)
 
+    def require_strong(self, operation: str, bucket: str, end: float) -> Plan[None]:
+        """Asks whether a bucket is strong, and fails if it is not."""
+        try:
+            is_strong = yield from self._is_strong(bucket, end, is_optional=False)
+        except AnnulusError as error:
+            raise error_for(operation, error.problem, error.status, "none", request_id=error.request_id) from error
+        if not is_strong:
+            raise not_strong(operation, bucket)
+
+    def _confirm(self, request: Request, end: float) -> Plan[bool]:
+        """Whether the bucket is strong now. Since the last answer, it may have been declared again as eventual."""
+        assert request.bucket
+        try:
+            is_optional = not self.consistencies.is_strong(request.bucket)
+            return (yield from self._is_strong(request.bucket, end, is_optional))
+        except AnnulusError:
+            return False
+
+    def _is_strong(self, bucket: str, end: float, is_optional: bool) -> Plan[bool]:
+        request = Request(f"read the declaration of {bucket}", "GET", f"/v1/buckets/{bucket}", is_optional=is_optional)
+        try:
+            response = yield from self.send(request, end)
+        except AnnulusError as error:
+            if error.status != 404:
+                raise
+            response = Response(404)
+        return self.consistencies.learn_from_declaration(bucket, response)
+
+    def _pick(self, request: Request, tried: list[str]) -> str | None:
+        if not request.key:
+            return self.nodes.pick(tried)
+        if self.consistencies.is_strong(request.bucket):
+            # The first owner is normally the leader, which also decides reads.
+            return self.nodes.pick(tried, self._owners.of_strong(request.key), request.params.get("stale") != "true")
+        return self.nodes.pick(tried, self._owners.of(request.key), request.is_write)
+
     def _attempt(self, request: Request, node: str, limit: float, connect_timeout: float) -> Attempt:
         params = dict(request.params)
-        if request.path.startswith("/v1/kv/"):
+        if request.path.startswith("/v1/kv/") or "atomic" in params:
             # The node stops a little earlier, so that its answer still arrives and says what became of a write.
             params["timeout"] = f"{min(max(1, int(limit * 900)), LONGEST_TIMEOUT)}ms"
         path = f"{request.path}{'?' if params else ''}{urlencode(params)}"
@@ -352,6 +402,11 @@ class Cluster:
     def _ask(self, node: str, path: str) -> Plan[Any]:
         reply: Reply = yield self._attempt(Request(path, "GET", path), node, 1.0, FIRST_CONNECT)
         return reply.json() if isinstance(reply, Response) else None
+
+
+def not_strong(operation: str, bucket: str) -> AnnulusError:
+    problem = {"title": f"the bucket {bucket} is not strong", "detail": 'declare it with consistency="strong"'}
+    return error_for(operation, problem, 400, "none")
 
 
 def parse_url(url: str, usual_scheme: str) -> tuple[str, str | None]:

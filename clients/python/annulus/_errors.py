@@ -37,6 +37,11 @@ class AnnulusError(Exception):
     problem: Mapping[str, Any] = {}
     """The whole problem document, with members such as `required` and `answered`."""
 
+    @property
+    def line(self) -> int | None:
+        """The line of an atomic batch that is invalid, or whose condition has failed. The first one is 1."""
+        return self.problem.get("line")
+
 
 class OutcomeUnknownError(AnnulusError):
     """A write was not acknowledged, but it may have taken effect. Read the key, then decide."""
@@ -60,6 +65,14 @@ class StandbyError(AnnulusError):
 
 class TokenTooOldError(AnnulusError):
     """A change feed cannot continue, because the nodes no longer know what followed. Read the bucket again."""
+
+
+class LockTimeoutError(AnnulusError):
+    """A lock was not acquired before the timeout."""
+
+
+class LockLostError(AnnulusError):
+    """A lock was lost before its release. Others may have held it since."""
 
 
 class SiblingsError(AnnulusError):

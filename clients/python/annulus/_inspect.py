@@ -186,6 +186,33 @@ class Overview:
     """Sorted by name."""
 
 
+@dataclass(frozen=True)
+class Groups:
+    """The groups among which the keys of strong buckets are divided, as one node sees them."""
+
+    all: int
+    held: int
+    """Those of which the node has a copy."""
+    led: int
+    catching_up: int
+    """Those whose copy at the node is not complete, or does not vote yet."""
+    without_leader: int
+    """Those for which it has reached no leader for some seconds."""
+    closed: int
+    """Those among them that have lost most of their copies for good. See `Client.accept_loss`."""
+
+
+@dataclass(frozen=True)
+class KeyGroup:
+    """The keys of strong buckets that share one log and one leader."""
+
+    number: int
+    leader: str | None
+    """`None` if the node that answered reaches none."""
+    voters: list[str]
+    """The nodes of which a majority must agree. Empty if the node that answered has no copy."""
+
+
 def build(cls: type[T], members: Mapping[str, Any], **converted: Any) -> T:
     """Makes a dataclass of a JSON object. Ignores members that later versions of the nodes add."""
     names = {field.name for field in fields(cls)}  # type: ignore[arg-type]

@@ -30,6 +30,12 @@ class ReadOptions(TypedDict, total=False):
     siblings: Literal["latest"]
 
 
+class GetOptions(ReadOptions, total=False):
+    """With `stale`, the nearest copy answers, also without a majority. Its value may be old."""
+
+    stale: bool
+
+
 class WriteOptions(TypedDict, total=False):
     """As `ReadOptions`."""
 
@@ -54,6 +60,9 @@ class UpdateOptions(PutOptions, total=False):
 class Settings(TypedDict, total=False):
     """The declaration of a bucket, as explained in `docs/http-api.md`."""
 
+    consistency: Literal["eventual", "strong"]
+    survives: Literal["region", "node", "nothing"]
+    """Only in what the nodes answer. A declaration ignores it."""
     conflicts: Literal["siblings", "lww"]
     n: int
     regions: dict[str, int]
@@ -69,6 +78,7 @@ class Settings(TypedDict, total=False):
 class SettingsPatch(TypedDict, total=False):
     """As `Settings`. `None` gives a setting its default."""
 
+    consistency: Literal["eventual", "strong"] | None
     conflicts: Literal["siblings", "lww"] | None
     n: int | None
     regions: dict[str, int] | None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -27,8 +28,15 @@ class Owners:
 
     def of(self, key: bytes) -> Sequence[str]:
         """The URLs of the owners, the coordinator of writes first. `key` has the bucket, a zero byte, and the key."""
+        return self._at(xxhash.xxh3_64_intdigest(key)) if HAS_HASH else ()
+
+    def of_strong(self, key: bytes) -> Sequence[str]:
+        """As `of`, for a strong bucket. The first byte of the hash of the key's tag is its group."""
+        bucket, _, name = key.partition(b"\0")
+        tag = next(filter(None, re.findall(rb"\{([^}]*)\}", name)), name)
+        return self._at(xxhash.xxh3_64_intdigest(bucket + b"\0" + tag) >> 56 << 56) if HAS_HASH else ()
+
+    def _at(self, position: int) -> Sequence[str]:
         partitions = self._partitions
-        if not partitions or not HAS_HASH:
-            return ()
         # All partitions have the same size.
-        return partitions[xxhash.xxh3_64_intdigest(key) * len(partitions) >> 64]
+        return partitions[position * len(partitions) >> 64] if partitions else ()

@@ -13,6 +13,7 @@ from typing import Any
 
 from ._errors import SiblingsError
 from ._http import Response
+from ._strong import context_of, revision_of
 from ._warnings import warn
 
 Key = str | bytes
@@ -112,7 +113,7 @@ class Entry:
     versions: list[Version]
     context: str
     """Stands for what was read. Pass it to `put` or `delete` to replace exactly that. It is URL-safe text, so it can
-    be kept in a form or a cookie."""
+    be kept in a form or a cookie. In a strong bucket, that write fails if the key has changed since."""
     etag: str | None
     """Changes with each change of the key. Pass it to `put` or `delete` as `if_match`."""
     merge: Merge | None = field(default=None, repr=False)
@@ -120,6 +121,10 @@ class Entry:
     """When the node sent this, by its clock."""
     region: str | None = field(default=None, compare=False)
     """The region whose copies have answered. `None` if the bucket has no `regions`."""
+    revision: int | None = field(default=None, kw_only=True)
+    """In a strong bucket: a number that rises with each change of the key. `None` if a read has found no value."""
+    is_stale: bool = field(default=False, compare=False, kw_only=True)
+    """Whether one copy of a strong bucket has answered alone, because of the option `stale`."""
 
     @property
     def value(self) -> Any:
@@ -155,7 +160,20 @@ class Entry:
             versions = [Version(decode(response.content, content_type), content_type, meta, modified, expires)]
         read_at = parse_date(headers.get("date"))
         region = headers.get("annulus-region")
-        return cls(name, versions, headers["annulus-context"], headers.get("etag"), merge, read_at, region)
+        entry = (name, versions, context_of(response), headers.get("etag"), merge, read_at, region)
+        return cls(*entry, revision=revision_of(response), is_stale="annulus-stale" in headers)
+
+
+@dataclass(frozen=True)
+class Written:
+    """What a write has made of a key."""
+
+    context: str
+    """For the next write."""
+    etag: str | None
+    """In a strong bucket: pass it to the next write as `if_match`."""
+    revision: int | None
+    """In a strong bucket: a number that rises with each change of the key."""
 
 
 def parse_date(text: str | None) -> datetime | None:

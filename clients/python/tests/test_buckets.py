@@ -139,7 +139,9 @@ def test_write_is_never_repeated_if_it_may_have_been_done() -> None:
     with pytest.raises(OutcomeUnknownError):
         bucket_of(broken).put("k", 1, context="c")
     with pytest.raises(OutcomeUnknownError):
-        client_of(broken).counters("b").increment("k")
+        client_of(broken, lambda _: respond(200, {"bucket": "b", "conflicts": "counter"})).counters("b").increment("k")
+    with pytest.raises(OutcomeUnknownError):
+        client_of(broken, broken).counters("b").increment("k")  # No node says whether the bucket is strong.
     with pytest.raises(OutcomeUnknownError):
         client_of(broken).sets("b").add("k", "element")
 

@@ -134,3 +134,16 @@ def test_search_index_continues_where_it_stopped_or_begins_again(client: Client)
     with Example(EXAMPLES / "search_index.py") as index:
         assert "starting again" in index.output.readline()
         await_index(articles)
+
+
+def test_sum_of_the_accounts_stays_while_nodes_are_killed(cluster: LocalCluster) -> None:
+    with Example(EXAMPLES / "transfers.py", "10") as bank:
+        for node in (1, 2):
+            assert bank.output.readline().startswith("sum 1000 ")
+            cluster.kill(node)
+            time.sleep(2)
+            cluster.run("up")
+        *audits, last = bank.output.readlines()
+        assert bank.process.wait() == 0
+    assert all(line.startswith("sum 1000 ") for line in audits)
+    assert last.startswith("the sum is the same after ") and int(last.split()[-2]) > 0

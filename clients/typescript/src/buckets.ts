@@ -1,5 +1,6 @@
 /** Buckets of values, counters, sets and maps. */
 
+import { type AtomicOptions, atomic, type CounterLine, type LineResults, type ValueLine } from "./atomic.js";
 import { Changes, type ChangesOptions, checkName } from "./changes.js";
 import { type Answer, ATTEMPT_SHARE, type CallOptions, type Cluster, type Request, TRANSIENT } from "./cluster.js";
 import {
@@ -14,10 +15,20 @@ import {
   SiblingsError,
   StandbyError,
 } from "./errors.js";
-import { type Explanation, explanationOf } from "./inspect.js";
+import { type Explanation, explanationOf, type KeyGroup } from "./inspect.js";
+import { Lock, type LockOptions } from "./locks.js";
 import { checkNames, type Duration, durationText, refuseConditions } from "./options.js";
 import { Progress } from "./progress.js";
 import { type Call, now, wait } from "./queue.js";
+import {
+  ABSENT,
+  asCondition,
+  declarable,
+  type IdempotencyOptions,
+  idempotencyHeaders,
+  isStrongAnswer,
+  revisionOf,
+} from "./strong.js";
 import { compute } from "./updates.js";
 import {
   decodeVersion,
@@ -36,6 +47,7 @@ import {
   toBinary,
   toBytes,
   toText,
+  type Written,
 } from "./values.js";
 import { warn } from "./warnings.js";
 
@@ -49,6 +61,11 @@ export interface ReadOptions extends CallOptions {
   sloppy?: boolean;
 }
 
+export interface GetOptions extends ReadOptions {
+  /** The nearest copy answers, also without a majority. Its value may be old. */
+  stale?: boolean;
+}
+
 export interface WriteOptions extends CallOptions {
   /** How many replicas must store the write. The default is that of the bucket: `"quorum"`, unless it was declared. */
   w?: Quorum;
@@ -58,8 +75,11 @@ export interface WriteOptions extends CallOptions {
   durability?: "disk" | "memory";
 }
 
-export interface DeleteOptions extends WriteOptions {
-  /** Replaces exactly what this context has seen, and keeps what others have written since. */
+export interface DeleteOptions extends WriteOptions, IdempotencyOptions {
+  /**
+   * Replaces exactly what this context has seen, and keeps what others have written since. In a strong bucket, the call
+   * throws a `ConditionFailedError` if others have written since.
+   */
   context?: string;
   /** Writes only if the key still has this ETag. Otherwise the call throws a `ConditionFailedError`. */
   ifMatch?: string;
@@ -70,6 +90,8 @@ export interface TtlOptions extends WriteOptions {
   ttl?: Duration;
 }
 
+export interface IncrementOptions extends TtlOptions, IdempotencyOptions {}
+
 export interface PutOptions extends DeleteOptions, TtlOptions {
   /** Writes only if the key has no value. Otherwise the call throws a `ConditionFailedError`. */
   ifAbsent?: boolean;
@@ -78,12 +100,12 @@ export interface PutOptions extends DeleteOptions, TtlOptions {
   meta?: Record<string, string>;
   /**
    * Sends the write again if it may have taken effect. Use this if it does no harm to store the value twice. It may undo
-   * what another client has written in between.
+   * what another client has written in between. A strong bucket does not need this: there, a retry is always safe.
    */
   idempotent?: boolean;
 }
 
-const GUARDS = ["context", "ifMatch", "ifAbsent"];
+const GUARDS = ["context", "ifMatch", "ifAbsent", "idempotencyKey"];
 const PUT_OPTIONS = [...GUARDS, "contentType", "meta", "idempotent"];
 
 export interface TouchOptions extends WriteOptions {
@@ -96,6 +118,10 @@ export interface TouchOptions extends WriteOptions {
 /** The declaration of a bucket. */
 export interface Declaration {
   bucket: string;
+  /** `"strong"`: reads and writes are linearizable. The nodes leave it out for an eventual bucket. */
+  consistency?: "eventual" | "strong";
+  /** What a strong bucket can lose, and still serve all keys. */
+  survives?: "region" | "node" | "nothing";
   /** What becomes of concurrent writes. `"lww"`: the last one wins. */
   conflicts: "siblings" | "lww" | "counter" | "set" | "map";
   /** Copies of each key. */
@@ -118,7 +144,7 @@ export interface Declaration {
 }
 
 /** Members that you leave out get their defaults. */
-export type Settings = Partial<Omit<Declaration, "bucket" | "conflicts" | "declared" | "ttl">> & {
+export type Settings = Partial<Omit<Declaration, "bucket" | "conflicts" | "declared" | "survives" | "ttl">> & {
   ttl?: Duration | null;
 };
 
@@ -143,7 +169,7 @@ export class SessionState {
 type TextHeaders = Record<string, string | undefined>;
 
 /** A request about a key. */
-interface KeyRequest extends Pick<Request, "params" | "body" | "isIdempotent"> {
+interface KeyRequest extends Pick<Request, "params" | "body" | "isIdempotent">, IdempotencyOptions {
   headers?: TextHeaders;
 }
 
@@ -164,10 +190,19 @@ abstract class Keys {
    * `ConditionFailedError` if a counter has changed since the `context` was read.
    */
   async delete(key: Key, options: DeleteOptions = {}): Promise<string> {
-    const request = { params: parameters(options), headers: guards(options) };
-    return contextOf(await this.send("DELETE", key, this.cluster.beginTolerant(options, ...GUARDS), request), {
-      isWrite: true,
-    });
+    const request = { params: parameters(options), headers: guards(options), idempotencyKey: options.idempotencyKey };
+    const answer = await this.send("DELETE", key, this.cluster.beginTolerant(options, ...GUARDS), request);
+    return isStrongAnswer(answer.headers) ? ABSENT : contextOf(answer, { isWrite: true });
+  }
+
+  /** Returns the group of a key, with its leader. `undefined` if the bucket is not strong. */
+  async group(key: Key, options: CallOptions = {}): Promise<KeyGroup | undefined> {
+    const request = {
+      operation: `locate ${this.full(key)}`,
+      method: "GET",
+      path: `/v1/ring/${this.name}/${pathOf(key)}`,
+    };
+    return JSON.parse(toText((await this.cluster.send(request, this.cluster.begin(options))).body)).group;
   }
 
   /** Compares all copies of a key, whether it has a value or not. Unlike a read, this repairs nothing. */
@@ -222,10 +257,10 @@ abstract class Keys {
   /**
    * Declares the bucket. Settings that you leave out get their defaults, also if it was declared before.
    *
-   * Counters, sets and maps must be declared before their use.
+   * Counters, sets, maps and strong buckets must be declared before their use.
    */
   async declare(settings: Settings = {}, options: CallOptions = {}): Promise<void> {
-    await this.#configure("declare", "PUT", options, this.#declaration(settings));
+    await this.#configure("declare", "PUT", options, this.#declaration(declarable(settings)));
   }
 
   /** Changes these settings of the bucket, and keeps the others. `null` gives a setting its default. */
@@ -248,7 +283,8 @@ abstract class Keys {
   async #configure(operation: string, method: string, options: CallOptions, body?: Uint8Array): Promise<void> {
     const path = `/v1/buckets/${this.name}`;
     const request: Request = { operation: `${operation} ${this.name}`, method, path, isWrite: true, body };
-    await this.cluster.send(request, this.cluster.beginTolerant(options));
+    const answer = await this.cluster.send(request, this.cluster.beginTolerant(options));
+    this.cluster.consistencies.learnFromDeclaration(this.name, answer);
   }
 
   /** Sends a request about a key. The requests of a session wait for each other: each needs the latest token. */
@@ -264,25 +300,35 @@ abstract class Keys {
     method: string,
     key: Key,
     call: Call,
-    { params, body, isIdempotent, ...request }: KeyRequest,
+    { params, body, isIdempotent, idempotencyKey, ...request }: KeyRequest,
   ): Promise<Answer> {
     const { session } = this;
     const path = `/v1/kv/${this.name}/${pathOf(key)}`;
     const headers: TextHeaders = { ...request.headers, "annulus-session": session?.token };
-    if (this.conflicts === "siblings" && (method === "PUT" || method === "DELETE")) {
+    const { consistencies } = this.cluster;
+    if (
+      this.conflicts === "siblings" &&
+      !consistencies.isStrong(this.name) &&
+      (method === "PUT" || method === "DELETE")
+    ) {
       headers["annulus-context"] ??= session?.contexts.get(path);
     }
     const operation = String(params?.op ?? method.toLowerCase());
     const name = `${operation} ${this.full(key)}`;
     const isWrite = method !== "GET";
-    const target = { bucket: this.name, key: toBytes(key), isWrite };
+    const needsEventual = ["set", "map"].includes(this.conflicts) || headers["annulus-context"] !== undefined;
+    if (isWrite && (idempotencyKey !== undefined || !(needsEventual || consistencies.isEventual(this.name)))) {
+      Object.assign(headers, idempotencyHeaders(idempotencyKey, call));
+    }
+    const target = { bucket: this.name, key: toBytes(key), isWrite, isStale: params?.stale === true };
     const answer = await this.cluster.send(
       { operation: name, method, path, isWrite, isIdempotent, target, params, headers: encodeHeaders(headers), body },
       call,
     );
     if (session) {
       session.token = answer.headers.get("annulus-session") ?? session.token;
-      session.contexts.set(path, contextOf(answer, { isWrite }));
+      if (isStrongAnswer(answer.headers)) session.contexts.delete(path);
+      else session.contexts.set(path, contextOf(answer, { isWrite }));
     }
     return answer;
   }
@@ -318,9 +364,14 @@ abstract class Keys {
           const [key] = line;
           const result = results[index] as BatchResult | AnnulusError;
           const name = this.full(key);
-          if ("context" in result) {
+          if (!(result instanceof AnnulusError) && isDone(result)) {
             const found = result.status === 200 ? [result] : (result.siblings ?? []);
-            const facts = { name, versions: found.map(decodeVersion<T>), context: result.context, etag: undefined };
+            const facts = {
+              name,
+              versions: found.map(decodeVersion<T>),
+              context: result.context ?? "",
+              etag: undefined,
+            };
             entries.set(key, entryOf(facts, merge));
             errors.delete(key);
             continue;
@@ -398,21 +449,26 @@ export class Bucket<T> extends Keys {
   }
 
   /** Returns the value of a key, or `undefined` if it has none. Values that were written concurrently are merged. */
-  async get(key: Key, options: ReadOptions = {}): Promise<T | undefined> {
+  async get(key: Key, options: GetOptions = {}): Promise<T | undefined> {
     return (await this.read(key, options)).value;
   }
 
-  /** Returns everything about a key: its versions with their metadata, its context and its ETag. */
-  read(key: Key, options: ReadOptions = {}): Promise<Entry<T>> {
-    return this.#read(key, options, this.cluster.beginTolerant(options));
+  /** Returns everything about a key: its versions with their metadata, its context, ETag and revision. */
+  read(key: Key, options: GetOptions = {}): Promise<Entry<T>> {
+    return this.#read(key, options, this.cluster.beginTolerant(options, "stale"));
   }
 
-  async #read(key: Key, { r, sloppy }: ReadOptions, call: Call): Promise<Entry<T>> {
-    const answer = await this.send("GET", key, call, { params: { r, sloppy } });
+  async #read(key: Key, { r, sloppy, stale }: GetOptions, call: Call): Promise<Entry<T>> {
+    const answer = await this.send("GET", key, call, { params: { r, sloppy, stale: stale || undefined } });
     const etag = answer.headers.get("etag") ?? undefined;
     const region = answer.headers.get("annulus-region") ?? undefined;
     const versions = decodeVersions<T>(answer);
-    return entryOf({ name: this.full(key), versions, context: contextOf(answer), etag, region }, this.#merge);
+    const revision = revisionOf(answer);
+    const strong = { ...(revision && { revision }), ...(answer.headers.has("annulus-stale") && { isStale: true }) };
+    return entryOf(
+      { name: this.full(key), versions, context: contextOf(answer), etag, region, ...strong },
+      this.#merge,
+    );
   }
 
   /**
@@ -422,13 +478,36 @@ export class Bucket<T> extends Keys {
    * keeps what others have written since. A session has the context of its last access to the key.
    */
   async put(key: Key, value: T, options: PutOptions = {}): Promise<string> {
+    return (await this.write(key, value, options)).context;
+  }
+
+  /** As `put`, but also returns the new ETag and revision of a key in a strong bucket. */
+  async write(key: Key, value: T, options: PutOptions = {}): Promise<Written> {
     const [body, contentType] = encode(value);
     const headers: TextHeaders = { "content-type": options.contentType ?? contentType, ...guards(options) };
     for (const [name, text] of Object.entries(options.meta ?? {})) headers[META + name] = text;
-    const request = { params: parameters(options), headers, body, isIdempotent: options.idempotent };
-    return contextOf(await this.send("PUT", key, this.cluster.beginTolerant(options, ...PUT_OPTIONS), request), {
-      isWrite: true,
-    });
+    const { idempotent: isIdempotent, idempotencyKey } = options;
+    const request = { params: parameters(options), headers, body, isIdempotent, idempotencyKey };
+    const answer = await this.send("PUT", key, this.cluster.beginTolerant(options, ...PUT_OPTIONS), request);
+    const etag = answer.headers.get("etag") ?? undefined;
+    return { context: contextOf(answer, { isWrite: true }), etag, revision: revisionOf(answer) };
+  }
+
+  /**
+   * Performs all lines or none, and returns a result for each. The bucket must be strong. All keys must have the same part
+   * in braces, such as `{eve}/cart` and `{eve}/points`. A batch has at most 100 lines, and each key once. If a condition
+   * fails, the `ConditionFailedError` has the `line`.
+   */
+  atomic<const L extends readonly ValueLine<T>[]>(lines: L, options: AtomicOptions = {}): Promise<LineResults<L, T>> {
+    return atomic(this.cluster, this.name, lines, options, (value) => value as T);
+  }
+
+  /**
+   * Waits for a lock in a strong bucket: `await using lock = await bucket.lock("report", { ttl: "30s" })`. The client
+   * renews it until its release. Not part of a session.
+   */
+  lock(key: Key, options: LockOptions): Promise<Lock> {
+    return Lock.acquire({ cluster: this.cluster, bucket: this.name, key, name: this.full(key) }, options);
   }
 
   /**
@@ -437,7 +516,8 @@ export class Bucket<T> extends Keys {
    *
    * Updates of one key through one client run one after the other, in the order of their calls. If another client changes
    * the key at the same time, this calls `change` again with the new value. So `change` should do nothing but compute.
-   * While a node fails, both changes may be stored. Then they are merged.
+   * While a node fails, both changes may be stored. Then they are merged. In a strong bucket, that never happens: each
+   * update is done exactly once, to the latest value.
    *
    * With `idempotent`, it is also called again if the write may have taken effect. Use this if two calls do no harm,
    * for example to add an item to a list that has each item once.
@@ -470,7 +550,13 @@ export class Bucket<T> extends Keys {
     };
     for (;;) {
       checkTime();
-      const { versions, value: current, context, etag, expires } = await this.#read(key, options, call);
+      const {
+        versions,
+        value: current,
+        context,
+        etag,
+        expires,
+      } = await this.#read(key, { ...options, stale: false }, call);
       const value = await compute(() => change(current));
       const [body, contentType] = encode(value);
       const condition = versions.length > 0 ? { ifMatch: etag } : { ifAbsent: true };
@@ -568,7 +654,13 @@ export class Bucket<T> extends Keys {
 /** A key, and what a batch says about it. */
 type Line<K> = [key: K, line: string];
 
-type BatchResult = Failure & StoredVersion & { status: number; context: string; siblings?: StoredVersion[] };
+type BatchResult = Failure &
+  StoredVersion & { status: number; context?: string; etag?: string; siblings?: StoredVersion[] };
+
+/** That a key has no value is a success, too. Strong buckets give no context. */
+function isDone({ status, context, etag }: BatchResult): boolean {
+  return context !== undefined || status === 200 || status === 204 || (status === 404 && etag !== undefined);
+}
 
 /** How many pages of keys `clear` deletes at the same time. */
 const CLEAR_TOGETHER = 4;
@@ -600,22 +692,28 @@ function chunks<K>(lines: Line<K>[]): Line<K>[][] {
 /** What counters, sets and maps have in common. Concurrent changes merge. */
 abstract class Mergeable extends Keys {
   /** The JSON document of a key, or `undefined` if the key is unused. */
-  protected async document(key: Key, options: ReadOptions): Promise<string | undefined> {
-    const answer = await this.send("GET", key, this.cluster.beginTolerant(options), { params: parameters(options) });
+  protected async document(key: Key, options: GetOptions): Promise<string | undefined> {
+    const params = { ...parameters(options), stale: options.stale || undefined };
+    const answer = await this.send("GET", key, this.cluster.beginTolerant(options, "stale"), { params });
     return answer.status === 404 ? undefined : toText(answer.body);
   }
 
-  protected async operate(op: string, key: Key, options: WriteOptions, params: object = {}, element: Key = "") {
+  protected async operate(op: string, key: Key, options: IncrementOptions, params: object = {}, element: Key = "") {
     refuseConditions(options);
     const body = elementBytes(element);
-    const call = this.cluster.beginTolerant(options);
+    const call = this.cluster.beginTolerant(options, "idempotencyKey");
     let context: string | undefined;
     if (op === "remove" || op === "unset") {
       // A removal affects only what was seen. The coordinator may be behind, so a quorum is asked first.
       context = contextOf(await this.send("GET", key, call, {}));
     }
     const all = { op, ...params, ...parameters(options) };
-    return this.send("POST", key, call, { params: all, headers: guards({ context }), body });
+    return this.send("POST", key, call, {
+      params: all,
+      headers: guards({ context }),
+      body,
+      idempotencyKey: options.idempotencyKey,
+    });
   }
 }
 
@@ -628,17 +726,18 @@ export class CounterBucket extends Mergeable {
   protected override readonly conflicts = "counter";
 
   /** Returns the count, which is `0n` for a new counter. It is a `bigint`, because it may exceed 2^53. */
-  async get(key: Key, options: ReadOptions = {}): Promise<bigint> {
+  async get(key: Key, options: GetOptions = {}): Promise<bigint> {
     return BigInt((await this.document(key, options)) ?? 0);
   }
 
   /**
    * Adds `by`, which may be negative, and returns the new count. Increments that arrive at other nodes at the same time
-   * may be missing in it. After an `OutcomeUnknownError`, `by` may or may not have been added.
+   * may be missing in it. After an `OutcomeUnknownError`, `by` may or may not have been added. In a strong bucket, the
+   * client retries, and the increment counts once.
    *
    * With a `ttl`, the counter begins anew so long after its first increment. Later ones do not prolong this.
    */
-  async increment(key: Key, by: number | bigint = 1, options: TtlOptions = {}): Promise<Count> {
+  async increment(key: Key, by: number | bigint = 1, options: IncrementOptions = {}): Promise<Count> {
     const answer = await this.operate("increment", key, options, { by });
     const count = answer.headers.get("annulus-count");
     if (count !== null) return BigInt(count) as Count;
@@ -647,8 +746,16 @@ export class CounterBucket extends Mergeable {
   }
 
   /** Gives the counter this value. Its window stays. Unlike an increment, it can be repeated. */
-  async reset(key: Key, to: number | bigint = 0, options: WriteOptions = {}): Promise<void> {
+  async reset(key: Key, to: number | bigint = 0, options: WriteOptions & IdempotencyOptions = {}): Promise<void> {
     await this.operate("reset", key, options, { to });
+  }
+
+  /** As `Bucket.atomic`. */
+  atomic<const L extends readonly CounterLine[]>(
+    lines: L,
+    options: AtomicOptions = {},
+  ): Promise<LineResults<L, bigint>> {
+    return atomic(this.cluster, this.name, lines, options, (count) => BigInt(String(count)));
   }
 
   /** As `Bucket.changes`. */
@@ -663,7 +770,7 @@ export class SetBucket<E extends Key = string> extends Mergeable {
   protected override readonly conflicts = "set";
 
   /** Returns the elements. Those that are not UTF-8 are `Uint8Array`. */
-  async get(key: Key, options: ReadOptions = {}): Promise<Set<E>> {
+  async get(key: Key, options: GetOptions = {}): Promise<Set<E>> {
     return this.#convert(JSON.parse((await this.document(key, options)) ?? "[]"));
   }
 
@@ -692,7 +799,7 @@ export class MapBucket<V extends Key = string> extends Mergeable {
   protected override readonly conflicts = "map";
 
   /** Returns the fields and their values. Values that are not UTF-8 are `Uint8Array`. */
-  async get(key: Key, options: ReadOptions = {}): Promise<Map<string, V>> {
+  async get(key: Key, options: GetOptions = {}): Promise<Map<string, V>> {
     return this.#convert(JSON.parse((await this.document(key, options)) ?? "{}"));
   }
 
@@ -731,13 +838,15 @@ function expiryOf(expires: Date | undefined, knowsExpires: boolean): { expires?:
 }
 
 /** The headers that say what a write may replace. */
-function guards({ context, ifMatch, ifAbsent }: PutOptions): TextHeaders {
+function guards(options: PutOptions): TextHeaders {
+  const { context, ifMatch, ifAbsent } = asCondition(options);
   return { "annulus-context": context, "if-match": ifMatch, "if-none-match": ifAbsent ? "*" : undefined };
 }
 
 function contextOf(answer: Answer, { isWrite = false } = {}): string {
   const context = answer.headers.get("annulus-context");
   if (context) return context;
+  if (isStrongAnswer(answer.headers)) return String(revisionOf(answer) ?? ABSENT);
   // A web server may answer any request with a page. That must not count as a value, or as a confirmed write.
   const isPage = answer.headers.get("content-type")?.startsWith("text/html");
   if (isPage || (isWrite && answer.status !== 204)) {

@@ -5,6 +5,7 @@ import { TRANSIENT } from "./cluster.js";
 import { AnnulusError, failed, TokenTooOldError, UnauthenticatedError } from "./errors.js";
 import { checkNames, type Duration, milliseconds } from "./options.js";
 import { now, wait } from "./queue.js";
+import { ABSENT } from "./strong.js";
 import {
   decodeVersion,
   type Entry,
@@ -88,7 +89,9 @@ type Event = StoredVersion & {
   key: string | { base64: string };
   id: string;
   etag?: string;
-  context: string;
+  context?: string;
+  revision?: number;
+  whole?: boolean;
   reason?: "deleted" | "expired";
   versions?: StoredVersion[];
   state?: string;
@@ -109,6 +112,8 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
   #token: string | undefined;
   /** The token at the end of the present page. */
   #nextToken: string | undefined;
+  /** Those among the latest tokens that are not in the middle of an atomic batch. */
+  #wholeTokens: (string | undefined)[] = [];
   #limit = FIRST_PAGE;
   /** The rest of the page. */
   #rest: Event[] = [];
@@ -146,6 +151,11 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
    */
   get token(): string | undefined {
     return this.#token;
+  }
+
+  /** Whether the changes up to `token` are known to have no part of an atomic batch without the rest. */
+  get isWhole(): boolean {
+    return this.#wholeTokens.includes(this.#token);
   }
 
   [Symbol.asyncIterator](): this {
@@ -382,6 +392,8 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
         .filter(Boolean)
         .map((line) => JSON.parse(line));
       const error = events.find((event) => event.error)?.error;
+      const inUse = [this.#token, this.#nextToken].filter((token) => this.#wholeTokens.includes(token));
+      this.#wholeTokens = [...inUse, ...events.filter((event) => event.whole).map((event) => event.token)];
       if (!error) return events;
       throw failed(this.#name, { problem: { ...error }, status: error.status ?? 503, requestId }, undefined);
     });
@@ -414,8 +426,9 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
       const version = decodeVersion<unknown>(stored);
       return { ...version, value: (stored.value === undefined ? undefined : convert(version.value)) as T };
     });
-    const { id, reason, context, etag } = event;
-    return entryOf({ name: `${name}/${key}`, versions, context, etag, key, id, isDeleted, reason }, merge);
+    const { id, reason, etag, revision, context = isDeleted ? ABSENT : String(revision) } = event;
+    const facts = { name: `${name}/${key}`, versions, context, etag, key, id, isDeleted, reason };
+    return entryOf({ ...facts, ...(revision !== undefined && { revision }) }, merge);
   }
 }
 

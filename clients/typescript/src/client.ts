@@ -6,7 +6,7 @@ import { checkName } from "./changes.js";
 import { type CallOptions, Cluster, isBrowser } from "./cluster.js";
 import { type CredentialOptions, Credentials } from "./credentials.js";
 import { AnnulusError } from "./errors.js";
-import { type Overview, overviewOf } from "./inspect.js";
+import { type Groups, type Overview, overviewOf } from "./inspect.js";
 import { Links } from "./links.js";
 import type { Node, Region } from "./nodes.js";
 import { type Duration, warnOfNames } from "./options.js";
@@ -190,8 +190,30 @@ export class Client extends Buckets {
    * Returns the ID of the change of the ring. The copies move in the background.
    */
   async pin(regions: readonly string[], options: CallOptions = {}): Promise<string> {
-    const body = toBytes(JSON.stringify({ pin: regions }));
-    const request = { operation: "pin the ring", method: "POST", path: "/v1/cluster/changes", isWrite: true, body };
+    return this.#changeRing("pin the ring", { pin: regions }, options);
+  }
+
+  /**
+   * Opens the keys of strong buckets that have lost most of their copies. Acknowledged writes may be lost. With `recover`,
+   * the remaining nodes also decide alone about the ring. Only for administrators.
+   *
+   * Returns the ID of the change of the ring.
+   */
+  async acceptLoss({ recover, ...options }: CallOptions & { recover?: boolean } = {}): Promise<string> {
+    return this.#changeRing("accept loss", { accept_loss: true, recover }, options);
+  }
+
+  /** Returns the state of strong buckets, as one node sees it. `undefined` if the cluster has never had one. */
+  async groups(options: CallOptions = {}): Promise<Groups | undefined> {
+    const { groups } = await this.#read("groups", "/v1/replication", options);
+    if (!groups) return undefined;
+    const { catching_up: catchingUp, without_leader: withoutLeader, ...members } = groups;
+    return { ...members, catchingUp, withoutLeader };
+  }
+
+  async #changeRing(operation: string, change: object, options: CallOptions): Promise<string> {
+    const body = toBytes(JSON.stringify(change));
+    const request = { operation, method: "POST", path: "/v1/cluster/changes", isWrite: true, body };
     return JSON.parse(toText((await this.cluster.send(request, this.cluster.begin(options))).body)).id;
   }
 

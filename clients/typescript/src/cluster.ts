@@ -2,10 +2,11 @@
 
 import { responds } from "./connect.js";
 import { type Credentials, isPrivate } from "./credentials.js";
-import { type Failure, failed, type Outcome, outcomeOf, type Problem } from "./errors.js";
+import { AnnulusError, type Failure, failed, type Outcome, outcomeOf, type Problem } from "./errors.js";
 import { Nodes, type Target } from "./nodes.js";
 import { checkNames, type Duration, milliseconds, warnOfNames } from "./options.js";
 import { type Call, LONGEST_TIMER, now, Queue, wait } from "./queue.js";
+import { Consistencies, isStrongAnswer, notStrong } from "./strong.js";
 import { failedHandshake } from "./tls.js";
 import { requestIdOf, stepsOf, type Timing, type Trace, traceHeaders } from "./tracing.js";
 import { Updates } from "./updates.js";
@@ -23,6 +24,10 @@ export interface Request {
   target?: Target;
   /** For a request that waits for changes: how many milliseconds the node may wait. It does not take the place of others. */
   patience?: number;
+  /** Whether it must not wait for the client's other requests. */
+  isUrgent?: boolean;
+  /** Whether to give up when each node has failed once. */
+  isOptional?: boolean;
   /** The part of the request's time that one attempt may take. The default is `ATTEMPT_SHARE`. */
   attemptShare?: number;
   /** Those that are `undefined` are left out. */
@@ -113,6 +118,7 @@ interface Progress {
 /** Sends requests to the nodes of one cluster. */
 export class Cluster {
   readonly updates = new Updates();
+  readonly consistencies = new Consistencies();
   readonly #nodes: Nodes;
   readonly #queue: Queue;
   readonly #timeout: number;
@@ -192,23 +198,54 @@ export class Cluster {
       refusing: [],
       hasRenewed: false,
     };
+    const isQueued = !request.patience && !request.isUrgent;
     for (let pause = FIRST_PAUSE; ; pause = Math.min(2 * pause, LONGEST_PAUSE)) {
-      if (!request.patience && !(await this.#queue.enter(call, progress.attempts > 0))) break;
+      if (isQueued && !(await this.#queue.enter(call, progress.attempts > 0))) break;
       try {
         const answer = await this.#askAll(request, call, attemptLimit, progress);
         if (answer) return answer;
       } finally {
-        if (!request.patience) this.#queue.leave();
+        if (isQueued) this.#queue.leave();
       }
       // A loop over changes goes on after a failed handshake, so nobody would see the error.
       if (pause >= WARN_AFTER || (request.patience && progress.refusing.length > 0)) this.#warn(progress);
       const time = Math.max(pause * (0.5 + Math.random() / 2), progress.askedPause);
-      if (!progress.mayRetry || now() + time >= call.end) break;
+      if (!progress.mayRetry || request.isOptional || now() + time >= call.end) break;
       await wait(time, call.signal);
     }
     const { failure, source, attempts, outcome } = progress;
     const status = failure.status ? `status ${failure.status} from ` : "";
     throw failed(request.operation, failure, outcome, `${status}${source}, attempts: ${attempts}`);
+  }
+
+  /** Asks whether a bucket is strong, and fails if it is not. */
+  async requireStrong(operation: string, bucket: string, call: Call): Promise<void> {
+    const isStrong = await this.#isStrong(bucket, call, {}).catch((error) => {
+      if (!(error instanceof AnnulusError)) throw error;
+      const { problem, status, requestId } = error;
+      throw failed(operation, { problem, status, requestId, cause: error }, "none");
+    });
+    if (!isStrong) throw notStrong(operation, bucket);
+  }
+
+  /** Whether the bucket is strong now. Since the last answer, it may have been declared again as eventual. */
+  async #confirm(bucket: string, call: Call): Promise<boolean> {
+    try {
+      // The write has a place in the queue. With a second one, writes could wait for each other for ever.
+      return await this.#isStrong(bucket, call, { isUrgent: true, isOptional: !this.consistencies.isStrong(bucket) });
+    } catch (error) {
+      if (!(error instanceof AnnulusError)) throw error;
+      return false;
+    }
+  }
+
+  async #isStrong(bucket: string, call: Call, manner: Pick<Request, "isUrgent" | "isOptional">): Promise<boolean> {
+    const request = { operation: `read the declaration of ${bucket}`, method: "GET", path: `/v1/buckets/${bucket}` };
+    const answer = await this.send({ ...request, ...manner }, call).catch((error) => {
+      if (!(error instanceof AnnulusError) || error.status !== 404) throw error;
+      return undefined;
+    });
+    return this.consistencies.learnFromDeclaration(bucket, answer);
   }
 
   /** Says once why a program seems to hang. */
@@ -223,10 +260,13 @@ export class Cluster {
   async #askAll(request: Request, call: Call, limit: number, progress: Progress): Promise<Answer | undefined> {
     const tried: string[] = [];
     const isFirstRound = progress.attempts === 0;
+    const bucket = request.target?.bucket;
+    const hasKey = bucket !== undefined && request.headers?.has("idempotency-key") === true;
     progress.askedPause = 0;
     while (now() < call.end) {
       call.signal?.throwIfAborted();
-      const node = this.#nodes.pick(tried, request.target);
+      const isStrong = bucket !== undefined && this.consistencies.isStrong(bucket);
+      const node = this.#nodes.pick(tried, request.target, { isStrong });
       if (node === undefined) return undefined;
       tried.push(node);
       progress.attempts += 1;
@@ -239,12 +279,16 @@ export class Cluster {
       if ("body" in result) {
         // `fetch` reaches it nevertheless, for example through a proxy.
         if (progress.unreachable.includes(node)) this.#connectsDirectly = false;
-        await this.#learn(node);
+        if (bucket) this.consistencies.learnFromAnswer(bucket, result);
+        if (!request.isUrgent) await this.#learn(node);
         return result;
       }
       // An answer says more than a failure to connect to another node.
       if (result.status || !progress.failure.status) [progress.failure, progress.source] = [result, node];
-      if (request.isWrite && outcomeOf(result) === "unknown") progress.outcome = "unknown";
+      const mayBeDone = request.isWrite && outcomeOf(result) === "unknown";
+      if (mayBeDone) progress.outcome = "unknown";
+      // All attempts with one idempotency key get the same answer.
+      else if (result.status === 412 && hasKey && isStrong) progress.outcome = "none";
       if (result.status === 401 && (sent ? !isPrivate(node) : this.credentials.isAnonymous)) {
         const advice = sent
           ? "The token was not sent, because the URL does not begin with https://"
@@ -258,8 +302,9 @@ export class Cluster {
       if (result.problem.title === HANDSHAKE_FAILED) progress.refusing.push(node);
       const isHopeless = this.#nodes.urls.every((url) => progress.refusing.includes(url));
       const isTransient = result.status ? TRANSIENT.includes(result.status) : !isHopeless;
-      // A write that may have taken effect is not sent again: it could undo a newer change of another client.
-      progress.mayRetry = isTransient && (progress.outcome !== "unknown" || request.isIdempotent === true);
+      // A second write could count twice, or undo a newer change of another client. Strong buckets prevent that.
+      progress.mayRetry =
+        isTransient && (!mayBeDone || request.isIdempotent === true || (hasKey && (await this.#confirm(bucket, call))));
       if (!progress.mayRetry) return undefined;
       progress.askedPause = Math.max(progress.askedPause, result.retryAfter || 0);
       const { title, detail } = result.problem;
@@ -291,7 +336,7 @@ export class Cluster {
     const { signal, explain, trace = [] } = call ?? {};
     const params = { ...request.params };
     if (explain) params.explain = true;
-    if (request.path.startsWith("/v1/kv/")) {
+    if (request.path.startsWith("/v1/kv/") || params.atomic) {
       // The node stops a little earlier, so that its answer still arrives and says what became of a write.
       params.timeout = `${Math.min(Math.ceil(limit * 0.9), LONGEST_TIMEOUT)}ms`;
     }
@@ -324,8 +369,8 @@ export class Cluster {
         this.#guard("explain", () => explain(timing));
       }
       // A 404 for an unknown path or bucket has no context.
-      const isMissingKey = status === 404 && headers.has("annulus-context");
-      if (status <= 300 || isMissingKey) return { status, headers, body, requestId };
+      const isMissingKey = status === 404 && (headers.has("annulus-context") || isStrongAnswer(headers));
+      if (status <= 300 || status === 304 || isMissingKey) return { status, headers, body, requestId };
       const retryAfter = 1000 * Number(headers.get("retry-after"));
       return { problem: problemOf(response, body), status, requestId, retryAfter };
     } catch (cause) {

@@ -67,6 +67,11 @@ export class AnnulusError extends Error {
   get detail(): string | undefined {
     return this.problem.detail;
   }
+
+  /** The line of an atomic batch that is invalid, or whose condition has failed. The first one is 1. */
+  get line(): number | undefined {
+    return this.problem.line as number | undefined;
+  }
 }
 
 /** A write was not acknowledged, but it may have taken effect. Read the key, then decide. */
@@ -86,6 +91,12 @@ export class StandbyError extends AnnulusError {}
 
 /** The nodes no longer know which changes followed a token. The message says how to go on. */
 export class TokenTooOldError extends AnnulusError {}
+
+/** A lock was not acquired before the timeout. */
+export class LockTimeoutError extends AnnulusError {}
+
+/** A lock was lost before its release. Others may have held it since. */
+export class LockLostError extends AnnulusError {}
 
 /** The key has several values that were written concurrently, and the bucket has no merge function. */
 export class SiblingsError extends AnnulusError {

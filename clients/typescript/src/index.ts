@@ -9,11 +9,14 @@ export type {
   Revocation,
   Right,
 } from "./accounts.js";
+export type { AtomicOptions, CounterLine, LineResult, LineResults, ValueLine } from "./atomic.js";
 export type {
   Bucket,
   CounterBucket,
   Declaration,
   DeleteOptions,
+  GetOptions,
+  IncrementOptions,
   MapBucket,
   PutOptions,
   Quorum,
@@ -35,6 +38,8 @@ export {
   BatchError,
   ConditionFailedError,
   ForbiddenError,
+  LockLostError,
+  LockTimeoutError,
   OutcomeUnknownError,
   SiblingsError,
   StandbyError,
@@ -44,6 +49,8 @@ export {
 export type {
   Attention,
   Explanation,
+  Groups,
+  KeyGroup,
   Load,
   NodeOverview,
   NodeReport,
@@ -52,7 +59,9 @@ export type {
   StoredVersion,
 } from "./inspect.js";
 export type { Link, LinkSettings, Links, RepairOptions, Verification } from "./links.js";
+export type { Lock, LockOptions } from "./locks.js";
 export type { Node, Region } from "./nodes.js";
 export type { Duration } from "./options.js";
+export type { IdempotencyOptions } from "./strong.js";
 export type { Step, Timing, Trace } from "./tracing.js";
-export type { Entry, Key, Merge, Version } from "./values.js";
+export type { Entry, Key, Merge, Version, Written } from "./values.js";

@@ -20,6 +20,29 @@ export interface Explanation {
   summary: string;
 }
 
+/** The groups among which the keys of strong buckets are divided, as one node sees them. */
+export interface Groups {
+  all: number;
+  /** Those of which the node has a copy. */
+  held: number;
+  led: number;
+  /** Those whose copy at the node is not complete, or does not vote yet. */
+  catchingUp: number;
+  /** Those for which it has reached no leader for some seconds. */
+  withoutLeader: number;
+  /** Those among them that have lost most of their copies for good. See `Client.acceptLoss`. */
+  closed: number;
+}
+
+/** The keys of strong buckets that share one log and one leader. */
+export interface KeyGroup {
+  number: number;
+  /** `null` if the node that answered reaches none. */
+  leader: string | null;
+  /** The nodes of which a majority must agree. Empty if the node that answered has no copy. */
+  voters: string[];
+}
+
 /** What one owner has of a key. */
 export interface OwnerCopy {
   node: string;

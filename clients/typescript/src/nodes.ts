@@ -1,7 +1,7 @@
 /** Selects the node for each attempt: an owner of the key, if the client knows one. */
 
 import { now } from "./queue.js";
-import { partitionOf, type RingDocument } from "./ring.js";
+import { partitionOf, type RingDocument, strongPartitionOf } from "./ring.js";
 
 /** A node of the cluster, as another one sees it. */
 export interface Node {
@@ -38,6 +38,8 @@ export interface Target {
   bucket: string;
   key: Uint8Array;
   isWrite: boolean;
+  /** Whether any copy may answer a read. */
+  isStale?: boolean;
 }
 
 /** Milliseconds to avoid a node that gave no answer. Doubles each time, because a node that hangs costs much time. */
@@ -97,25 +99,26 @@ export class Nodes {
   }
 
   /** The node for the next attempt, or `undefined` if all were tried. */
-  pick(tried: string[], target?: Target): string | undefined {
+  pick(tried: string[], target?: Target, { isStrong = false } = {}): string | undefined {
     const untried = this.urls.filter((url) => !tried.includes(url));
     const healthy = untried.filter((url) => now() >= (this.#avoided.get(url)?.until ?? 0));
     const close = healthy.filter((url) => !this.#far.has(url));
     const near = close.length > 0 ? close : healthy;
-    const owners = target ? this.#owners(target).filter((url) => near.includes(url)) : [];
+    const owners = target ? this.#owners(target, isStrong).filter((url) => near.includes(url)) : [];
     const candidates = [owners, near, untried].find((urls) => urls.length > 0) ?? [];
     this.#turn += 1;
-    // The first owner coordinates the writes. Every owner can answer reads.
-    const isCoordinated = owners.length > 0 && target?.isWrite;
+    // The first owner coordinates the writes. Every owner can answer reads, but in a strong bucket only the
+    // leader can, which is normally the first one.
+    const isCoordinated = owners.length > 0 && (target?.isWrite || (isStrong && !target?.isStale));
     const url = candidates[isCoordinated ? 0 : this.#turn % candidates.length];
     const failure = url && this.#avoided.get(url);
     if (failure) failure.until = now() + failure.time; // Only this request tries it. The others go on avoiding it.
     return url;
   }
 
-  #owners({ bucket, key }: Target): string[] {
+  #owners({ bucket, key }: Target, isStrong: boolean): string[] {
     if (!this.#ring) return [];
-    const partition = partitionOf(bucket, key, this.#ring.owners.length);
+    const partition = (isStrong ? strongPartitionOf : partitionOf)(bucket, key, this.#ring.owners.length);
     const names = partition === undefined ? [] : (this.#ring.owners[partition] ?? []);
     return names.flatMap((name) => this.#addresses.get(name) ?? []);
   }

@@ -1,6 +1,6 @@
 /** Finds the nodes that own a key, so that no other node has to forward the request. */
 
-import { toBytes } from "./values.js";
+import { fromBinary, toBinary, toBytes } from "./values.js";
 
 /** The answer to `GET /v1/ring`. */
 export interface RingDocument {
@@ -17,6 +17,16 @@ export function partitionOf(bucket: string, key: Uint8Array, partitions: number)
   name.set(key, bucket.length + 1);
   return Number((hash(name) * BigInt(partitions)) >> 64n);
 }
+
+/** As `partitionOf`, for a strong bucket. The first byte of the hash of the key's tag is its group. */
+export function strongPartitionOf(bucket: string, key: Uint8Array, partitions: number): number | undefined {
+  const tags = Array.from(toBinary(key).matchAll(/\{([^}]*)\}/g), ([, tag]) => tag);
+  const tag = tags.find(Boolean);
+  const group = partitionOf(bucket, tag ? fromBinary(tag) : key, GROUPS);
+  return group === undefined ? undefined : Math.floor((group * partitions) / GROUPS);
+}
+
+const GROUPS = 256;
 
 /** Longer names need another algorithm. Any node forwards their requests. */
 const LONGEST_NAME = 240;

@@ -30,7 +30,7 @@ export interface Entry<T> {
   readonly value: T | undefined;
   /**
    * Stands for what was read. Pass it to `put` or `delete` to replace exactly that. It is URL-safe text, so it can be
-   * kept in a form or a cookie.
+   * kept in a form or a cookie. In a strong bucket, that write fails if the key has changed since.
    */
   context: string;
   /** Changes with each change of the key. Pass it to `put` or `delete` as `ifMatch`. */
@@ -39,6 +39,20 @@ export interface Entry<T> {
   region?: string | undefined;
   /** When the last of the versions expires. `undefined` if one of them never does. */
   readonly expires?: Date | undefined;
+  /** In a strong bucket: a number that rises with each change of the key. Missing if a read has found no value. */
+  revision?: number;
+  /** Whether one copy of a strong bucket has answered alone, because of the option `stale`. */
+  isStale?: boolean;
+}
+
+/** What a write has made of a key. */
+export interface Written {
+  /** For the next write. */
+  context: string;
+  /** In a strong bucket: pass it to the next write as `ifMatch`. */
+  etag: string | undefined;
+  /** In a strong bucket: a number that rises with each change of the key. */
+  revision: number | undefined;
 }
 
 export function entryOf<T, F extends Omit<Entry<T>, "value" | "expires">>(

@@ -9,17 +9,24 @@ import { promisify } from "node:util";
 
 const SCRIPT = fileURLToPath(new URL("../../../../scripts/cluster", import.meta.url));
 
-// `scripts/cluster --help` explains the variables. Outgoing connections use ports from 32768, so nodes use lower ones.
-const environment = {
-  ANNULUS_HTTP_BASE: "23300",
-  ANNULUS_PEER_BASE: "21800",
-  ...process.env,
-  ANNULUS_CLUSTER_DIR: await mkdtemp(join(tmpdir(), "annulus-")),
-};
-
-const base = Number(environment.ANNULUS_HTTP_BASE);
-
-export const urls = [1, 2, 3].map((node) => `http://127.0.0.1:${base + node}`) as [string, string, string];
+/** Test files run at the same time, so each has its own `shift` of the ports. */
+export async function localCluster(shift: number) {
+  // `scripts/cluster --help` explains the variables. Outgoing connections use ports from 32768, so nodes use lower ones.
+  const base = Number(process.env.ANNULUS_HTTP_BASE ?? 23300) + shift;
+  const env = {
+    ...process.env,
+    ANNULUS_HTTP_BASE: String(base),
+    ANNULUS_PEER_BASE: String(Number(process.env.ANNULUS_PEER_BASE ?? 21800) + shift),
+    ANNULUS_CLUSTER_DIR: await mkdtemp(join(tmpdir(), "annulus-")),
+  };
+  return {
+    urls: [1, 2, 3].map((node) => `http://127.0.0.1:${base + node}`) as [string, string, string],
+    /** Runs a command of `scripts/cluster`. */
+    async cluster(...command: string[]): Promise<void> {
+      await promisify(execFile)(SCRIPT, command, { env });
+    },
+  };
+}
 
 /** The path of the program. Builds it, unless `ANNULUS_BIN` names one. */
 export async function program(): Promise<string> {
@@ -27,9 +34,4 @@ export async function program(): Promise<string> {
   const root = fileURLToPath(new URL("../../../../", import.meta.url));
   await promisify(execFile)("cargo", ["build", "--release", "--bin", "annulus"], { cwd: root, maxBuffer: 2 ** 30 });
   return join(root, "target/release/annulus");
-}
-
-/** Runs a command of `scripts/cluster`. */
-export async function cluster(...command: string[]): Promise<void> {
-  await promisify(execFile)(SCRIPT, command, { env: environment });
 }

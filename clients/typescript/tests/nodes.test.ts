@@ -10,8 +10,9 @@ import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { AnnulusError, Client, ConditionFailedError, type Key, OutcomeUnknownError, SiblingsError } from "annulus";
 import { startNode } from "annulus/testing";
-import { cluster, program, urls } from "./local-cluster.js";
+import { localCluster, program } from "./local-cluster.js";
 
+const { cluster, urls } = await localCluster(0);
 const client = new Client(urls[0]);
 
 const union = (a: string[], b: string[]) => [...new Set([...a, ...b])].sort();
