@@ -418,6 +418,42 @@ tests:
         exp_samples:
           - {labels: '{alertname="AnnulusDiskFull", job="shop", instance="a"}', value: 1}
 
+  - name: groups miss their leaders briefly, then on one node that is cut off, then on all nodes
+    interval: 1m
+    input_series:
+      - {series: 'annulus_groups_without_leader{job="shop", instance="a"}', values: 0 80 0x7 256x20 0x9}
+      - {series: 'annulus_groups_without_leader{job="shop", instance="b"}', values: 0 80 0x17 40x10 0x9}
+      - {series: 'annulus_groups_closed{job="shop", instance="a"}', values: 0x40}
+      - {series: 'annulus_groups_closed{job="shop", instance="b"}', values: 0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 2m, exp_samples: []}
+      - {expr: *firing, eval_time: 19m, exp_samples: []}
+      - expr: *firing
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="AnnulusGroupsWithoutLeader", job="shop"}', value: 1}
+      - {expr: *firing, eval_time: 35m, exp_samples: []}
+
+  - name: closed groups cause one alert, until other groups lose their leaders too
+    interval: 1m
+    input_series:
+      - {series: 'annulus_groups_without_leader{job="shop", instance="a"}', values: 0x4 12x14 50x9 0x9}
+      - {series: 'annulus_groups_without_leader{job="shop", instance="b"}', values: 0x4 12x14 50x9 0x9}
+      - {series: 'annulus_groups_closed{job="shop", instance="a"}', values: 0x4 12x24 0x9}
+      - {series: 'annulus_groups_closed{job="shop", instance="b"}', values: 0x4 12x24 0x9}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 6m, exp_samples: []}
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="AnnulusGroupsClosed", job="shop"}', value: 1}
+      - expr: *firing
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="AnnulusGroupsClosed", job="shop"}', value: 1}
+          - {labels: '{alertname="AnnulusGroupsWithoutLeader", job="shop"}', value: 1}
+      - {expr: *firing, eval_time: 35m, exp_samples: []}
+
   - name: a consumer stops, and Kafka fails
     interval: 1m
     input_series:

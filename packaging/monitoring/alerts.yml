@@ -42,6 +42,30 @@ groups:
             Run `annulus status`. GET /ready says what a node waits for. If the nodes are fine, look at the targets in
             Prometheus: its token may have expired.
 
+      # Nothing but the operator opens a closed group.
+      - alert: AnnulusGroupsClosed
+        expr: |
+          max by (job) (annulus_groups_closed) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} groups of strong buckets of {{ $labels.job }} have lost most of their copies, and are closed."
+          description: >-
+            Requests for their keys fail. Run `annulus status`. If the lost disks cannot come back, run
+            `annulus ring recover --accept-loss`. The latest acknowledged writes of these groups may be lost then.
+
+      # A node that is cut off reaches no leader, but the others still serve. So the node that misses the fewest leaders counts.
+      - alert: AnnulusGroupsWithoutLeader
+        expr: |
+          min by (job) (annulus_groups_without_leader) > max by (job) (annulus_groups_closed)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Each node of {{ $labels.job }} reaches no leader for at least {{ $value }} groups of strong buckets."
+          description: >-
+            Requests for their keys fail. A group needs a majority of its copies. Run `annulus status`, and bring back the
+            nodes that are away, or repair the network between them.
+
       # Only requests for data count. GET /ready, for example, answers 503 during a harmless recovery.
       - alert: AnnulusRequestsFailing
         expr: |
