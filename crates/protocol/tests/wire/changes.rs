@@ -9,7 +9,7 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 
-use crate::strategies::{bucket, bytes, instant, key, node, number, placement, result, text, version};
+use crate::strategies::{bucket, bytes, context, instant, key, node, number, placement, result, text, version};
 
 pub(crate) fn samples(deadline: Instant, bucket: annulus_ring::Bucket, event: KeyEvent) -> [Message; 5] {
     let place = Place {
@@ -28,7 +28,7 @@ pub(crate) fn samples(deadline: Instant, bucket: annulus_ring::Bucket, event: Ke
         from: PullFrom::Log(place),
         limit: 1000,
         gaps_end: 60_001,
-        at_least: Default::default(),
+        at_least: crate::samples::object().context().clone(),
     };
     let pulled = Pulled {
         events: vec![event],
@@ -129,10 +129,10 @@ fn pull() -> impl Strategy<Value = Pull> {
         values,
         before,
         from,
-        (any::<u32>(), number()),
+        (any::<u32>(), number(), context()),
     )
         .prop_map(
-            |(epoch, (bucket, placement), prefix, part, values, before, from, (limit, gaps_end))| Pull {
+            |(epoch, (bucket, placement), prefix, part, values, before, from, (limit, gaps_end, at_least))| Pull {
                 epoch,
                 bucket,
                 placement,
@@ -143,7 +143,7 @@ fn pull() -> impl Strategy<Value = Pull> {
                 from,
                 limit,
                 gaps_end,
-                at_least: Default::default(),
+                at_least,
             },
         )
 }
@@ -171,11 +171,11 @@ fn key_event() -> impl Strategy<Value = KeyEvent> {
         (any::<u128>(), vec(version(), 1..3)).prop_map(|(etag, versions)| KeyState::Present { etag, versions }),
         removal.prop_map(|reason| KeyState::Absent { reason }),
     ];
-    (key(), any::<u128>(), text(), state).prop_map(|(key, id, token, state)| KeyEvent {
+    (key(), any::<u128>(), text(), state, option::of(number())).prop_map(|(key, id, token, state, revision)| KeyEvent {
         key,
         id,
         token,
         state,
-        revision: None,
+        revision,
     })
 }

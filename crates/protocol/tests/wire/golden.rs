@@ -127,6 +127,10 @@ fn fuzz_seeds_are_up_to_date() {
         assert_golden(&seed("message", message.kind()), &encoded(&message));
         append_frame(&mut frames, |payload| message.encode(payload, PROTOCOL_MAX)).unwrap();
     }
+    assert_golden(
+        &seed("message", "entry-config"),
+        &crate::groups::joint_config().to_bytes(),
+    );
     assert_golden(&seed("frame", "every-kind"), &frames);
     assert_golden(&seed("hello", "hello"), &opened(&Opening::Hello(samples::hello())));
     assert_golden(

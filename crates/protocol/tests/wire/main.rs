@@ -5,6 +5,7 @@ mod access;
 mod changes;
 mod frames;
 mod golden;
+mod groups;
 mod handshake;
 mod heartbeats;
 mod hostile;

@@ -19,13 +19,13 @@ use annulus_protocol::{
 use annulus_ring::{Bucket, Capacity, Key, Member, NodeId, NodeName, PartitionId, Partitions, Placement};
 use bytes::Bytes;
 
-const DEADLINE: Instant = Instant::from_nanos(1_750_000_000);
+pub(crate) const DEADLINE: Instant = Instant::from_nanos(1_750_000_000);
 
-fn bucket() -> Bucket {
+pub(crate) fn bucket() -> Bucket {
     Bucket::parse("photos").unwrap()
 }
 
-fn key() -> Key {
+pub(crate) fn key() -> Key {
     Key::parse("2026/cat.jpg").unwrap()
 }
 
@@ -38,11 +38,11 @@ fn at() -> WireKey {
     }
 }
 
-fn meta() -> Vec<(String, String)> {
+pub(crate) fn meta() -> Vec<(String, String)> {
     vec![("camera".to_owned(), "X100".to_owned())]
 }
 
-fn version() -> Version {
+pub(crate) fn version() -> Version {
     let modified = Timestamp {
         millis: 1_790_000_000_000,
         logical: 2,
@@ -57,7 +57,7 @@ fn version() -> Version {
     )
 }
 
-fn object() -> Object {
+pub(crate) fn object() -> Object {
     let actor = Actor {
         node: 7,
         incarnation: 300,
@@ -156,7 +156,7 @@ fn forward() -> Message {
         timeout: Some(Duration::from_millis(750)),
         ttl: Some(Duration::from_secs(90)),
         expires: Some(1_790_000_090_000),
-        is_stale: false,
+        is_stale: true,
     };
     let actor = Actor {
         node: 7,
@@ -193,7 +193,7 @@ fn forward() -> Message {
                 dots: [Dot::new(actor, 19)].into_iter().collect(),
                 forgotten: Some(Spread::Majority),
             })),
-            idempotency: None,
+            idempotency: Some(Box::new(crate::groups::IDEMPOTENCY)),
         },
         declared: Some((1_790_000_000_000 << 16) | 1),
         is_explained: true,
@@ -385,6 +385,7 @@ pub(crate) fn messages() -> Vec<Message> {
     messages.extend(crate::access::samples());
     messages.extend(crate::inspect::samples());
     messages.extend(crate::links::samples());
+    messages.extend(crate::groups::samples());
     messages
 }
 
@@ -406,7 +407,7 @@ fn event() -> KeyEvent {
         id: u128::MAX,
         token: "token".to_owned(),
         state: KeyState::Present { etag: 7, versions },
-        revision: None,
+        revision: Some(crate::groups::REVISION),
     }
 }
 

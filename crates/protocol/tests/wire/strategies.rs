@@ -44,7 +44,7 @@ pub(crate) fn instant() -> impl Strategy<Value = Instant> {
     number().prop_map(Instant::from_nanos)
 }
 
-fn duration() -> impl Strategy<Value = Duration> {
+pub(crate) fn duration() -> impl Strategy<Value = Duration> {
     (number(), 0..1_000_000_000u32).prop_map(|(seconds, nanos)| Duration::new(seconds, nanos))
 }
 
@@ -64,7 +64,7 @@ fn dot() -> impl Strategy<Value = Dot> {
     (actor(), number()).prop_map(|(actor, counter)| Dot::new(actor, counter.max(1)))
 }
 
-fn context() -> impl Strategy<Value = CausalContext> {
+pub(crate) fn context() -> impl Strategy<Value = CausalContext> {
     let range = (actor(), 1..100u64, 0..20u64);
     let below = option::of(actor());
     (vec(range, 0..6), option::of(actor()), below).prop_map(|(ranges, closed, below)| {
@@ -114,7 +114,7 @@ fn witnessed() -> impl Strategy<Value = Witnessed> {
 }
 
 pub(crate) fn placement() -> impl Strategy<Value = Placement> {
-    (1..=63u8).prop_map(|number| Placement::numbered(number).unwrap())
+    (1..=127u8).prop_filter_map("a placement has this number", Placement::numbered)
 }
 
 fn partition() -> impl Strategy<Value = PartitionId> {
@@ -267,18 +267,24 @@ fn change() -> impl Strategy<Value = Change> {
     ]
 }
 
-fn operation() -> impl Strategy<Value = Operation> {
-    let value = (bytes(64), option::of(text()), meta()).prop_map(|(value, content_type, meta)| NewValue {
+pub(crate) fn new_value() -> impl Strategy<Value = NewValue> {
+    (bytes(64), option::of(text()), meta()).prop_map(|(value, content_type, meta)| NewValue {
         value,
         content_type,
         meta,
-    });
-    let condition = prop_oneof![
+    })
+}
+
+pub(crate) fn condition() -> impl Strategy<Value = Condition> {
+    prop_oneof![
         vec(any::<u128>(), 0..3).prop_map(Condition::Match),
         Just(Condition::Exists),
         Just(Condition::Absent),
-    ];
-    let write = (option::of(value), option::of(text()), option::of(condition));
+    ]
+}
+
+fn operation() -> impl Strategy<Value = Operation> {
+    let write = (option::of(new_value()), option::of(text()), option::of(condition()));
     prop_oneof![
         Just(Operation::Get),
         write.prop_map(|(value, token, condition)| Operation::Write {
@@ -290,16 +296,16 @@ fn operation() -> impl Strategy<Value = Operation> {
     ]
 }
 
-fn options() -> impl Strategy<Value = Options> {
+pub(crate) fn options() -> impl Strategy<Value = Options> {
     (
         option::of(level()),
         option::of(level()),
         option::of(mode()),
         option::of(durability()),
         option::of(duration()),
-        (option::of(duration()), option::of(any::<u64>())),
+        (option::of(duration()), option::of(any::<u64>()), any::<bool>()),
     )
-        .prop_map(|(r, w, mode, durability, timeout, (ttl, expires))| Options {
+        .prop_map(|(r, w, mode, durability, timeout, (ttl, expires, is_stale))| Options {
             r,
             w,
             mode,
@@ -307,7 +313,7 @@ fn options() -> impl Strategy<Value = Options> {
             timeout,
             ttl,
             expires,
-            is_stale: false,
+            is_stale,
         })
 }
 
@@ -326,19 +332,20 @@ fn key_request() -> impl Strategy<Value = KeyRequest> {
         dots,
         forgotten,
     });
-    (bucket(), key(), operation(), options(), option::of(seen)).prop_map(|(bucket, key, operation, options, seen)| {
-        KeyRequest {
+    let more = (option::of(seen), option::of(crate::groups::idempotency()));
+    (bucket(), key(), operation(), options(), more).prop_map(
+        |(bucket, key, operation, options, (seen, idempotency))| KeyRequest {
             bucket,
             key,
             operation,
             options,
             seen: seen.map(Box::new),
-            idempotency: None,
-        }
-    })
+            idempotency: idempotency.map(Box::new),
+        },
+    )
 }
 
-fn failure() -> impl Strategy<Value = Failure> {
+pub(crate) fn failure() -> impl Strategy<Value = Failure> {
     let parameter = prop_oneof![Just("r"), Just("timeout"), Just("If-Match"), Just("parameter")];
     let outcome = || prop_oneof![Just(Outcome::None), Just(Outcome::Unknown)];
     let count = any::<u8>;
@@ -381,6 +388,10 @@ fn failure() -> impl Strategy<Value = Failure> {
         text().prop_map(|detail| Failure::InvalidFeedToken { detail }),
         text().prop_map(|detail| Failure::FeedTokenTooOld { detail }),
         text().prop_map(|detail| Failure::FeedUnavailable { detail }),
+        (any::<usize>(), option::of(number())).prop_map(|(line, revision)| Failure::LineFailed { line, revision }),
+        Just(Failure::IdempotencyKeyReused),
+        text().prop_map(|bucket| Failure::StrongFollower { bucket }),
+        (text(), outcome()).prop_map(|(detail, outcome)| Failure::NoLeader { detail, outcome }),
         (any::<u32>(), any::<u64>(), count(), count()).prop_map(|(partition, missing, answered, n)| {
             Failure::SessionBehind {
                 partition,
@@ -393,7 +404,7 @@ fn failure() -> impl Strategy<Value = Failure> {
     .boxed()
 }
 
-fn count() -> impl Strategy<Value = Count> {
+pub(crate) fn count() -> impl Strategy<Value = Count> {
     (any::<i128>(), option::of(any::<u64>())).prop_map(|(value, expires)| Count { value, expires })
 }
 
@@ -427,10 +438,10 @@ fn reply() -> impl Strategy<Value = Reply> {
         counts(),
         any::<u8>(),
         option::of(count()),
-        (seen(), spread(), option::of(text())),
+        (seen(), spread(), option::of(text()), option::of(number())),
     )
         .prop_map(
-            |(token, (answered, n, fallbacks), unconfirmed, count, (seen, spread, region))| Written {
+            |(token, (answered, n, fallbacks), unconfirmed, count, (seen, spread, region, revision))| Written {
                 token,
                 answered,
                 n,
@@ -440,7 +451,7 @@ fn reply() -> impl Strategy<Value = Reply> {
                 seen: seen.map(Box::new),
                 spread,
                 region,
-                revision: None,
+                revision,
             },
         );
     prop_oneof![
@@ -653,5 +664,5 @@ fn closing_step() -> impl Strategy<Value = ClosingStep> {
 }
 
 pub(crate) fn message() -> impl Strategy<Value = Message> {
-    prop_oneof![data(), requests(), crate::members::message()]
+    prop_oneof![data(), requests(), crate::members::message(), crate::groups::message()]
 }
