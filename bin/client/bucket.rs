@@ -232,10 +232,15 @@ fn resets(before: &Declaration, asked: &Declaration, after: &Declaration) -> Vec
     };
     // Settings that only one kind of bucket has are not reset when the kind changes.
     let is_lost = |name: &str| is_strong(Some(before)) == is_strong(Some(after)) || !EVENTUAL_SETTINGS.contains(&name);
-    let or_none = |value: String| if value.is_empty() { "none".to_owned() } else { value };
+    let or_none = |name, value: String| match name {
+        _ if !value.is_empty() => value,
+        "consistency" => "eventual".to_owned(),
+        _ => "none".to_owned(),
+    };
     let all = settings(before).into_iter().zip(settings(asked)).zip(settings(after));
     let reset = all.filter(|(((name, old), (_, asked)), (_, new))| asked.is_empty() && old != new && is_lost(name));
-    let reset = reset.map(|(((name, old), _), (_, new))| format!("{name} from {} to {}", or_none(old), or_none(new)));
+    let reset = reset
+        .map(|(((name, old), _), (_, new))| format!("{name} from {} to {}", or_none(name, old), or_none(name, new)));
     reset.collect()
 }
 
@@ -327,7 +332,17 @@ fn show(buckets: &[Declaration], target: &Target) -> Result<(), Failure> {
         });
         return output::json(&named.collect::<Vec<_>>());
     }
-    let mut table = Table::new([
+    // Scripts read the columns of earlier versions, so eventual buckets alone get no further ones.
+    if buckets.iter().map(Some).any(is_strong) {
+        print::<13>(buckets)
+    } else {
+        print::<11>(buckets)
+    }
+}
+
+/// Prints the first `N` columns.
+fn print<const N: usize>(buckets: &[Declaration]) -> Result<(), Failure> {
+    let head = [
         "BUCKET",
         "N",
         "REGIONS",
@@ -340,13 +355,14 @@ fn show(buckets: &[Declaration], target: &Target) -> Result<(), Failure> {
         "MAX SIBLINGS",
         "DECLARED",
         "CONSISTENCY",
-    ]);
+        "SURVIVES",
+    ];
+    let mut table = Table::<N>::new(std::array::from_fn(|column| head[column]));
     for bucket in buckets.iter().cloned().map(declarable) {
-        let bucket = &bucket;
-        table.row([
+        let cells = [
             bucket.name.clone(),
             text(bucket.n),
-            regions(bucket),
+            regions(&bucket),
             text(bucket.r),
             text(bucket.w),
             text(bucket.sloppy),
@@ -355,12 +371,10 @@ fn show(buckets: &[Declaration], target: &Target) -> Result<(), Failure> {
             bucket.ttl.clone().unwrap_or_default(),
             text(bucket.max_siblings),
             if bucket.declared { "yes" } else { "no" }.to_owned(),
-            match bucket.survives {
-                Some(Survives::Nothing) => "strong, survives nothing".to_owned(),
-                Some(what) => format!("strong, survives a {}", text(Some(what))),
-                None => "eventual".to_owned(),
-            },
-        ]);
+            text(bucket.consistency.or(Some(Consistency::Eventual))),
+            text(bucket.survives),
+        ];
+        table.row(std::array::from_fn(|column| cells[column].clone()));
     }
     table.print()
 }
