@@ -25,6 +25,7 @@ mod security;
 mod sessions;
 mod siblings;
 mod stopped_nodes;
+mod strong;
 mod surface;
 mod tour;
 mod yesterday;

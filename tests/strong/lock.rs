@@ -1,0 +1,72 @@
+//! `annulus lock` with real processes.
+
+use std::fs;
+use std::process::Command;
+
+use annulus_harness::Process;
+use rustix::process::Signal;
+
+use super::succeeds;
+use crate::support::{BINARY, Cluster, eventually};
+
+/// Notes its token, and starts a child that ignores SIGTERM.
+const HOLD: &str = r#"sh -c 'trap "" TERM; echo $$ > child; sleep 100' & echo $ANNULUS_FENCING_TOKEN > first; wait"#;
+
+fn with_locks() -> Cluster {
+    let cluster = Cluster::start(1);
+    succeeds(&cluster, "bucket declare locks --consistency strong");
+    cluster
+}
+
+/// Runs a script in the cluster's folder.
+fn lock(cluster: &Cluster, arguments: &str, script: &str) -> Process {
+    let mut command = Command::new(BINARY);
+    command
+        .current_dir(cluster.path())
+        .arg("lock")
+        .args(arguments.split(' '));
+    command.args(["--url", &cluster.urls(), "--", "sh", "-c", script]);
+    Process::start_attached(&mut command, &cluster.path().join("lock.log")).unwrap()
+}
+
+fn status(mut process: Process) -> Option<i32> {
+    eventually("the command to end", || process.status().is_some());
+    process.status()?.code()
+}
+
+/// The number that a script writes to a file.
+fn noted(cluster: &Cluster, file: &str) -> u64 {
+    let read = || fs::read_to_string(cluster.path().join(file)).ok()?.trim().parse().ok();
+    eventually(file, || read().is_some());
+    read().unwrap()
+}
+
+#[test]
+fn a_frozen_holder_has_lost_its_command_before_the_next_one_begins() {
+    let cluster = with_locks();
+    let first = lock(&cluster, "locks job --ttl 3s", HOLD);
+    let (token, child) = (noted(&cluster, "first"), noted(&cluster, "child"));
+    let script = format!("grep State /proc/{child}/status > state; echo $ANNULUS_FENCING_TOKEN > second; exit 7");
+    let second = lock(&cluster, "locks job", &script);
+    first.signal(Signal::STOP);
+
+    assert_eq!(status(second), Some(7));
+    assert!(noted(&cluster, "second") > token);
+    let state = fs::read_to_string(cluster.path().join("state")).unwrap();
+    assert!(state.is_empty() || state.contains("zombie"), "{state}");
+    assert_eq!(cluster.get(0, "/v1/kv/locks/job").status, 404);
+    first.signal(Signal::CONT);
+    assert_eq!(status(first), Some(1));
+}
+
+#[test]
+fn a_holder_renews_its_lock_and_passes_signals_on() {
+    let cluster = with_locks();
+    let first = lock(&cluster, "locks job --ttl 3s", HOLD);
+    noted(&cluster, "first");
+    assert_eq!(status(lock(&cluster, "locks job --wait 3500ms", "exit 0")), Some(1));
+    first.signal(Signal::TERM);
+    assert_eq!(status(first), Some(128 + 15));
+    assert_eq!(status(lock(&cluster, "locks job --wait 0s", "exit 0")), Some(0));
+    assert_eq!(status(lock(&cluster, "eventual job", "exit 0")), Some(2));
+}
