@@ -34,6 +34,9 @@ pub(crate) enum Command {
     /// Take a region of a running cluster away under load, bring it back, and say what that cost
     #[command(after_help = DRILL_HELP)]
     Drill(Drill),
+    /// Take the regions of a strong bucket away under load, also its home, and say what that cost
+    #[command(after_help = DRILL_STRONG_HELP, args_override_self = true)]
+    DrillStrong(DrillStrong),
     /// List the kinds of faults, and whether each can run on this machine
     List,
 }
@@ -53,11 +56,28 @@ const FIGURES_HELP: &str = "All sizes are derived from --keys. Nodes use free po
 
 const ROLLING_HELP: &str = "Three nodes run with free ports and a temporary directory. Clients read, write, delete and count through a load \
     balancer that checks the health of the nodes, and follow the changes. With --from, the first node also goes back to the old \
-    program once.\n\nExit status: 0 if no request failed and every promise was kept, 1 otherwise, 2 if the run could not be \
+    program once, and strong buckets must be refused until the upgrade is over.\n\nExit status: 0 if no request failed and every promise was kept, 1 otherwise, 2 if the run could not be \
     carried out, 130 if it was interrupted.";
 
 const DRILL_HELP: &str = "Exit status: 0 if the other regions served all requests and no acknowledged write is lost, 1 otherwise, 2 if the drill \
     could not be carried out, 130 if it was interrupted. The region is always brought back.";
+
+const DRILL_STRONG_HELP: &str = "Three nodes run with free ports and a temporary directory, in three regions with round trips of 80 ms \
+    between them.\n\nExit status: 0 if the other regions served all writes and no acknowledged write is lost, 1 otherwise, 2 if the drill \
+    could not be carried out, 130 if it was interrupted.";
+
+/// The options of `drill-strong`.
+#[derive(Args)]
+pub(crate) struct DrillStrong {
+    /// How long each region is dark, at least
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
+    pub(crate) seconds: u32,
+    /// Take only the home region away
+    #[arg(long)]
+    pub(crate) home_only: bool,
+    #[command(flatten)]
+    pub(crate) tested: Tested,
+}
 
 /// The options of `drill`.
 #[derive(Args)]
@@ -92,6 +112,9 @@ pub(crate) struct Run {
     /// Number of clients, each with one request at a time
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) clients: u32,
+    /// Number of further clients, which use strong buckets. With 0, the cluster has none
+    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u32).range(0..=16))]
+    pub(crate) strong_clients: u32,
     /// Number of keys, shared by all clients
     #[arg(long, default_value = "20", value_parser = RangedU64ValueParser::<usize>::new().range(1..=100_000))]
     pub(crate) keys: usize,
@@ -186,7 +209,7 @@ pub(crate) struct Figures {
 /// The options of `rolling`.
 #[derive(Args)]
 pub(crate) struct Rolling {
-    /// How many times to restart every node
+    /// How many times to restart every node, not counting the upgrade
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) rounds: u32,
     /// An earlier annulus binary, which all nodes run at first
@@ -267,6 +290,14 @@ impl Rolling {
     pub(crate) fn complete(&mut self) -> Result<(), String> {
         self.tested.annulus = program("annulus", &self.tested.annulus)?;
         self.from = self.from.as_deref().map(|from| program("from", from)).transpose()?;
+        Ok(())
+    }
+}
+
+impl DrillStrong {
+    /// Resolves the path of the program. Reports errors before any process is started.
+    pub(crate) fn complete(&mut self) -> Result<(), String> {
+        self.tested.annulus = program("annulus", &self.tested.annulus)?;
         Ok(())
     }
 }

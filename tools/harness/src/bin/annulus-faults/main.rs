@@ -2,7 +2,8 @@
 //!
 //! Each command has its own folder. `run` injects faults under load, and checks the replies that clients received. `modes` and
 //! `figures` measure. They share only `cluster`, which runs the nodes. `rolling` restarts nodes in an orderly way, and checks the replies
-//! as `run` does. `drill` takes a region away from a cluster that `scripts/cluster` runs.
+//! as `run` does. `drill` takes a region away from a cluster that `scripts/cluster` runs, and `drill-strong`
+//! does that to a strong bucket. `strong` has the clients of strong buckets for `run` and `rolling`.
 
 mod arguments;
 mod cluster;
@@ -13,10 +14,11 @@ mod modes;
 mod rolling;
 mod run;
 mod say;
+mod strong;
 
 use std::process::ExitCode;
 
-use arguments::{Command, Drill, Figures, Modes, Program, Rolling, Run};
+use arguments::{Command, Drill, DrillStrong, Figures, Modes, Program, Rolling, Run};
 use clap::Parser as _;
 use clap::error::ErrorKind;
 use cluster::space;
@@ -50,6 +52,7 @@ fn main() -> ExitCode {
         Command::Figures(arguments) => figures(arguments),
         Command::Rolling(arguments) => rolling(arguments),
         Command::Drill(arguments) => drill(&arguments),
+        Command::DrillStrong(arguments) => drill_strong(arguments),
         Command::List => return list(),
     };
     match done {
@@ -119,6 +122,11 @@ fn rolling(mut arguments: Rolling) -> Result<Option<bool>, String> {
 
 fn drill(arguments: &Drill) -> Result<Option<bool>, String> {
     carry_out(drill::run(arguments))
+}
+
+fn drill_strong(mut arguments: DrillStrong) -> Result<Option<bool>, String> {
+    arguments.complete()?;
+    carry_out(drill::strong::run(&arguments))
 }
 
 fn carry_out<T>(command: impl Future<Output = Result<T, Error>>) -> Result<T, String> {

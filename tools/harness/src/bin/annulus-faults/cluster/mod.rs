@@ -24,7 +24,7 @@ use rustix::process::Signal;
 use crate::error::Error;
 pub(crate) use addresses::{loopback, name, names};
 pub(crate) use clients::{client, clients};
-pub(crate) use ready::{await_ready, observers, ready, until};
+pub(crate) use ready::{await_groups, await_ready, observers, ready, until};
 
 /// The process IDs of the nodes by index, or 0 for a node that is down. The proxy uses them to identify connecting nodes.
 pub(crate) type Pids = Arc<Vec<AtomicU32>>;

@@ -58,6 +58,37 @@ pub(crate) async fn ready(urls: &[String], limit: Duration) -> Result<(), String
     .ok_or(waits_for)
 }
 
+/// Waits until each group of strong buckets has a leader, and all its copies vote. Returns the reason if that does not happen in time.
+///
+/// `/ready` alone does not tell: a node that knows no leader of a group cannot see that it is behind, and is ready.
+pub(crate) async fn await_groups(urls: &[String], limit: Duration) -> Result<(), String> {
+    let nodes = observers(urls);
+    let mut waits_for = String::new();
+    until(Instant::now() + limit, async || {
+        let (mut led, mut all) = (0, 0);
+        for (index, node) in nodes.iter().enumerate() {
+            match node.replication().await.map(|replication| replication.groups) {
+                Ok(None) => {}
+                Ok(Some(groups)) if groups.catching_up + groups.without_leader == 0 => {
+                    (led, all) = (led + groups.led, groups.all.max(all));
+                }
+                groups => {
+                    waits_for = format!(
+                        "the groups of {} are not in order after {limit:?}: {groups:?}",
+                        name(index)
+                    );
+                    return false;
+                }
+            }
+        }
+        waits_for = format!("{all} groups have {led} leaders after {limit:?}");
+        led == all
+    })
+    .await
+    .then_some(())
+    .ok_or(waits_for)
+}
+
 /// A client of each node, to check its state.
 pub(crate) fn observers(urls: &[String]) -> Vec<Client> {
     let connect = |url: &String| {

@@ -4,6 +4,7 @@
 //! nothing is refused.
 
 mod load;
+pub(crate) mod strong;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -97,19 +97,24 @@ impl Verdict<'_> {
         }
         rows.push(("until all regions were equal".to_owned(), seconds(self.equal)));
         rows.push(("acknowledged writes lost in the end".to_owned(), self.lost.to_string()));
-        let width = rows.iter().map(|(what, _)| what.len()).max().unwrap_or(0);
-        let mut table = String::new();
-        let _ = writeln!(table, "\n| {:<width$} | |\n|-{:-<width$}-|-|", "", "");
-        for (what, figure) in rows {
-            let _ = writeln!(table, "| {what:<width$} | {figure} |");
-        }
-        let verdict = if self.is_passed() { "passed" } else { "FAILED" };
-        let _ = write!(table, "\nverdict: {verdict}");
-        table
+        table(rows, self.is_passed())
     }
 }
 
-fn seconds(time: Duration) -> String {
+/// Figures with their names, and the verdict below them.
+pub(super) fn table(rows: Vec<(String, String)>, is_passed: bool) -> String {
+    let width = rows.iter().map(|(what, _)| what.len()).max().unwrap_or(0);
+    let mut table = String::new();
+    let _ = writeln!(table, "\n| {:<width$} | |\n|-{:-<width$}-|-|", "", "");
+    for (what, figure) in rows {
+        let _ = writeln!(table, "| {what:<width$} | {figure} |");
+    }
+    let verdict = if is_passed { "passed" } else { "FAILED" };
+    let _ = write!(table, "\nverdict: {verdict}");
+    table
+}
+
+pub(super) fn seconds(time: Duration) -> String {
     format!("{:.3} s", time.as_secs_f64())
 }
 

@@ -1,4 +1,6 @@
 //! The command `rolling`: restarts all nodes one after the other under load, perhaps with another program. No request may fail.
+//!
+//! Strong buckets must be refused until all nodes are upgraded, so their clients begin then.
 
 mod balancer;
 mod load;
@@ -20,11 +22,13 @@ use crate::run::settle::Observer;
 use crate::run::workload::{SIBLINGS, keys, number_of};
 use crate::run::{SETTLE_TIMEOUT, declare};
 use crate::say::say;
+use crate::strong::{self, Expects};
 use balancer::Balancer;
 use load::{COUNTER, COUNTERS, Load, Stops, lock};
 
 const NODES: usize = 3;
 const KEYS: usize = 24;
+const STRONG_CLIENTS: u32 = 4;
 /// Time between the restarts, in which the new node serves.
 const BETWEEN: Duration = Duration::from_millis(500);
 /// Time limit for a node to stop, and to become ready again.
@@ -63,20 +67,30 @@ async fn roll(arguments: &Rolling, cluster: &mut Cluster) -> Result<bool, Error>
     direct.declare_bucket(COUNTERS, &counter).await?;
     tokio::time::sleep(Duration::from_secs(1)).await;
 
-    let load = Load::new(url, keys(KEYS), recorder);
+    let load = Load::new(url.clone(), keys(KEYS), recorder);
+    let strong = strong::Workload::new(vec![url], load.recorder(), Expects::NoFailure);
     let work = async {
         let restarts = async {
-            let restarts = restart_all(arguments, cluster, &balancer, &load.stops).await;
-            load.driver.stop();
-            restarts
+            let upgrades = upgrade(arguments, cluster, &balancer, &load.stops).await;
+            let upgrades = upgrades.inspect_err(|_| load.driver.stop())?;
+            let rounds = async {
+                let restarts = restart_all(arguments, cluster, &balancer).await;
+                load.driver.stop();
+                restarts
+            };
+            let (restarts, ()) = tokio::join!(rounds, strong.run(&load.driver, STRONG_CLIENTS, rand::random()));
+            Ok::<_, Error>(upgrades + restarts?)
         };
         let (restarts, worked) = tokio::join!(restarts, load.run());
         let (restarts, ()) = (restarts?, worked?);
         say(format_args!(
-            "{} requests during {restarts} restarts; checking the history",
-            load.requests()
+            "{} requests, and {} to strong buckets, during {restarts} restarts; checking the history",
+            load.requests(),
+            load.recorder().kept().history.strong.len()
         ));
         let mut problems = check(&load, cluster, &direct).await?;
+        problems.extend(strong.finish().await);
+        problems.extend(strong::violations(&load.recorder().kept().history));
         problems.append(&mut cluster.notes);
         problems.extend(load.failures());
         Ok::<_, Error>(problems)
@@ -92,26 +106,54 @@ async fn roll(arguments: &Rolling, cluster: &mut Cluster) -> Result<bool, Error>
     Ok(problems.is_empty())
 }
 
-/// Restarts the nodes one after the other, and returns how many restarts there were.
-async fn restart_all(
+/// Upgrades all nodes if they run an earlier program, and then declares the strong buckets. Returns how many restarts there were.
+async fn upgrade(
     arguments: &Rolling,
     cluster: &mut Cluster,
     balancer: &Balancer,
     stops: &Stops,
-) -> Result<u32, Error> {
+) -> Result<usize, Error> {
     let new = arguments.tested.annulus.as_path();
     let mut restarts = 0;
     if let Some(old) = &arguments.from {
-        // An operator may change their mind about the first node.
-        for (program, earlier) in [(new, Some(stops)), (old.as_path(), None)] {
-            restart(cluster, balancer, 0, program, earlier).await?;
-            restarts += 1;
+        // An operator may change their mind about the first node, also after a refused declaration.
+        restart(cluster, balancer, 0, new, Some(stops)).await?;
+        check_strong_is_refused(cluster).await?;
+        restart(cluster, balancer, 0, old, None).await?;
+        for index in 0..cluster.len() {
+            check_strong_is_refused(cluster).await?;
+            restart(cluster, balancer, index, new, Some(stops)).await?;
+        }
+        restarts = 2 + cluster.len();
+    }
+    strong::declare(&cluster.urls()).await?;
+    Ok(restarts)
+}
+
+/// While some node runs an earlier program, every node must refuse a strong bucket, and must not declare an eventual one instead.
+async fn check_strong_is_refused(cluster: &Cluster) -> Result<(), Error> {
+    for (index, node) in observers(&cluster.urls()).iter().enumerate() {
+        match node.declare_bucket(strong::VALUES, &strong::declaration()).await {
+            // An earlier program does not know the member `consistency`. The present one says which nodes must be upgraded.
+            Err(error) if error.status() == Some(400) => {}
+            Err(error) if error.status() == Some(503) && error.to_string().contains("upgrade") => {}
+            answer => {
+                return Err(Error::NotReady(format!(
+                    "{} has not refused a strong bucket during the upgrade: {answer:?}",
+                    name(index)
+                )));
+            }
         }
     }
-    for round in 0..arguments.rounds {
+    Ok(())
+}
+
+/// Restarts the nodes one after the other, and returns how many restarts there were.
+async fn restart_all(arguments: &Rolling, cluster: &mut Cluster, balancer: &Balancer) -> Result<usize, Error> {
+    let mut restarts = 0;
+    for _ in 0..arguments.rounds {
         for index in 0..cluster.len() {
-            let earlier = (round == 0 && arguments.from.is_some()).then_some(stops);
-            restart(cluster, balancer, index, new, earlier).await?;
+            restart(cluster, balancer, index, &arguments.tested.annulus, None).await?;
             restarts += 1;
         }
     }

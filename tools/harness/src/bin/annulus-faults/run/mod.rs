@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use annulus_checker::{Bucket, Conflicts, Fault, Promises, Record, check_with};
+use annulus_checker::{Bucket, Conflicts, Fault, History, Promises, Record, check_with};
 use annulus_client::Client;
 use annulus_harness::{Driver, Interrupts, Ports};
 use tempfile::TempDir;
@@ -31,6 +31,7 @@ use crate::cluster::netns::Namespaces;
 use crate::cluster::{Cluster, Plan, await_ready, disk, loopback, shim};
 use crate::error::Error;
 use crate::say::say;
+use crate::strong::{self, Expects};
 use nemesis::{Needs, Nemesis};
 use network::{Means, Network, Proxy};
 use record::Recorder;
@@ -54,11 +55,7 @@ pub(crate) async fn run(arguments: &Run, seed: u64) -> Result<Option<Report>, Er
         () = interrupts.wait() => None,
     };
     let violations = if let Some(Ok(unsettled)) = &ended {
-        say(format_args!(
-            "checking {} operations",
-            recorder.kept().history.operations.len()
-        ));
-        let violations = check_with(&recorder.kept().history, &promises(&arguments.nemesis));
+        let violations = check(&mut recorder.kept().history, &arguments.nemesis);
         if arguments.keep || !violations.is_empty() || !unsettled.is_empty() {
             save_recordings(&stage.workload.urls, home.path()).await;
         }
@@ -77,6 +74,18 @@ pub(crate) async fn run(arguments: &Run, seed: u64) -> Result<Option<Report>, Er
     home.end(report.is_clean(), &stage)?;
     say(format_args!("{report}history: {}", path.display()));
     Ok(Some(report))
+}
+
+/// Describes each broken promise.
+fn check(history: &mut History, kinds: &[&Nemesis]) -> Vec<String> {
+    say(format_args!(
+        "checking {} operations",
+        history.operations.len() + history.strong.len()
+    ));
+    strong::excuse_retries(history);
+    let eventual = check_with(history, &promises(kinds)).into_iter();
+    let eventual = eventual.map(|found| format!("{}: {}: {}", found.promise, found.key, found.detail));
+    eventual.chain(strong::violations(history)).collect()
 }
 
 /// Writes each node's flight recorder into the directory.
@@ -282,6 +291,10 @@ async fn play(arguments: &Run, seed: u64, stage: &mut Stage, recorder: &Arc<Reco
     world.cluster.restore()?;
     await_ready(&mut world.cluster).await?;
     declare(&world.cluster.urls(), recorder).await?;
+    if arguments.strong_clients > 0 {
+        strong::declare(&world.cluster.urls()).await?;
+    }
+    let strong = strong::Workload::new(world.cluster.urls(), recorder, Expects::Faults);
     stage.workload.seed = seed;
     if arguments.ask == Ask::First {
         stage.workload.asked = stage.observer.first_owners().await.map_err(Error::NotReady)?;
@@ -306,7 +319,11 @@ async fn play(arguments: &Run, seed: u64, stage: &mut Stage, recorder: &Arc<Reco
         let _ = over.wait_for(|&over| over).await;
         driver.stop();
     };
-    let (worked, ()) = tokio::join!(stage.workload.run(recorder, &driver), faults);
+    let (worked, (), ()) = tokio::join!(
+        stage.workload.run(recorder, &driver),
+        strong.run(&driver, arguments.strong_clients, seed),
+        faults
+    );
     worked?;
     let Some((_, thread)) = stage.nemesis.take() else {
         return Ok(Vec::new());
@@ -320,8 +337,9 @@ async fn play(arguments: &Run, seed: u64, stage: &mut Stage, recorder: &Arc<Reco
     say("all faults are healed; waiting for the cluster to settle");
     settle::stragglers(recorder).await;
     let since = Instant::now();
-    let unsettled = stage.observer.settle(recorder, SETTLE_TIMEOUT).await;
+    let mut unsettled = stage.observer.settle(recorder, SETTLE_TIMEOUT).await;
     say(format_args!("settled after {:.1} s", since.elapsed().as_secs_f64()));
+    unsettled.extend(strong.finish().await);
     Ok(unsettled)
 }
 

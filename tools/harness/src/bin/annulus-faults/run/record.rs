@@ -39,6 +39,8 @@ pub(crate) struct Sample {
 pub(crate) struct Kept {
     pub(crate) history: History,
     pub(crate) samples: Vec<Sample>,
+    /// The same for strong buckets.
+    pub(crate) strong_samples: Vec<Sample>,
     /// Requests without a reply: their index in the history, and when the client gave up.
     unanswered: Vec<(usize, u64)>,
     /// Replies that clients should never receive.

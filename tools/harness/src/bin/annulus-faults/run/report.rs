@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use annulus_checker::{Fault, Violation};
+use annulus_checker::Fault;
 use annulus_harness::Latencies;
 
 use super::record::{Class, Kept, Sample};
@@ -26,11 +26,12 @@ struct Row {
 /// The result of a run.
 pub(crate) struct Report {
     rows: Vec<(String, Row)>,
+    strong_rows: Option<Vec<(String, Row)>>,
     operations: usize,
     odd: Vec<String>,
     notes: Vec<String>,
     unsettled: Vec<String>,
-    violations: Vec<Violation>,
+    violations: Vec<String>,
 }
 
 impl Row {
@@ -58,28 +59,11 @@ impl Row {
 
 impl Report {
     /// Creates a report from the records, the unexpected events, what did not settle, and the violations that the checker found.
-    pub(crate) fn new(kept: &Kept, notes: Vec<String>, unsettled: Vec<String>, violations: Vec<Violation>) -> Report {
-        let faults = &kept.history.faults;
-        let mut kinds: BTreeMap<&str, Row> = BTreeMap::new();
-        for fault in faults {
-            kinds.entry(&fault.name).or_insert_with(|| Row::new(0)).times += 1;
-        }
-        let mut none = Row::new(0);
-        for sample in &kept.samples {
-            let mut over = faults.iter().filter(|fault| overlap(fault, sample)).peekable();
-            if over.peek().is_none() {
-                none.add(sample);
-            }
-            let names: std::collections::BTreeSet<&str> = over.map(|fault| fault.name.as_str()).collect();
-            names
-                .iter()
-                .filter_map(|name| kinds.get_mut(name).map(|row| row.add(sample)))
-                .for_each(drop);
-        }
-        let kinds = kinds.into_iter().map(|(name, row)| (name.to_owned(), row));
+    pub(crate) fn new(kept: &Kept, notes: Vec<String>, unsettled: Vec<String>, violations: Vec<String>) -> Report {
         Report {
-            rows: std::iter::once((NO_FAULT.to_owned(), none)).chain(kinds).collect(),
-            operations: kept.history.operations.len(),
+            rows: rows(&kept.history.faults, &kept.samples),
+            strong_rows: (!kept.strong_samples.is_empty()).then(|| rows(&kept.history.faults, &kept.strong_samples)),
+            operations: kept.history.operations.len() + kept.history.strong.len(),
             odd: grouped(&kept.odd),
             notes,
             unsettled,
@@ -91,6 +75,28 @@ impl Report {
     pub(crate) fn is_clean(&self) -> bool {
         self.violations.is_empty() && self.unsettled.is_empty()
     }
+}
+
+/// One row for the requests without a fault, and one for each kind of fault.
+fn rows(faults: &[Fault], samples: &[Sample]) -> Vec<(String, Row)> {
+    let mut kinds: BTreeMap<&str, Row> = BTreeMap::new();
+    for fault in faults {
+        kinds.entry(&fault.name).or_insert_with(|| Row::new(0)).times += 1;
+    }
+    let mut none = Row::new(0);
+    for sample in samples {
+        let mut over = faults.iter().filter(|fault| overlap(fault, sample)).peekable();
+        if over.peek().is_none() {
+            none.add(sample);
+        }
+        let names: std::collections::BTreeSet<&str> = over.map(|fault| fault.name.as_str()).collect();
+        names
+            .iter()
+            .filter_map(|name| kinds.get_mut(name).map(|row| row.add(sample)))
+            .for_each(drop);
+    }
+    let kinds = kinds.into_iter().map(|(name, row)| (name.to_owned(), row));
+    std::iter::once((NO_FAULT.to_owned(), none)).chain(kinds).collect()
 }
 
 fn overlap(fault: &Fault, sample: &Sample) -> bool {
@@ -112,28 +118,9 @@ fn grouped(lines: &[String]) -> Vec<String> {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(
-            f,
-            "\n{:<10} {:>5} {:>8} {:>7} {:>10} {:>7} {:>8} {:>8} {:>9} {:>9}",
-            "during", "times", "ops", "ok %", "not all %", "failed", "unknown", "refused", "p50 ms", "p99 ms"
-        )?;
-        for (name, row) in &self.rows {
-            let [ok, failed, unknown, refused] = row.counts;
-            let sent = ok + failed + unknown;
-            let percent = |part: usize, whole: usize| 100.0 * part as f64 / whole.max(1) as f64;
-            let (share, not_all) = (percent(ok, sent), percent(row.not_all[1], row.not_all[0]));
-            let times = if name == NO_FAULT {
-                String::new()
-            } else {
-                row.times.to_string()
-            };
-            let quantile = |q| row.latency.millis_at(q);
-            writeln!(
-                f,
-                "{name:<10} {times:>5} {sent:>8} {share:>7.2} {not_all:>10.2} {failed:>7} {unknown:>8} {refused:>8} {:>9.2} {:>9.2}",
-                quantile(0.5),
-                quantile(0.99)
-            )?;
+        table(f, "during", &self.rows)?;
+        if let Some(rows) = &self.strong_rows {
+            table(f, "strong", rows)?;
         }
         writeln!(
             f,
@@ -143,9 +130,7 @@ impl fmt::Display for Report {
         list(f, "unexpected events:", self.notes.iter())?;
         list(f, "unexpected answers:", self.odd.iter())?;
         list(f, "did not settle:", self.unsettled.iter())?;
-        let violation =
-            |violation: &Violation| format!("{}: {}: {}", violation.promise, violation.key, violation.detail);
-        list(f, "violations:", self.violations.iter().take(SHOWN).map(violation))?;
+        list(f, "violations:", self.violations.iter().take(SHOWN))?;
         if self.violations.len() > SHOWN {
             writeln!(f, "  and {} more", self.violations.len() - SHOWN)?;
         }
@@ -157,6 +142,33 @@ impl fmt::Display for Report {
             if self.is_clean() { "clean" } else { "violated" }
         )
     }
+}
+
+fn table(f: &mut fmt::Formatter<'_>, title: &str, rows: &[(String, Row)]) -> fmt::Result {
+    writeln!(
+        f,
+        "\n{:<10} {:>5} {:>8} {:>7} {:>10} {:>7} {:>8} {:>8} {:>9} {:>9}",
+        title, "times", "ops", "ok %", "not all %", "failed", "unknown", "refused", "p50 ms", "p99 ms"
+    )?;
+    for (name, row) in rows {
+        let [ok, failed, unknown, refused] = row.counts;
+        let sent = ok + failed + unknown;
+        let percent = |part: usize, whole: usize| 100.0 * part as f64 / whole.max(1) as f64;
+        let (share, not_all) = (percent(ok, sent), percent(row.not_all[1], row.not_all[0]));
+        let times = if name == NO_FAULT {
+            String::new()
+        } else {
+            row.times.to_string()
+        };
+        let quantile = |q| row.latency.millis_at(q);
+        writeln!(
+            f,
+            "{name:<10} {times:>5} {sent:>8} {share:>7.2} {not_all:>10.2} {failed:>7} {unknown:>8} {refused:>8} {:>9.2} {:>9.2}",
+            quantile(0.5),
+            quantile(0.99)
+        )?;
+    }
+    Ok(())
 }
 
 fn list(f: &mut fmt::Formatter<'_>, title: &str, lines: impl Iterator<Item = impl fmt::Display>) -> fmt::Result {

@@ -12,7 +12,7 @@ use annulus_client::{Client, Liveness, Options, Quorum, RingChangeStatus};
 
 use super::record::Recorder;
 use super::workload::number_of;
-use crate::cluster::{name, observers, ready, until};
+use crate::cluster::{await_groups, name, observers, ready, until};
 
 /// Checks the state of all nodes and reads all keys.
 #[derive(Clone)]
@@ -148,7 +148,9 @@ impl Observer {
 
     /// Waits until no node is recovering and no hint is left. Returns whether this happened in time.
     pub(crate) async fn recovers(&self, limit: Duration) -> bool {
-        ready(&self.urls, limit).await.is_ok() && self.quiet(limit).await.is_ok()
+        ready(&self.urls, limit).await.is_ok()
+            && self.quiet(limit).await.is_ok()
+            && await_groups(&self.urls, limit).await.is_ok()
     }
 
     /// Waits until the cluster has settled, and records the final values at each owner. Returns what did not settle.
@@ -159,6 +161,7 @@ impl Observer {
         let mut problems = Vec::new();
         problems.extend(self.ring_settles(limit).await.err());
         problems.extend(self.quiet(limit).await.err());
+        problems.extend(await_groups(&self.urls, limit).await.err());
         self.finals(recorder, limit, &mut problems).await;
         problems.extend(self.read_all(limit).await.err());
         problems

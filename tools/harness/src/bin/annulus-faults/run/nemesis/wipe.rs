@@ -1,4 +1,5 @@
-//! A node loses its data directory, restarts empty, and recovers from its peers. Only then may another node lose its directory.
+//! A node loses its data directory, restarts empty, and recovers from its peers. Only when it also votes in its groups again
+//! may another node lose its directory.
 
 use std::fs;
 use std::sync::atomic::Ordering;
