@@ -158,9 +158,8 @@ impl Config {
         }
     }
 
-    /// The encoding, which logs contain: the epoch, and each list with its length.
-    pub fn to_bytes(&self) -> Bytes {
-        let mut out = Vec::new();
+    /// Appends the encoding, which logs contain: the epoch, and each list with its length.
+    pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.epoch);
         for members in [&self.voters, &self.outgoing, &self.learners] {
             out.put_u8(members.len() as u8);
@@ -169,6 +168,17 @@ impl Config {
                 out.put_u64_le(member.id);
             }
         }
+    }
+
+    /// How many bytes [`Config::encode`] appends.
+    pub fn encoded_len(&self) -> usize {
+        size_of::<u64>() + 3 + self.members().count() * 2 * size_of::<u64>()
+    }
+
+    /// The encoding alone.
+    pub fn to_bytes(&self) -> Bytes {
+        let mut out = Vec::with_capacity(self.encoded_len());
+        self.encode(&mut out);
         out.into()
     }
 

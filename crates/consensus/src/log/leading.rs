@@ -136,6 +136,24 @@ impl Replica {
         }
     }
 
+    /// `raft` ends a probe only when the follower acknowledges a new entry. In an idle log, it would never count as caught up again.
+    pub(super) fn on_heard(&mut self, id: u64) {
+        let last = self.raw.raft.raft_log.last_index();
+        if self.is_leader()
+            && let Some(progress) = self.raw.raft.mut_prs().get_mut(id)
+            && progress.state == ProgressState::Probe
+            && progress.matched == last
+        {
+            progress.become_replicate();
+        }
+    }
+
+    /// Whether this node gets new entries only after it has answered.
+    pub fn is_probing(&self, node: u64) -> bool {
+        self.followers()
+            .any(|(member, progress)| member.node == node && progress.state == ProgressState::Probe)
+    }
+
     /// The other members, each with what it has acknowledged. Empty unless this replica leads.
     fn followers(&self) -> impl Iterator<Item = (Member, &Progress)> {
         let config = self.config();
@@ -190,7 +208,9 @@ impl Replica {
     pub fn ask_again(&mut self, is_reachable: impl Fn(u64) -> bool) -> bool {
         let last = self.raw.raft.raft_log.last_index();
         let is_behind = |(member, progress): (Member, &Progress)| {
-            progress.matched < last && is_reachable(member.node) && !self.is_replaced(member)
+            (progress.matched < last || progress.state == ProgressState::Probe)
+                && is_reachable(member.node)
+                && !self.is_replaced(member)
         };
         let is_unconfirmed = self.raw.raft.pending_read_count() > 0 || self.followers().any(is_behind);
         let answers = self.followers().map(|(_, progress)| progress.matched);

@@ -221,6 +221,7 @@ impl Replica {
                 }
                 self.restored = Some(snapshot.config.clone());
             }
+            Step::Heard(_) if envelope.term == self.term() => self.on_heard(envelope.from),
             Step::WantsToLead if envelope.term == self.term() => self.hand_over(envelope.from),
             Step::TakeOver if self.would_win_unsynced() => return Ok(()),
             _ => {}
@@ -268,6 +269,10 @@ impl Replica {
 
     /// Asks the leader, which is on this node, to hand over.
     pub fn ask_to_lead(&mut self, node: u64) {
+        // Only a follower takes over, and no timer ends a campaign that the others have ignored.
+        if self.raw.raft.state == StateRole::PreCandidate {
+            self.step_down();
+        }
         let is_there = |member: &Member| member.node == node && !self.is_replaced(*member);
         let leader = self.config().members().find(is_there);
         if let Some(leader) = leader {
