@@ -21,6 +21,7 @@ use self::access::ShownAccess;
 pub(crate) use self::access::{account_view, latest_edit};
 pub(crate) use self::buckets::default_config;
 use self::holds::Holds;
+pub(crate) use self::holds::Promise;
 use self::links::KnownLinks;
 pub(crate) use self::links::QUIET_CHECKPOINT;
 use self::reservations::Reservations;
@@ -63,6 +64,7 @@ impl Catalog {
             consumers: Table::load(get)?,
             access: Table::load(get)?,
             links: KnownLinks::load(get)?,
+            holds: Holds::load(get)?,
             ..Catalog::default()
         })
     }

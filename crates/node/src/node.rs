@@ -20,6 +20,7 @@ use self::client::address_in;
 use self::metrics::{MetricsSnapshot, Usage};
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
+use crate::control::bucket::follow_up_holds;
 use crate::control::ceiling::check_numbers_of;
 use crate::control::declaring::Declaring;
 use crate::control::merging::refuse_older_peers;
@@ -314,6 +315,7 @@ impl Node {
         let (plane, control) = &mut self.control_plane();
         plane.ring_changes.round(control);
         plane.links.each_second(control);
+        follow_up_holds(control);
     }
 
     /// Compares clocks with all co-owners and begins to check all stored data, without waiting for the next time.

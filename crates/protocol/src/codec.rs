@@ -127,6 +127,7 @@ value::wire_enum!(Message {
     46 => Leads(leads),
     47 => Ask(ask),
     48 => Told { request, attempt, told },
+    49 => StillHeld { bucket, declared },
 });
 
 value::wire_struct!(RegionReport {

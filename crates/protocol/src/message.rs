@@ -250,6 +250,13 @@ pub enum Message {
         /// The bucket.
         bucket: Bucket,
     },
+    /// Asks what has become of the declaration for a [`Message::Hold`]. The answer is the declaration, or [`Message::Release`]. Since protocol 11.
+    StillHeld {
+        /// The bucket.
+        bucket: Bucket,
+        /// The version of its declaration that the sender knows.
+        declared: u64,
+    },
     /// Asks a replica to store a delta.
     Write(PeerWrite),
     /// The answer to a write.

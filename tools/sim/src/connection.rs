@@ -78,6 +78,7 @@ impl Connection {
             | Message::Declared { .. }
             | Message::Hold { .. }
             | Message::Release { .. }
+            | Message::StillHeld { .. }
             | Message::Access(_)
             | Message::DeclareAccess { .. }
             | Message::Links(_)

@@ -27,6 +27,8 @@ const NOTICED_STEP: u64 = 100;
 const PAUSED: Duration = Duration::from_secs(5);
 /// After a pause, a node ignores its peers' clocks for this long, until it has read the old messages.
 const READS_FOR: Duration = Duration::from_secs(1);
+/// Clients' requests that arrive this soon after a pause may have waited during all of it.
+const BACKLOG: Duration = Duration::from_secs(5);
 
 /// The members' wall clocks, as far as this node knows them.
 ///
@@ -46,6 +48,8 @@ pub(crate) struct ClusterTime {
     last_step: Instant,
     /// Peers' clocks are ignored until then.
     reads_until: Instant,
+    /// When the last pause began, and until when requests may have waited for its end.
+    pause: Option<(Instant, Instant)>,
 }
 
 /// Whether a majority of the members agrees with this node's clock.
@@ -71,6 +75,7 @@ impl ClusterTime {
             is_outdated: true,
             last_step: now.monotonic,
             reads_until: Instant::ZERO,
+            pause: None,
         }
     }
 
@@ -166,6 +171,9 @@ impl Cluster {
         let time = &mut self.time;
         if now.monotonic.saturating_duration_since(time.last_step) > PAUSED {
             time.reads_until = now.monotonic + READS_FOR;
+            let earlier = time.pause.filter(|(_, until)| time.last_step < *until);
+            let began = earlier.map_or(time.last_step, |(began, _)| began);
+            time.pause = Some((began, now.monotonic + BACKLOG));
         }
         time.last_step = now.monotonic;
         time.wall_millis = now.wall_millis;
@@ -181,6 +189,12 @@ impl Cluster {
         {
             self.now.wall_millis = wall_millis(clock, now.monotonic);
         }
+    }
+
+    /// When this node was paused, if a request that arrives now may have waited since then.
+    pub(crate) fn paused_since(&self) -> Option<Instant> {
+        let (began, until) = self.time.pause?;
+        (self.now() < until).then_some(began)
     }
 
     /// A timestamp after all that the peers have given so far. `None` unless a peer's clock is ahead.
@@ -281,6 +295,7 @@ mod tests {
                 is_outdated: true,
                 last_step: Instant::ZERO,
                 reads_until: Instant::ZERO,
+                pause: None,
             };
             time.judge(NodeId(9), (1..=3).map(NodeId));
             assert_eq!(time.verdict, expected, "{own} ms ahead");

@@ -1,28 +1,33 @@
 //! Declares and drops buckets. If a change is safe only for an empty bucket, checks that first.
 
-use annulus_api::Survives;
-use annulus_ring::Group;
 use std::collections::BTreeSet;
 use std::time::Duration;
+
+use annulus_api::Survives;
 
 use annulus_coordinator::{
     Answer, BucketConfig, BucketSpec, BucketView, Failure, Level, ListRequest, Mode, Options, Outcome, Reply,
 };
 use annulus_protocol::{BucketRecord, Message};
-use annulus_ring::{Bucket, NodeId, Placement, Regions};
+use annulus_ring::{Bucket, Group, NodeId, Placement, Regions};
 use bytes::Bytes;
 
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Promise};
 use crate::cluster::Cluster;
 use crate::control::bucket_config::declared_config;
-use crate::control::declare::{Declaration, DeclareWork, declare_for, replicate};
+use crate::control::declare::{Declaration, DeclareWork, declare_for, replicate, store_and_replicate};
 use crate::control::declaring::Declaring;
 use crate::control::{Behaviour, Control, ControlPlane};
+use crate::data::store::durable::Completion;
 use crate::requester::{Requester, TaskId};
-use crate::task::{Task, timed_out};
+use crate::task::{Task, timed_out, work_of};
 
 /// Pause before owners are asked again whether a bucket is empty.
 const RETRY: Duration = Duration::from_millis(100);
+/// A node that has held back writes for this long asks what has become of the declaration.
+const ASK_AFTER: Duration = Duration::from_secs(1);
+/// Longer than a declaration may take. Nodes of protocol 10 cannot be asked.
+const LONGEST_DECLARATION: Duration = Duration::from_secs(10);
 
 /// Checks that a bucket is empty, before its record is stored.
 #[derive(Debug)]
@@ -47,8 +52,8 @@ impl Behaviour for Task<EmptyCheck> {
         self.work.waiting.contains(&peer)
     }
 
-    fn on_peer_lost(self: Box<Self>, _: &mut ControlPlane, control: &mut Control<'_>, peer: NodeId) {
-        on_held(control, self, peer);
+    fn on_peer_lost(self: Box<Self>, _: &mut ControlPlane, control: &mut Control<'_>, _: NodeId) {
+        refuse_without_all_nodes(control, &self);
     }
 
     /// Checks for keys again after a pause. At the deadline, the request ends.
@@ -138,6 +143,16 @@ fn start_declare(
         config,
     };
     let Some(owners) = check else {
+        // This record could replace one that another node is storing, under which writes may be acknowledged before both meet.
+        let placement = control.catalog.bucket_config(control.cluster, &record.bucket).placement;
+        if control.cluster.has_groups()
+            && let Err(failure) = control
+                .catalog
+                .check_not_held(control.cluster, &record.bucket, placement)
+        {
+            return control.reply(requester, Err(failure));
+        }
+
         return match declaring {
             Some(declaring) if declaring.is_trial() => control.resumed.push_back(declaring),
             declaring => declare_for(control, requester, Declaration::Bucket(record), declaring),
@@ -239,21 +254,30 @@ fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
     } else {
         let check = task.work;
         let work = DeclareWork::new(Declaration::Bucket(check.record), check.required, check.declaring);
-        replicate(
-            control,
-            Task::new(control.cluster, task.id, task.requester, task.deadline, work),
-        );
+        let task = Task::new(control.cluster, task.id, task.requester, task.deadline, work);
+        if check.is_held {
+            store_and_replicate(control, task)
+        } else {
+            replicate(control, task)
+        }
     }
 }
 
 /// Asks all nodes to hold back the bucket's writes. Then its keys are looked for again.
 fn ask_to_hold_writes(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
+    if control.cluster.members_if_all_reachable().is_none() {
+        return refuse_without_all_nodes(control, &task);
+    }
+
     let (request, work) = (task.id, &mut task.work);
     (work.is_held, work.owners) = (true, Level::All);
     work.waiting = peers_that_hold_writes(control.cluster);
-    control
-        .catalog
-        .hold_writes(control.cluster, work.record.bucket.clone(), control.cluster.me());
+    control.catalog.hold_writes(
+        control.cluster,
+        control.store,
+        work.record.bucket.clone(),
+        control.cluster.me(),
+    );
     for &to in &work.waiting {
         let bucket = work.record.bucket.clone();
         control.outbox.send(to, Message::Hold { request, bucket });
@@ -264,7 +288,66 @@ fn ask_to_hold_writes(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>
     control.tasks.keep(task);
 }
 
-/// A node has promised to hold back writes, or cannot be reached any more.
+/// A peer asks this node to hold back the writes of a bucket.
+pub(crate) fn on_hold(control: &mut Control<'_>, peer: NodeId, request: u64, bucket: Bucket) {
+    control
+        .catalog
+        .hold_writes(control.cluster, control.store, bucket, peer);
+    control.store.after_sync(Completion::PeerDeclare { peer, request });
+}
+
+/// Finds out what has become of the declarations for which this node holds back writes.
+pub(crate) fn follow_up_holds(control: &mut Control<'_>) {
+    for Promise { bucket, to, age } in control.catalog.promises(control.cluster) {
+        let cluster = &*control.cluster;
+        let is_in_ring = cluster.topology().is_some_and(|topology| topology.member(to).is_some());
+        let has_ended = if to == cluster.me() {
+            !is_checking(control, &bucket)
+        } else if !cluster.is_reachable(to) {
+            cluster.is_lost(to) || (!is_in_ring && age > LONGEST_DECLARATION)
+        } else if cluster.speaks(to, 11) {
+            if age > ASK_AFTER {
+                let (bucket, declared) = (bucket.clone(), control.catalog.declared_version(&bucket));
+                control.outbox.send(to, Message::StillHeld { bucket, declared });
+            }
+            false
+        } else {
+            age > LONGEST_DECLARATION
+        };
+        if has_ended {
+            control.catalog.release_writes(&bucket, to);
+        }
+    }
+    control.catalog.store_holds(control.cluster, control.store);
+}
+
+/// A peer still holds back writes for this node, and knows this version of the declaration.
+pub(crate) fn on_still_held(control: &mut Control<'_>, peer: NodeId, bucket: Bucket, declared: u64) {
+    if declared < control.catalog.declared_version(&bucket) {
+        control.catalog.send_declaration(control.outbox, peer, &bucket);
+    } else if !is_checking(control, &bucket) {
+        control.outbox.send(peer, Message::Release { bucket });
+    }
+}
+
+/// Whether a declaration at this node relies on the promises for this bucket.
+fn is_checking(control: &Control<'_>, bucket: &Bucket) -> bool {
+    let relies = |check: &EmptyCheck| check.is_held && check.record.bucket == *bucket;
+    let mut checks = control.tasks.matching(|task| work_of(task).is_some_and(relies));
+    checks.next().is_some()
+}
+
+/// A node that has not promised could take writes that the declaration would hide.
+fn refuse_without_all_nodes(control: &mut Control<'_>, task: &Task<EmptyCheck>) {
+    let cluster = &*control.cluster;
+    let reachable = cluster.count_members(|member| cluster.is_reachable(member));
+    let all = cluster.member_count();
+    let failure = cluster.too_few_members(all, reachable.min(all - 1), Outcome::None);
+    refuse_declaration(control, task, failure);
+}
+
+/// A node has promised to hold back writes.
+
 pub(super) fn on_held(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>, from: NodeId) {
     if task.work.waiting.remove(&from) && task.work.waiting.is_empty() {
         return check_for_keys(control, task);
@@ -279,7 +362,7 @@ fn refuse_declaration(control: &mut Control<'_>, task: &Task<EmptyCheck>, failur
 
 /// Tells all nodes that they need not hold back writes for this declaration any more.
 fn release_held_writes(control: &mut Control<'_>, check: &EmptyCheck) {
-    if check.is_held {
+    if check.is_held && !is_checking(control, &check.record.bucket) {
         let bucket = &check.record.bucket;
         control.catalog.release_writes(bucket, control.cluster.me());
         for peer in peers_that_hold_writes(control.cluster) {

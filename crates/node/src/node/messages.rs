@@ -6,6 +6,7 @@ use annulus_ring::NodeId;
 
 use crate::cluster::epoch::{HeardEpoch, exchanges_dots};
 use crate::cluster::ring::DurableTopology;
+use crate::control::bucket::{on_hold, on_still_held};
 use crate::control::ceiling::is_plausible;
 use crate::control::declare::on_declared;
 use crate::control::list_buckets::{BucketsPart, on_buckets_listed, on_list_buckets};
@@ -170,10 +171,8 @@ impl Node {
             Message::DeclareAccess { request, record } => on_declare(&mut self.control(), from, request, &*record),
             Message::DeclareLink { request, record } => on_declare(&mut self.control(), from, request, &*record),
             Message::Declared { request } => on_declared(&mut self.control(), request, from),
-            Message::Hold { request, bucket } => {
-                self.catalog.hold_writes(&self.cluster, bucket, from);
-                self.outbox.send(from, Message::Declared { request });
-            }
+            Message::Hold { request, bucket } => on_hold(&mut self.control(), from, request, bucket),
+            Message::StillHeld { bucket, declared } => on_still_held(&mut self.control(), from, bucket, declared),
             Message::Release { bucket } => self.catalog.release_writes(&bucket, from),
 
             // Operators' questions.

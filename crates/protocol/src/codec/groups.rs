@@ -22,7 +22,8 @@ impl Wire for Group {
 
 impl Wire for Config {
     fn put(&self, out: &mut Vec<u8>, protocol: u16) {
-        self.to_bytes().put(out, protocol);
+        (self.encoded_len() as u64).put(out, protocol);
+        self.encode(out);
     }
 
     fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {

@@ -381,6 +381,10 @@ pub(crate) fn messages() -> Vec<Message> {
             bucket: bucket(),
         },
         Message::Release { bucket: bucket() },
+        Message::StillHeld {
+            bucket: bucket(),
+            declared: 300,
+        },
     ]);
     messages.extend(crate::access::samples());
     messages.extend(crate::inspect::samples());

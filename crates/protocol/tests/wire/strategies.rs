@@ -502,6 +502,7 @@ fn data() -> impl Strategy<Value = Message> {
         vec(partition(), 0..3).prop_map(Message::ClocksWanted),
         (number(), bucket()).prop_map(|(request, bucket)| Message::Hold { request, bucket }),
         bucket().prop_map(|bucket| Message::Release { bucket }),
+        (bucket(), number()).prop_map(|(bucket, declared)| Message::StillHeld { bucket, declared }),
         (number(), result(Just(()))).prop_map(|(request, result)| Message::WriteDone { request, result }),
         (number(), instant(), number(), wire_key(), option::of(number()), asks()).prop_map(
             |(request, deadline, epoch, at, digest, asks)| Message::Read(PeerRead {

@@ -40,7 +40,7 @@ pub(crate) enum Completion {
     Changes { number: u64 },
     /// The votes and entries of a group's replica with this ID are durable, up to the ready with this number.
     Logged { group: Group, id: u64, number: u64 },
-    /// A bucket's declaration that a peer sent is durable here.
+    /// A declaration that a peer sent, or a promise to hold back writes for one, is durable here.
     PeerDeclare { peer: NodeId, request: u64 },
 }
 

@@ -19,8 +19,14 @@ pub(super) const HANDOFF_INTERVAL: Duration = Duration::from_secs(1);
 impl Store {
     /// `None` if this node does not know the present ring. Also for a strong key: no write, hint or repair of a peer may reach it, only the log of its group.
     pub(crate) fn address_of(&self, cluster: &Cluster, at: &WireKey) -> Option<Address> {
+        self.address_to_inspect(cluster, at)
+            .filter(|_| !at.placement.is_strong())
+    }
+
+    /// Like [`Store::address_of`], but also for a strong key.
+    pub(crate) fn address_to_inspect(&self, cluster: &Cluster, at: &WireKey) -> Option<Address> {
         let address = cluster.address(&at.bucket, &at.key, at.placement).ok()?;
-        (self.has_partitions_for(at.dot_bits) && !at.placement.is_strong()).then_some(address)
+        self.has_partitions_for(at.dot_bits).then_some(address)
     }
 
     pub(crate) fn wire(&self, cluster: &Cluster, address: &Address) -> WireKey {

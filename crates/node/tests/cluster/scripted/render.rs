@@ -73,8 +73,14 @@ impl Names {
             Message::Topology(bytes) => topology(bytes),
             Message::Buckets(records) => list(records.iter().map(|record| record.bucket.as_str().to_owned())),
             Message::Declare { record, .. } => declaration(record),
-            Message::Hold { bucket, .. } | Message::Release { bucket } => bucket.as_str().to_owned(),
+            Message::Hold { bucket, .. } | Message::StillHeld { bucket, .. } | Message::Release { bucket } => {
+                bucket.as_str().to_owned()
+            }
             Message::Consumers(records) => list(records.iter().map(|record| record.name.as_str().to_owned())),
+            Message::Groups(messages) => format!("{} messages", messages.len()),
+            Message::Leads(leads) => format!("{} groups", leads.claims.len()),
+            Message::Ask(ask) => ask.wish.bucket().to_string(),
+            Message::Told { attempt, .. } => format!("attempt {attempt}"),
             Message::Access(records) => format!("{} records", records.len()),
             Message::Links(records) => format!("{} links", records.len()),
             Message::DeclareLink { record, .. } => record.name.to_string(),
