@@ -254,6 +254,10 @@ impl Options {
         change.if_epoch = Some(plan.epoch);
         let begun = client.change_ring(&change).await.map_err(undecided)?;
         let id = begun.id.clone().unwrap_or_default();
+        if change.accept_loss && change.lost.is_empty() {
+            return self.reopen(&client, &begun).await;
+        }
+
         if self.wait {
             let status = show_until_settled(&client, id, self.target.json, !change.lost.is_empty()).await?;
             check_members(&client, &change).await?;
@@ -267,7 +271,7 @@ impl Options {
             output::json(&begun)
         } else {
             // The removal of a lost node often cannot be cancelled.
-            let undo = if change.lost.is_empty() && !change.accept_loss {
+            let undo = if change.lost.is_empty() {
                 ", `annulus ring cancel` cancels it"
             } else {
                 ""
@@ -276,6 +280,18 @@ impl Options {
                 "\nchange {id} has begun; `annulus ring changes` shows its progress{undo}"
             ))
         }
+    }
+
+    /// Follows a request that only accepts a loss. It moves no data, so it is no change of the ring.
+    async fn reopen(&self, client: &Client, begun: &RingPlan) -> Result<(), Failure> {
+        let is_waiting = |groups: annulus_client::Groups| groups.closed + groups.without_leader > 0;
+        while self.wait && client.replication().await?.groups.is_some_and(is_waiting) {
+            tokio::time::sleep(INTERVAL).await;
+        }
+        if self.target.json {
+            return output::json(begun);
+        }
+        output::line("\nthe loss is accepted, and the keys serve again within seconds")
     }
 }
 

@@ -193,6 +193,7 @@ impl RingChanges {
 
     fn propose(&mut self, control: &mut Control<'_>, wish: Wish, topology: &Topology) {
         let now = control.cluster.now();
+        let topology = founding::without_abandoned_groups(control, topology.clone());
         let encoded = Bytes::from(stored::encoded(|out| topology.encode(out)));
         self.attempt = Some(Attempt {
             wish,

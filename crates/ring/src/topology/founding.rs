@@ -61,6 +61,13 @@ impl Topology {
         Topology { epoch, ..self.clone() }.with_groups(groups)
     }
 
+    /// The same topology, in which these placements are not founded.
+    #[must_use]
+    pub fn without_groups(mut self, ends: impl Fn(Placement) -> bool) -> Topology {
+        self.groups.retain(|group, _| !ends(group.placement));
+        self
+    }
+
     /// The same topology, in which these groups begin a new history.
     #[must_use]
     pub fn with_groups(mut self, groups: BTreeMap<Group, Founding>) -> Topology {

@@ -1,6 +1,6 @@
 //! Plans the topologies that found groups: for the first strong bucket of a placement, and again after the operator has accepted a loss.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_api as api;
 use annulus_coordinator::Failure;
@@ -83,20 +83,59 @@ pub(super) fn plan_accepting_loss(
             next.groups().len()
         ));
     }
+    Ok((founded_again(cluster, next, closed), view))
+}
+
+/// The topology in which the closed groups of a placement begin again, if it has any, and no bucket that could lose keys by that.
+pub(super) fn plan_reuse(control: &Control<'_>, placement: Placement) -> Option<Topology> {
+    let cluster = &*control.cluster;
+    let topology = cluster.topology().filter(|_| is_unused(control, placement))?;
+    let mut closed = control.data.requests.groups.closed_in(cluster, control.store, topology);
+    closed.retain(|group, _| group.placement == placement);
+    (!closed.is_empty()).then(|| founded_again(cluster, topology.founding(BTreeMap::new()), closed))
+}
+
+/// Ends the groups that have neither a bucket nor an owner. If they got owners again, they would count as closed.
+pub(super) fn without_abandoned_groups(control: &Control<'_>, next: Topology) -> Topology {
+    let cluster = &*control.cluster;
+    let Some(topology) = cluster.topology() else {
+        return next;
+    };
+    let is_held = |group: Group| {
+        !topology
+            .holders(group.partition(topology.ring().partitions()))
+            .is_empty()
+    };
+    let placements: BTreeSet<Placement> = topology.groups().keys().map(|group| group.placement).collect();
+    let is_abandoned =
+        |placement: &Placement| !topology.groups_of(*placement).any(is_held) && is_unused(control, *placement);
+    let abandoned: Vec<Placement> = placements.into_iter().filter(is_abandoned).collect();
+    next.without_groups(|placement| abandoned.contains(&placement))
+}
+
+/// Whether no node knows a bucket with this placement.
+fn is_unused(control: &Control<'_>, placement: Placement) -> bool {
+    let (cluster, buckets) = (&*control.cluster, control.catalog.buckets());
+    let is_known = |member: &NodeId| *member == cluster.me() || buckets.has_all_of(*member);
+    cluster
+        .members_if_all_reachable()
+        .is_some_and(|members| members.iter().all(is_known))
+        && buckets.declared().all(|(_, config)| config.placement != placement)
+}
+
+/// Each of these groups goes on from its copy at the given node.
+fn founded_again(cluster: &Cluster, next: Topology, closed: BTreeMap<Group, NodeId>) -> Topology {
     let again = |(group, node): (Group, NodeId)| {
         let before = next.groups().get(&group).map_or(0, |founding| founding.generation);
-        let generation = cluster.wall_millis().max(before + 1);
-        (
-            group,
-            Founding {
-                generation,
-                is_repeated: true,
-                founders: vec![founder(cluster, node)],
-            },
-        )
+        let founding = Founding {
+            generation: cluster.wall_millis().max(before + 1),
+            is_repeated: true,
+            founders: vec![founder(cluster, node)],
+        };
+        (group, founding)
     };
     let groups = closed.into_iter().map(again).collect();
-    Ok((next.with_groups(groups), view))
+    next.with_groups(groups)
 }
 
 fn founder(cluster: &Cluster, node: NodeId) -> Founder {

@@ -3,12 +3,10 @@
 //! The ring defines what each regional placement means, and each bucket has a placement of its own as long as there are numbers left. So the
 //! copies of one bucket can move to other regions like the data of any changing ring, and no key is stored anew.
 
-use crate::control::ring_change::founding::plan_founding;
-use annulus_coordinator::Consistency;
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_api as api;
-use annulus_coordinator::{BucketSpec, Failure};
+use annulus_coordinator::{BucketSpec, Consistency, Failure};
 use annulus_ring::{Bucket, Member, NodeId, Placement, Regions, Ring, Topology};
 
 use crate::catalog::Catalog;
@@ -17,6 +15,7 @@ use crate::control::Control;
 use crate::control::bucket::declare_bucket;
 use crate::control::bucket_config::declared_config;
 use crate::control::declaring::{Declaring, advance_declaration};
+use crate::control::ring_change::founding::{plan_founding, plan_reuse};
 use crate::control::ring_change::plan::{describe_plan, moves, with_absent};
 use crate::control::ring_change::{RingChanges, Wish, busy, check_voters};
 
@@ -104,7 +103,11 @@ fn needs_of(control: &Control<'_>, bucket: &Bucket, spec: &BucketSpec) -> Result
     }
     let placement = declared_config(cluster, spec, regional)?.placement;
     if cluster.formed()?.topology.is_founded(placement) {
-        return Ok((regional, Needs::Nothing));
+        let reuse = plan_reuse(control, placement);
+        return Ok((
+            regional,
+            reuse.map_or(Needs::Nothing, |next| Needs::Topology(Box::new(next))),
+        ));
     }
     let founding = plan_founding(cluster, placement)?;
     Ok((
