@@ -185,7 +185,8 @@ impl Overviews {
         let work = task.work;
         match work.about {
             Some(address) => {
-                let explanation = explanation(control.cluster, control.catalog, address, work.findings);
+                let groups = &control.data.requests.groups;
+                let explanation = explanation(control.cluster, control.catalog, groups, address, work.findings);
                 let reply = explanation.map(|explanation| Answer::Explanation(Box::new(explanation)));
                 control.reply(task.requester, reply);
             }
@@ -195,7 +196,7 @@ impl Overviews {
 }
 
 fn key_finding(control: &mut Control<'_>, at: &WireKey) -> KeyFinding {
-    let Some(address) = control.store.address_of(control.cluster, at) else {
+    let Some(address) = control.store.address_to_inspect(control.cluster, at) else {
         return without_hints(Err(Refusal::NotOwner));
     };
     KeyFinding {

@@ -7,12 +7,13 @@ use annulus_causality::{ConflictPolicy, Dot};
 use annulus_coordinator::{CopyState, Explanation, Failure, OwnerCopy, VersionState, VersionView, is_forever};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Finding, KeyFinding, Outline, Refusal, VersionOutline};
-use annulus_ring::{Address, NodeId};
+use annulus_ring::{Address, Group, NodeId};
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
 use crate::control::inspect::summary::{Facts, summary};
+use crate::data::strong::Groups;
 
 /// The versions that survive the join of some outlines. The rule is that of `Object::join`.
 struct Joined<'a> {
@@ -65,6 +66,7 @@ fn is_expired(version: &VersionOutline, wall_ms: u64) -> bool {
 pub(super) fn explanation(
     cluster: &Cluster,
     catalog: &Catalog,
+    groups: &Groups,
     mut address: Address,
     findings: BTreeMap<NodeId, Finding>,
 ) -> Result<Explanation, Failure> {
@@ -82,7 +84,11 @@ pub(super) fn explanation(
     let owners = topology.preference_list(address.partition).owners;
     let copy_of = |owner: &NodeId| owner_copy(cluster, *owner, findings.get(owner), &joined);
     let policy = catalog.bucket_config(cluster, &address.bucket).conflicts;
-    let visible = joined.visible(cluster.wall_millis(), policy);
+    let placement = address.partition.placement;
+    let group = placement.is_strong().then(|| Group::at(placement, address.position));
+    // A key of a strong bucket expires only when its leader deletes it.
+    let expired_until = if group.is_some() { 0 } else { cluster.wall_millis() };
+    let visible = joined.visible(expired_until, policy);
     let mut explanation = Explanation {
         partition: address.partition.index,
         conflicts: policy,
@@ -107,6 +113,7 @@ pub(super) fn explanation(
             .iter()
             .map(|node| cluster.has_disk_space(*node, Stores::Values))
             .collect(),
+        group: group.map(|group| groups.view_of(cluster, group)),
     };
     explanation.summary = summary(&explanation, &facts);
     Ok(explanation)

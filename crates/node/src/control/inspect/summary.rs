@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use annulus_api::KeyGroup;
 use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{CopyState, Explanation, OwnerCopy, VersionState, VersionView};
 
@@ -21,6 +22,8 @@ pub(super) struct Facts {
     pub(super) silences: Vec<Duration>,
     /// Whether each owner has disk space for new values.
     pub(super) has_disk_space: Vec<bool>,
+    /// Who decides about the key, if its bucket is strong.
+    pub(super) group: Option<KeyGroup>,
 }
 
 impl Facts {
@@ -40,11 +43,16 @@ pub(super) fn summary(explanation: &Explanation, facts: &Facts) -> String {
     } else {
         "All owners are unreachable or recovering, so the value is not known.".to_owned()
     }];
+    sentences.extend(facts.group.as_ref().map(deciders));
     sentences.extend(current(&explanation.owners));
     for (index, owner) in explanation.owners.iter().enumerate() {
         let node = &owner.node;
         sentences.extend(match owner.state {
             CopyState::Current => None,
+            CopyState::Behind if facts.has_disk_space[index] && facts.group.is_some() => Some(format!(
+                "{} The leader sends it what it lacks. Only reads with stale=true can get its copy.",
+                behind(owner, facts)
+            )),
             CopyState::Behind if facts.has_disk_space[index] => Some(format!(
                 "{} It catches up by itself, normally within seconds. A read with r=all repairs it at once.",
                 behind(owner, facts)
@@ -122,11 +130,27 @@ fn content(explanation: &Explanation, facts: &Facts) -> String {
             .try_fold(0, |last, version| Some(version.expires_ms?.max(last))),
     };
     match expires {
+        Some(expires) if expires <= facts.now_ms => {
+            format!("{content} Its time is over, and it is readable until the leader has deleted it.")
+        }
+
         Some(expires) => {
             let left = roughly(Duration::from_millis(expires.saturating_sub(facts.now_ms)));
             format!("{content} It expires in {left}.")
         }
         None => content,
+    }
+}
+
+fn deciders(KeyGroup { number, leader, voters }: &KeyGroup) -> String {
+    let leader = match leader {
+        Some(leader) => format!("which {leader} leads"),
+        None => "of which this node reaches no leader".to_owned(),
+    };
+    let belongs = format!("The bucket is strong, and the key belongs to group {number}, {leader}.");
+    match voters.as_slice() {
+        [] | [_] => belongs,
+        _ => format!("{belongs} A write needs a majority of {}.", and(voters)),
     }
 }
 
