@@ -138,6 +138,9 @@ impl Driver<'_> {
                 }
                 self.inbox.take(&mut inputs);
                 self.clients.take(&mut inputs);
+                if inputs.is_empty() && !timer.is_elapsed() {
+                    self.set(timer.as_mut());
+                }
             }
         }
     }

@@ -38,7 +38,12 @@ impl Inbox {
         }
     }
 
-    /// Waits until an input has arrived.
+    /// Makes the driver look at the node's next deadline again.
+    pub(crate) fn wake(&self) {
+        self.arrived.notify_one();
+    }
+
+    /// Waits until an input has arrived, or for [`Inbox::wake`].
     pub(crate) async fn arrived(&self) {
         self.arrived.notified().await;
     }

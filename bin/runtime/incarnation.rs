@@ -62,6 +62,7 @@ const LEAVE_INTERVAL: Duration = Duration::from_millis(2);
 /// Finishes the requests that peers have forwarded, and makes the peers use other nodes. So none of their clients notices the stop.
 async fn leave(cell: &NodeCell, acceptor: &Acceptor, inbox: &Inbox, connections: &Connections) {
     cell.node.borrow_mut().leave();
+    inbox.wake();
     // The peers answer this node only while they are connected.
     while cell.node.borrow().works_for_peers() {
         tokio::time::sleep(LEAVE_INTERVAL).await;

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use annulus_causality::Instant;
 use annulus_consensus::log::{Envelope, Replica};
 use annulus_protocol::Told;
-use annulus_ring::{Group, NodeId};
+use annulus_ring::{Group, NodeId, Placement};
 
 use self::claims::Claims;
 use self::expiry::Sweep;
@@ -35,6 +35,8 @@ pub(crate) struct Groups {
     /// The generation of each group in the last topology that was followed, and the epoch of that.
     generations: BTreeMap<Group, u64>,
     epoch: u64,
+    /// The placements that no bucket has any more, as of the last second. Their groups have no keys, so it does not matter if they are closed.
+    unused: BTreeSet<Placement>,
     /// See [`Founder::incarnation`](annulus_ring::Founder::incarnation).
     incarnations: Vec<u64>,
     /// The number of the last entry that was stored, in any group.

@@ -131,6 +131,14 @@ impl Requests {
         let cluster = cx.cluster;
         cluster.formed()?;
         let deadline = cluster.now() + transaction.timeout.unwrap_or(cluster.settings().timeout);
+        // Meanwhile its client may have sent it through another node, and that answer may be forgotten.
+        if let (Some(since), Some(idempotency)) = (cluster.paused_since(), transaction.idempotency)
+            && since + idempotency.lifetime <= deadline
+        {
+            let reason =
+                "it was paused for about as long as the answer to this request is remembered; try again".to_owned();
+            return Err(Failure::NotReady { reason });
+        }
         let group = Group::of(placement, &transaction.bucket, &transaction.lines[0].key);
         let work = StrongWork {
             transaction,

@@ -12,6 +12,7 @@ use annulus_protocol::Orphan;
 use annulus_ring::{Group, NodeId, Topology};
 
 use super::Groups;
+use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::data::store::Store;
 
@@ -26,6 +27,13 @@ impl Groups {
             .filter(|group| self.leader_of(cluster, **group).is_none());
         let since = |group: &Group| self.claims.leaderless.get(group).copied().unwrap_or(cluster.now());
         self.claims.leaderless = groups.map(|group| (*group, since(group))).collect();
+    }
+
+    pub(super) fn note_unused(&mut self, catalog: &Catalog) {
+        self.unused = self.generations.keys().map(|group| group.placement).collect();
+        for config in catalog.buckets().iter().filter_map(|record| record.config.as_ref()) {
+            self.unused.remove(&config.placement);
+        }
     }
 
     /// Whether this node has reached no leader of a group for some seconds.
@@ -139,9 +147,11 @@ impl Groups {
 
     /// `None` if the cluster has no groups.
     pub(crate) fn view(&self, cluster: &Cluster, store: &Store) -> Option<api::Groups> {
+        let is_used = |group: &&Group| !self.unused.contains(&group.placement);
         let orphaned = self
             .generations
             .keys()
+            .filter(is_used)
             .filter(|group| self.is_orphaned(cluster, **group));
         (!self.generations.is_empty()).then(|| api::Groups {
             all: self.generations.len() as u64,
@@ -149,7 +159,7 @@ impl Groups {
             led: self.held.values().filter(|held| held.lead.is_some()).count() as u64,
             catching_up: self.catching_up(cluster, store) as u64,
             without_leader: orphaned.count() as u64,
-            closed: self.closed(cluster, store).len() as u64,
+            closed: self.closed(cluster, store).keys().filter(is_used).count() as u64,
         })
     }
 

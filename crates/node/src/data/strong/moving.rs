@@ -50,7 +50,9 @@ impl Groups {
                 (has_moved && config.stays(held.replica.id()) && store.is_complete(**group))
                     || closed.contains_key(group)
             } else {
-                has_moved || config.voters.is_empty()
+                has_moved
+                    || config.voters.is_empty()
+                    || (closed.contains_key(group) && self.unused.contains(&group.placement))
             };
             wanted.needs_epoch && wanted.holders.contains(&me) && !is_done
         });

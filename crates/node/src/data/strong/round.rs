@@ -57,6 +57,15 @@ fn entry_bytes(envelope: &Envelope) -> usize {
     }
 }
 
+fn has_values(envelope: &Envelope) -> bool {
+    let Step::Append { entries, .. } = &envelope.step else {
+        return false;
+    };
+    entries
+        .iter()
+        .any(|entry| !entry.is_config && Writes::store_values(&entry.data))
+}
+
 impl Groups {
     pub(crate) fn on_messages(&mut self, cx: &mut Context<'_>, from: NodeId, messages: Vec<GroupMessage>) {
         let cluster = cx.cluster;
@@ -78,7 +87,7 @@ impl Groups {
             let Some(held) = self.held.get_mut(&group).filter(|held| held.generation == generation) else {
                 continue;
             };
-            if !cluster.holds_group(group) || (cluster.is_full() && held.needs_no_values(cluster, &envelope)) {
+            if !cluster.holds_group(group) || (held.gets_no_values(cluster, cluster.me()) && has_values(&envelope)) {
                 continue;
             }
             if matches!(envelope.step, Step::Offer) {
@@ -163,7 +172,7 @@ impl Groups {
             has_changed |= ready.has_changed;
             held.store_entries(cx.store, group, &mut self.last_sequence, &mut ready);
             for (to, envelope) in ready.messages {
-                if entry_bytes(&envelope) > 0 && cluster.is_connection_full(NodeId(to)) {
+                if held.withholds(cluster, NodeId(to), &envelope) {
                     held.replica.on_unreachable(to);
                 } else {
                     bundles.add(
@@ -221,14 +230,21 @@ impl Groups {
 impl Held {
     /// A full disk takes no values, unless the group has no majority without it. Then the leader soon refuses them itself, and deletes must get past
     /// those that it has proposed already.
-    fn needs_no_values(&self, cluster: &Cluster, envelope: &Envelope) -> bool {
-        let Step::Append { entries, .. } = &envelope.step else {
-            return false;
+    pub(super) fn gets_no_values(&self, cluster: &Cluster, node: NodeId) -> bool {
+        let votes = || {
+            self.replica
+                .config()
+                .members()
+                .any(|member| member.node == node.0 && self.replica.config().votes(member.id))
         };
-        entries
-            .iter()
-            .any(|entry| !entry.is_config && Writes::store_values(&entry.data))
-            && (!self.replica.config().votes(self.replica.id()) || self.has_majority(cluster, Stores::Values))
+        !cluster.has_disk_space(node, Stores::Values) && (!votes() || self.has_majority(cluster, Stores::Values))
+    }
+
+    /// Whether a peer cannot take a message now. If it has no space, each answer to a heartbeat would make `raft` send the same entries again.
+    fn withholds(&self, cluster: &Cluster, to: NodeId, envelope: &Envelope) -> bool {
+        let is_probe = || matches!(envelope.step, Step::Heartbeat { .. }) && self.replica.is_probing(to.0);
+        (entry_bytes(envelope) > 0 && cluster.is_connection_full(to))
+            || (self.gets_no_values(cluster, to) && (has_values(envelope) || is_probe()))
     }
 
     /// A snapshot has no keys. If this replica took it without them, it would count as a copy of writes that it lacks, and might drop their entries.

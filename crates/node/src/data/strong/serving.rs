@@ -5,6 +5,7 @@
 //! are applied. That needs no disk and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use annulus_causality::{CausalContext, Instant, MAX_REVISION, MAX_SKEW, Version};
 use annulus_consensus::log::{Point, Replica};
@@ -28,6 +29,14 @@ use crate::requester::TaskId;
 const MAX_PROPOSED_BYTES: usize = 16 << 20;
 /// The answers that a group remembers may have this size together. That is about half a million of them.
 const MAX_REMEMBERED_BYTES: u64 = 64 << 20;
+/// This much of it is kept for small answers that end soon, such as those that the clients ask for by themselves. So no bucket can stop the others.
+const RESERVED_BYTES: u64 = 16 << 20;
+const SMALL_ANSWER_BYTES: u64 = 2 << 10;
+const SHORT_LIFETIME: Duration = Duration::from_secs(300);
+/// An answer becomes part of an entry, with all values that its batch has read.
+const MAX_ANSWER_BYTES: u64 = 4 << 20;
+/// An answer outlives its request by this much at least, because the node that asks may repeat it until its deadline.
+const AFTER_DEADLINE: Duration = Duration::from_secs(1);
 
 /// Who gets an answer. The task runs on that node, which may be this one.
 #[derive(Clone, Copy, Debug)]
@@ -142,6 +151,13 @@ pub(super) struct Serving<'a> {
 }
 
 impl Held {
+    /// A new leader times the values of earlier ones from now on, even if no request comes.
+    pub(super) fn start_timer(&mut self, cx: &Context<'_>, group: Group) {
+        if self.lead.as_ref().is_some_and(|lead| lead.timer.is_none()) {
+            let _ = self.serving(cx, group);
+        }
+    }
+
     /// Fails with the reason if this replica may not serve now.
     pub(super) fn serving(&mut self, cx: &Context<'_>, group: Group) -> Result<Serving<'_>, &'static str> {
         let replica = &mut self.replica;
@@ -263,7 +279,16 @@ impl Serving<'_> {
         };
         let answer = judge.remember(key, idempotency, &verdict.told);
         let bytes = answer.version.as_ref().map_or(0, judge::answer_bytes);
-        if self.tip.remembered_bytes + bytes > MAX_REMEMBERED_BYTES {
+        if bytes > MAX_ANSWER_BYTES {
+            let detail = "a batch that writes and has an Idempotency-Key may read at most 4 MiB; read first, and write with if_match";
+            return Err(Failure::Invalid {
+                parameter: "atomic",
+                detail: detail.to_owned(),
+            });
+        }
+        let is_modest = bytes <= SMALL_ANSWER_BYTES && idempotency.lifetime <= SHORT_LIFETIME;
+        let reserved = if is_modest { 0 } else { RESERVED_BYTES };
+        if self.tip.remembered_bytes + bytes + reserved > MAX_REMEMBERED_BYTES {
             return Err(Failure::Overloaded {
                 detail: format!(
                     "the answers that are remembered for Idempotency-Keys would exceed {MAX_REMEMBERED_BYTES} bytes in the group of this tag; \
@@ -337,7 +362,7 @@ impl Groups {
         cx: &mut Context<'_>,
         (asker, deadline): (Asker, Instant),
         config: &BucketConfig,
-        transaction: Transaction,
+        mut transaction: Transaction,
     ) -> Result<(), Box<Told>> {
         let (cluster, failed) = (cx.cluster, |failure| Box::new(Told::Failed(failure)));
         transaction
@@ -355,8 +380,19 @@ impl Groups {
                 .map_err(|failure| later(&failure))?;
             cluster.check_time().map_err(failed)?;
         }
+        if let Some(idempotency) = &mut transaction.idempotency {
+            let left = deadline.saturating_duration_since(cluster.now());
+            idempotency.lifetime = idempotency
+                .lifetime
+                .max(left.min(SHORT_LIFETIME - AFTER_DEADLINE) + AFTER_DEADLINE);
+        }
         let has_room = !cluster.is_full() && held.has_majority(cluster, Stores::Values);
-        let mut serving = held.serving(cx, group).map_err(later)?;
+        // A full disk that has fallen behind the log cannot help a new leader.
+        let refusal = |reason| match cluster.full_disks_of(cluster.owners_of_group(group)) {
+            Some(full) if !has_room => later(format_args!("{reason}; it may wait for disk space: {full}")),
+            _ => later(reason),
+        };
+        let mut serving = held.serving(cx, group).map_err(refusal)?;
         let judged = serving.judge(cx, config, transaction);
         let (Verdict { writes, told }, remembered) = judged.map_err(|failure| match failure {
             // Another copy takes over.

@@ -104,6 +104,7 @@ impl Groups {
             .collect::<Vec<_>>()
             .into_iter()
             .for_each(|group| self.tend(cx, group));
+        self.note_unused(cx.catalog);
         cx.store.frontiers.unmoved = (cluster.epoch(), self.unmoved(cluster, cx.store));
         self.sweep.plan(cluster.now());
         self.claims.have_own_changed = true;
@@ -170,7 +171,12 @@ impl Groups {
             self.note_role(cx, group);
             return true;
         }
+        held.start_timer(cx, group);
         let patience = HANDOVER + 3 * held.round_trip(cluster);
+        let members = held.replica.config().members().map(|member| member.node);
+        let full: Vec<u64> = members
+            .filter(|node| held.gets_no_values(cluster, NodeId(*node)))
+            .collect();
         let Held {
             replica,
             lead: Some(lead),
@@ -222,7 +228,7 @@ impl Groups {
             Some(_) => return true,
         }
         let is_moving = !replica.config().learners.is_empty() || replica.config().is_joint();
-        replica.ask_again(is_reachable) || replica.is_handing_over() || is_moving
+        replica.ask_again(|node| is_reachable(node) && !full.contains(&node)) || replica.is_handing_over() || is_moving
     }
 
     /// Returns whether the replica waits for something.
