@@ -153,6 +153,11 @@ impl<W: Watch> World<W> {
         self.follow_up();
     }
 
+    /// Tells a node that it is about to stop.
+    pub(crate) fn leave(&mut self, node: NodeId) {
+        self.run(node, |node, _| node.leave());
+    }
+
     /// Gives an empty disk to a node that is not running.
     pub(crate) fn wipe(&mut self, node: NodeId) {
         self.process(node).wipe();

@@ -1,0 +1,202 @@
+//! Disks that are lost, old, damaged or full.
+
+use std::ops::ControlFlow;
+
+use annulus_storage::Engine;
+use annulus_storage::engine::{Batch, Space};
+use bytes::Bytes;
+
+use super::*;
+use crate::recovery::{copy, put_back};
+use crate::ring_changes::{await_state, begin, names};
+
+fn accept_loss(world: &mut World) -> Result<api::RingPlan, Failure> {
+    begin(
+        world,
+        &api::RingChange {
+            accept_loss: true,
+            ..api::RingChange::default()
+        },
+    )
+}
+
+#[test]
+fn all_disks_can_be_emptied_one_after_the_other() {
+    let mut world = World::strong(3);
+    world.write_all(id("n1"), "1");
+    for node in world.nodes() {
+        world.replace(node, |_| {});
+        world.advance(8 * SECOND);
+        assert!(world.ready(node), "{:?}", world.groups(node));
+    }
+    world.assert_all(id("n1"), "1");
+}
+
+#[test]
+fn emptied_voter_does_not_elect_a_leader_that_lacks_a_write() {
+    let mut world = World::strong(3);
+    let (leader, others) = world.roles();
+    world.kill(others[0]);
+    world.write(leader, put(&key("a"), "1")).unwrap();
+    world.kill(leader);
+    world.replace(others[1], |_| {});
+    world.start(others[0]);
+    world.advance(5 * SECOND);
+    assert_eq!(outcome(world.read(others[0], &key("a"))), Outcome::None);
+    assert_eq!(world.groups(others[0]).closed, 0);
+    assert!(accept_loss(&mut world).is_err());
+    world.start(leader);
+    assert_eq!(world.read(others[0], &key("a")), Ok(Some("1".into())));
+}
+
+#[test]
+fn restored_voter_does_not_either() {
+    let mut world = World::strong(3);
+    let (leader, others) = world.roles();
+    let backup = copy(&world, others[1]);
+    world.kill(others[0]);
+    world.write(leader, put(&key("a"), "1")).unwrap();
+    world.kill(leader);
+    world.kill(others[1]);
+    put_back(&mut world, others[1], backup);
+    world.settings(others[1]).is_restored = true;
+    others.iter().for_each(|node| world.start(*node));
+    world.advance(10 * SECOND);
+    assert!(world.read(others[0], &key("a")).is_err());
+    world.start(leader);
+    world.advance(10 * SECOND);
+    assert_eq!(world.read(others[0], &key("a")), Ok(Some("1".into())));
+}
+
+#[test]
+fn keys_stay_closed_until_the_loss_is_accepted() {
+    let mut world = World::strong(3);
+    let (leader, others) = world.roles();
+    world.write_all(leader, "1");
+    // The last copy has this write only in its log.
+    let client = world.send(leader, request(vec![put(&key("a"), "2")]));
+    let Ok(Answer::Transacted(last)) = world.reply(client).unwrap() else {
+        panic!()
+    };
+    [leader, others[0]].into_iter().for_each(|node| world.kill(node));
+    for node in [leader, others[0]] {
+        world.wipe(node);
+        world.start(node);
+    }
+    world.advance(15 * SECOND);
+    assert_eq!(outcome(world.read(leader, &key("a"))), Outcome::None);
+    assert_eq!(world.groups(leader).closed, u64::from(GROUPS));
+    assert_eq!(accept_loss(&mut world).unwrap().warnings.len(), 1);
+    world.advance(10 * SECOND);
+    world.assert_all(leader, "1");
+    assert_eq!(world.read(leader, &key("a")), Ok(Some("2".into())));
+    world.kill(others[1]);
+    assert!(world.write(leader, put(&key("a"), "3")).ok() > last.revision);
+    assert_eq!(world.read(leader, &key("a")), Ok(Some("3".into())));
+}
+
+#[test]
+fn recovery_of_the_ring_alone_opens_nothing() {
+    for accepts_at_once in [false, true] {
+        let (mut world, node) = (World::strong(3), id("n1"));
+        world.write_all(node, "1");
+        ["n2", "n3"].into_iter().for_each(|name| world.kill(id(name)));
+        world.advance(15 * SECOND);
+        let recover = api::RingChange {
+            lost: names(&["n2", "n3"]),
+            recover: true,
+            accept_loss: accepts_at_once,
+            ..api::RingChange::default()
+        };
+        begin(&mut world, &recover).unwrap();
+        await_state(&mut world, "settled");
+        if !accepts_at_once {
+            assert_eq!(outcome(world.read(node, &key("a"))), Outcome::None);
+            accept_loss(&mut world).unwrap();
+        }
+        world.assert_all(node, "1");
+    }
+}
+
+/// nats-io/nats-server #7549.
+#[test]
+fn damaged_log_on_a_minority_loses_nothing() {
+    let mut world = World::strong(3);
+    let (leader, others) = world.roles();
+    world.kill(others[0]);
+    world.write(leader, put(&key("a"), "1")).unwrap();
+    [leader, others[1]].into_iter().for_each(|node| world.kill(node));
+    let (mut engine, mut batch) = (world.engine(others[1]), Batch::new());
+    let damage = &mut |key: &[u8], _: &[u8]| {
+        batch.put(Space::Meta, Bytes::copy_from_slice(key), "damaged");
+        ControlFlow::Continue(())
+    };
+    engine.scan(Space::Meta, b"~entry/", None, damage).unwrap();
+    assert!(!batch.is_empty());
+    engine.apply(batch).unwrap();
+    others.iter().for_each(|node| world.start(*node));
+    world.advance(5 * SECOND);
+    assert_eq!(outcome(world.read(others[0], &key("a"))), Outcome::None);
+    world.start(leader);
+    assert_eq!(world.read(others[0], &key("a")), Ok(Some("1".into())));
+}
+
+#[test]
+fn leader_with_a_damaged_value_hands_over() {
+    let mut world = World::strong(3);
+    let (leader, _) = world.roles();
+    world.write(leader, put(&key("a"), "1")).unwrap();
+    world.advance(SECOND);
+    world.damage(leader, &key("a"));
+    assert_eq!(world.read(leader, &key("a")), Ok(Some("1".into())));
+    world.advance(10 * SECOND);
+    assert_eq!(world.roles().0, leader);
+    assert_eq!(world.read(leader, &key("a")), Ok(Some("1".into())));
+}
+
+#[test]
+fn damage_to_the_only_copy_is_never_taken_for_a_delete() {
+    let (mut world, node) = (World::strong_as(1, BucketSpec { n: Some(3), ..spec() }), id("n1"));
+    world.write_all(node, "1");
+    world.write(node, put(&key("a"), "1")).unwrap();
+    world.advance(SECOND);
+    world.damage(node, &key("a"));
+    assert_eq!(outcome(world.read(node, &key("a"))), Outcome::None);
+    assert_eq!(world.groups(node).closed, 1);
+    accept_loss(&mut world).unwrap();
+    assert_eq!(world.read(node, &key("a")), Ok(None));
+    world.assert_all(node, "1");
+}
+
+#[test]
+fn full_disks_take_deletes_and_a_majority_with_space_takes_values() {
+    let mut world = World::strong(3);
+    let (leader, others) = world.roles();
+    world.free_space(leader, 0);
+    world.advance(2 * SECOND);
+    world.write_all(leader, "1");
+    others.iter().for_each(|node| world.free_space(*node, 0));
+    world.advance(2 * SECOND);
+    assert!(matches!(
+        world.write(leader, put(&key("a"), "1")),
+        Err(Failure::StorageUnavailable { .. })
+    ));
+    world.write(leader, line(&tags()[0], Action::Delete)).unwrap();
+}
+
+#[test]
+fn full_follower_is_not_sent_the_same_entries_again_and_again() {
+    let mut world = World::strong(3);
+    let (leader, others) = world.roles();
+    world.free_space(others[0], 0);
+    world.advance(2 * SECOND);
+    world.write_all(leader, "1");
+    world.advance(2 * SECOND);
+    world.watch.sent.clear();
+    world.advance(5 * SECOND);
+    assert_eq!(world.watch.sent.get("Groups"), None);
+    world.free_space(others[0], u64::MAX);
+    world.advance(5 * SECOND);
+    world.kill(others[1]);
+    world.write_all(leader, "2");
+}

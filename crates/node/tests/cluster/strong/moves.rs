@@ -1,0 +1,178 @@
+//! Groups follow the ring while they serve.
+
+use annulus_ring::{Regions, Stage};
+
+use super::*;
+use crate::ring_changes::{add, begin, latest, names, remove};
+
+/// Writes and reads all groups until the latest change has this state. Then the owners of each group must be its voters.
+fn serve_until(world: &mut World, node: NodeId, state: &str) {
+    for round in 0.. {
+        assert!(round < 300, "{:?}", latest(world));
+        world.write_all(node, &round.to_string());
+        world.advance(SECOND / 5);
+        world.assert_all(node, &round.to_string());
+        if latest(world).state == state {
+            break;
+        }
+    }
+    for tag in tags() {
+        let mut owners = world.location(node, &tag).owners;
+        let mut voters = world.location(id(&owners[0]), &tag).group.unwrap().voters;
+        [&mut owners, &mut voters].into_iter().for_each(|names| names.sort());
+        assert_eq!(voters, owners);
+    }
+}
+
+fn join(world: &mut World, names: &[&str]) {
+    names.iter().for_each(|name| world.join(name));
+    world.advance(2 * SECOND);
+}
+
+#[test]
+fn all_nodes_are_replaced() {
+    let (mut world, new) = (World::strong(3), ["n4", "n5", "n6"]);
+    world.write(id("n1"), put(&key("kept"), "1")).unwrap();
+    join(&mut world, &new);
+    begin(
+        &mut world,
+        &api::RingChange {
+            add: names(&new),
+            ..remove(&["n1", "n2", "n3"])
+        },
+    )
+    .unwrap();
+    serve_until(&mut world, id("n1"), "settled");
+    assert_eq!(world.groups(id("n1")).held, 0);
+    ["n1", "n2", "n3", "n4"]
+        .into_iter()
+        .for_each(|name| world.kill(id(name)));
+    assert_eq!(world.read(id("n5"), &key("kept")), Ok(Some("1".into())));
+}
+
+#[test]
+fn single_node_grows_and_halves_its_partitions() {
+    let mut world = World::strong(1);
+    join(&mut world, &["n2", "n3"]);
+    begin(
+        &mut world,
+        &api::RingChange {
+            partitions: Some(512),
+            ..add(&["n2", "n3"])
+        },
+    )
+    .unwrap();
+    serve_until(&mut world, id("n1"), "settled");
+    world.write_all(id("n1"), "last");
+    world.kill(id("n1"));
+    world.assert_all(id("n2"), "last");
+}
+
+#[test]
+fn voters_move_back_when_the_change_is_cancelled() {
+    for delay in [0, 1, 10] {
+        let (mut world, node) = (World::strong(3), id("n1"));
+        join(&mut world, &["n4", "n5"]);
+        let plan = begin(&mut world, &add(&["n4", "n5"])).unwrap();
+        while world.node(node).topology().unwrap().change().unwrap().stage != Stage::ReadingNew {
+            world.advance(SECOND / 100);
+        }
+        world.advance(SECOND / 20 * delay);
+        world.ask(node, Request::CancelRingChange(plan.id.unwrap())).unwrap();
+        serve_until(&mut world, node, "cancelled");
+    }
+}
+
+#[test]
+fn lost_node_is_removed() {
+    let mut world = World::strong(4);
+    world.kill(id("n4"));
+    world.advance(15 * SECOND);
+    begin(
+        &mut world,
+        &api::RingChange {
+            lost: names(&["n4"]),
+            ..api::RingChange::default()
+        },
+    )
+    .unwrap();
+    serve_until(&mut world, id("n1"), "settled");
+    world.kill(id("n3"));
+    world.write_all(id("n1"), "last");
+}
+
+/// scylladb/scylladb #7243.
+#[test]
+fn partition_during_a_move_does_not_split_a_history() {
+    let (mut world, old, new) = (World::strong(3), ["n1", "n2", "n3"], ["n4", "n5", "n6"]);
+    join(&mut world, &new);
+    begin(
+        &mut world,
+        &api::RingChange {
+            add: names(&new),
+            ..remove(&old)
+        },
+    )
+    .unwrap();
+    while world.node(id("n4")).topology().unwrap().change().unwrap().stage != Stage::ReadingNew {
+        world.advance(SECOND / 100);
+    }
+    old.iter()
+        .for_each(|old| new.iter().for_each(|new| world.cut(id(old), id(new))));
+    world.advance(3 * SECOND);
+    for tag in tags() {
+        let lock = || lock(&format!("{{{tag}}}/lock"), 3600 * SECOND);
+        assert!(world.write(id("n1"), lock()).is_err() || world.write(id("n4"), lock()).is_err());
+    }
+    world.heal();
+    world.advance(3 * SECOND);
+    serve_until(&mut world, id("n4"), "settled");
+}
+
+#[test]
+fn home_leads_and_may_go_dark() {
+    let regions = ["eu", "eu", "us", "us", "ap"];
+    let mut world = World::with(5, |settings| {
+        settings.strong_groups = GROUPS;
+        settings.region = regions[settings.name.as_str()[1..].parse::<usize>().unwrap() - 1].to_owned();
+    });
+    let regions = Some(Regions::new([("eu", 2), ("us", 2), ("ap", 1)], Some("us")).unwrap());
+    let Ok(Answer::Bucket(view)) = world.ask(
+        id("n1"),
+        Request::DeclareBucket(bucket(), BucketSpec { regions, ..spec() }),
+    ) else {
+        panic!()
+    };
+    assert_eq!(view.survives, Some(api::Survives::Region));
+    world.advance(4 * SECOND);
+    world.write_all(id("n1"), "1");
+    assert_eq!(
+        world.groups(id("n3")).led + world.groups(id("n4")).led,
+        u64::from(GROUPS)
+    );
+    ["n3", "n4"].into_iter().for_each(|name| world.pause(id(name)));
+    let since = world.now();
+    world.assert_all(id("n1"), "1");
+    world.write_all(id("n5"), "2");
+    assert!(world.now() - since < 5 * SECOND);
+}
+
+#[test]
+fn closed_groups_without_a_bucket_hold_up_nothing() {
+    let single = || BucketSpec { n: Some(1), ..spec() };
+    let (mut world, node) = (World::strong_as(4, single()), id("n1"));
+    world.ask(node, Request::DropBucket(bucket())).unwrap();
+    world.kill(id("n4"));
+    world.advance(15 * SECOND);
+    let lost = api::RingChange {
+        lost: names(&["n4"]),
+        ..api::RingChange::default()
+    };
+    begin(&mut world, &lost).unwrap();
+    world.advance(30 * SECOND);
+    assert_eq!(latest(&mut world).state, "settled");
+    assert_eq!(world.groups(node).closed, 0);
+    world.ask(node, Request::DeclareBucket(bucket(), single())).unwrap();
+    world.advance(2 * SECOND);
+    world.write_all(node, "1");
+}
