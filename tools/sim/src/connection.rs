@@ -41,6 +41,8 @@ pub(crate) struct Connection {
     pub(crate) without_catch_up: u32,
     /// Number of active faults that lose the messages of hinted handoff.
     pub(crate) without_handoff: u32,
+    /// Number of active faults that lose the votes and entries of groups.
+    pub(crate) without_groups: u32,
     /// Number of active faults that duplicate messages.
     pub(crate) doubled: u32,
     /// The kind of message that will be lost once.
@@ -70,6 +72,7 @@ impl Connection {
             | Message::HintsWanted { .. }
             | Message::Hint { .. }
             | Message::HintTaken { .. } => self.without_handoff > 0,
+            Message::Groups(_) => self.without_groups > 0,
             // These faults do not affect the other messages. There is no wildcard, so that each new message is considered here.
             Message::Gossip { .. }
             | Message::Topology(_)
@@ -107,7 +110,6 @@ impl Connection {
             | Message::DeclareConsumer { .. }
             | Message::Inspect { .. }
             | Message::Inspected { .. }
-            | Message::Groups { .. }
             | Message::Leads { .. }
             | Message::Ask { .. }
             | Message::Told { .. }

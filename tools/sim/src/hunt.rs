@@ -242,7 +242,7 @@ fn strong_scope(mutant: Mutant) -> Option<Scope> {
         Mutant::SnapshotWithoutData => (&["wipe", "stop"], Work::Registers),
         Mutant::RetryDoneAgain => (&["lost-answer"], Work::Counters),
         Mutant::LockEndsEarly => (&["clock-jump"], Work::Locks),
-        Mutant::VotersNotMoved => (&["moved-voters", "slow-disk"], Work::Registers),
+        Mutant::VotersNotMoved => (&["moved-voters"], Work::Registers),
         Mutant::FeedSourceBehind => (&["isolate", "slow-disk", "crash"], Work::Transfers),
         Mutant::IncompleteLeaderServes => (&["bit-rot", "wipe", "no-catch-up"], Work::Registers),
         _ => return None,

@@ -362,6 +362,8 @@ fn print(summary: &Summary, jobs: usize) {
         "slowest convergence: all owners agreed {:.1} s after the last request",
         summary.slowest_convergence.as_secs_f64()
     );
+    let (judged, excused) = summary.judged;
+    println!("strong buckets: {judged} requests were judged, and lost disks excused {excused}");
     println!("change feeds: readers had to begin again {} times", summary.begun_again);
     println!(
         "{:.0} s: {:.1} seeds per second, {:.0} simulated seconds per second and thread",

@@ -44,6 +44,8 @@ pub struct Report {
     pub counts: Counts,
     /// How often the nodes no longer knew all changes that a reader of a feed had missed.
     pub begun_again: u64,
+    /// Requests to strong buckets that the judge has seen, and those that a lost disk has excused.
+    pub judged: (u64, u64),
     /// Number of faults by name.
     pub faults: BTreeMap<&'static str, u64>,
 }

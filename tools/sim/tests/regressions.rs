@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::Path;
 
-use annulus_sim::{Plan, Readable, run};
+use annulus_sim::{Plan, Readable, Scope, run};
 
 #[test]
 #[ignore = "long: `cargo xtask soak` runs it"]
@@ -37,4 +37,21 @@ fn a_saved_plan_gives_the_same_run() {
     assert_eq!(read.describe(), plan.describe());
     assert_eq!(run(&read, Readable::No).hash, run(&plan, Readable::No).hash);
     assert!(Plan::read("{}").is_err());
+}
+
+#[test]
+fn a_plan_with_strong_buckets_gives_the_same_run() {
+    let scope = Scope {
+        faults: vec!["stop".to_owned()],
+        workloads: vec!["strong-transfers".to_owned()],
+        nodes: Some(3),
+        regions: Some(1),
+        ..Scope::default()
+    };
+    let plan = Plan::draw(1, &scope);
+    let report = run(&plan, Readable::No);
+    assert_eq!(report.violations, []);
+    assert!(report.judged.0 > 100, "{report:?}");
+    let read = Plan::read(&plan.write()).expect("what was written");
+    assert_eq!(run(&read, Readable::No).hash, report.hash);
 }

@@ -28,10 +28,13 @@ impl Fault for MovedVoters {
     }
 
     fn least(&self) -> Nanos {
-        2 * SECOND
+        6 * SECOND
     }
 
     fn begin(&self, world: &mut World, mut dice: Dice) {
+        for (from, to) in silenced(world, &mut dice) {
+            world.connection_mut(from, to).without_groups += 1;
+        }
         let (asked, nodes) = (dice.node(world), dice.shuffled(world));
         let (mut spec, regions) = (api::RingChange::default(), world.region_names(asked));
         if !regions.is_empty() && dice.chance(70) {
@@ -46,6 +49,9 @@ impl Fault for MovedVoters {
     }
 
     fn end(&self, world: &mut World, mut dice: Dice) {
+        for (from, to) in silenced(world, &mut dice) {
+            world.connection_mut(from, to).without_groups -= 1;
+        }
         let (asked, nodes) = (dice.node(world), dice.shuffled(world));
         let Some(topology) = world.processes[asked].node.as_ref().and_then(|node| node.topology()) else {
             return;
@@ -63,5 +69,14 @@ impl Fault for MovedVoters {
             }),
         };
         world.operate(asked, request);
+    }
+}
+
+/// The connections on which groups can do nothing meanwhile. The change must wait for them.
+fn silenced(world: &World, dice: &mut Dice) -> Vec<(usize, usize)> {
+    if dice.chance(40) {
+        dice.all_or_of_one(world)
+    } else {
+        Vec::new()
     }
 }

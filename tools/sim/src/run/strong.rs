@@ -113,6 +113,7 @@ impl Run<'_> {
         let (operations, succeeded) = strong.counts();
         self.report.operations += operations;
         self.report.succeeded += succeeded;
+        self.report.judged = strong.judged(&self.world);
         let violations = strong.violations(&self.world);
         self.world.watch.violations.splice(0..0, violations);
     }

@@ -33,6 +33,12 @@ impl Strong {
         (attempts().count() as u64, answered.count() as u64)
     }
 
+    /// How many requests the judge sees, and how many are excused.
+    pub(crate) fn judged(&self, world: &World) -> (u64, u64) {
+        let judged: usize = self.tags.iter().map(|tag| tag.promised(world).len()).sum();
+        (judged as u64, self.counts().0 - judged as u64)
+    }
+
     /// Judges the history, and what the readers have seen on their way.
     pub(crate) fn violations(&self, world: &World) -> Vec<Violation> {
         let rules = Rules {
