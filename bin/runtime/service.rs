@@ -266,6 +266,7 @@ mod tests {
 
     fn write() -> Request {
         Request::Key(KeyRequest {
+            idempotency: None,
             bucket: Bucket::parse("b").unwrap(),
             key: Key::parse("k").unwrap(),
             operation: Operation::Write {

@@ -79,6 +79,7 @@ async fn read_with_a_bug(directory: &RefCell<DataDirectory>) {
         }
         has_bug.store(true, Relaxed);
         let read = Request::Key(KeyRequest {
+            idempotency: None,
             bucket: Bucket::parse("b").unwrap(),
             key: Key::parse("k").unwrap(),
             operation: Operation::Get,

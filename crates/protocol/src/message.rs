@@ -157,7 +157,7 @@ pub struct Vouching {
     pub vouched: Option<u64>,
 }
 
-/// A bucket's declaration. If nodes have different ones, the greatest (`version`, `by`) wins.
+/// A bucket's declaration. If nodes have different ones, the greatest (`placed`, `version`, `by`) wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketRecord {
     /// The bucket.
@@ -170,6 +170,9 @@ pub struct BucketRecord {
     pub config: Option<BucketConfig>,
     /// The policies that the bucket has had before, if it has changed between `siblings` and `lww`. The earliest is first.
     pub eras: Vec<annulus_causality::Era>,
+    /// The version of the last declaration that has changed the bucket's placement. 0 if the cluster had no strong buckets then. So a node that has missed
+    /// this change cannot undo it by a later declaration, which would hide all keys.
+    pub placed: u64,
 }
 
 /// A consumer of a change feed. If nodes have different records of it, the greatest (`version`, `by`) wins.

@@ -1,4 +1,4 @@
-//! Bucket declarations. For each bucket, the declaration with the greatest version applies.
+//! Bucket declarations. For each bucket, the latest declaration applies, among those that know its latest [placement](BucketRecord::placed).
 
 use std::collections::BTreeMap;
 
@@ -20,6 +20,8 @@ const MAX_BUCKETS: usize = 4096;
 const MAX_NAMES: usize = 65_536;
 /// The eras of the declarations are stored apart, so that a node can go back to protocol 10.
 const ERAS: &str = "eras";
+/// So is [`BucketRecord::placed`].
+const PLACED: &str = "placed";
 
 /// The configuration of buckets that are not declared.
 pub(crate) fn default_config(placement: Placement) -> BucketConfig {
@@ -59,13 +61,18 @@ impl Record for BucketRecord {
         self.config.is_none()
     }
 
+    fn join(&self, other: Self) -> Option<Self> {
+        (rank(&other) > rank(self)).then_some(other)
+    }
+
     fn corrects(&self, declared: &Self) -> bool {
-        self.version() > declared.version()
+        rank(self) > rank(declared)
     }
 
     fn store(table: &Table<Self>) -> Vec<Named> {
         let eras = encoded_all(table.iter(), encode_eras);
-        vec![(Self::STORED_AS, table.encoded()), (ERAS, eras)]
+        let placed = encoded_all(table.iter().filter(|record| record.placed > 0), encode_placed);
+        vec![(Self::STORED_AS, table.encoded()), (ERAS, eras), (PLACED, placed)]
     }
 
     fn load(get: Lookup<'_>) -> Result<Vec<Self>, OpenError> {
@@ -73,9 +80,11 @@ impl Record for BucketRecord {
         for (bucket, era) in read_all(get, ERAS, decode_era)? {
             eras.entry(bucket).or_default().push(era);
         }
+        let placed: BTreeMap<Bucket, u64> = read_all(get, PLACED, decode_placed)?.into_iter().collect();
         let mut records = read_all(get, Self::STORED_AS, Self::DECODE)?;
         for record in &mut records {
             record.eras = eras.remove(&record.bucket).unwrap_or_default();
+            record.placed = placed.get(&record.bucket).copied().unwrap_or_default();
         }
         Ok(records)
     }
@@ -117,6 +126,24 @@ impl Table<BucketRecord> {
     }
 }
 
+fn rank(record: &BucketRecord) -> (u64, (u64, NodeId)) {
+    // The ceiling limits only the version.
+    (record.placed.min(record.version), record.version())
+}
+
+fn encode_placed(record: &BucketRecord, out: &mut Vec<u8>) {
+    put_bytes(out, record.bucket.as_str().as_bytes());
+    put_varint(out, record.placed);
+}
+
+fn decode_placed(reader: &mut Reader) -> Result<(Bucket, u64), DecodeError> {
+    Ok((decode_bucket(reader)?, reader.varint("version")?))
+}
+
+fn decode_bucket(reader: &mut Reader) -> Result<Bucket, DecodeError> {
+    Bucket::parse(&reader.string("bucket")?).map_err(|_| reader.malformed("bucket"))
+}
+
 fn encode_eras(record: &BucketRecord, out: &mut Vec<u8>) {
     for era in &record.eras {
         put_bytes(out, record.bucket.as_str().as_bytes());
@@ -126,7 +153,7 @@ fn encode_eras(record: &BucketRecord, out: &mut Vec<u8>) {
 }
 
 fn decode_era(reader: &mut Reader) -> Result<(Bucket, Era), DecodeError> {
-    let bucket = Bucket::parse(&reader.string("bucket")?).map_err(|_| reader.malformed("bucket"))?;
+    let bucket = decode_bucket(reader)?;
     let policy = match reader.u8("policy")? {
         0 => ConflictPolicy::Siblings,
         _ => ConflictPolicy::LastWriteWins,

@@ -123,9 +123,14 @@ fn start_declare(
     {
         return control.reply(requester, Err(Failure::LimitReached { detail }));
     }
-    if changes_placement(control.cluster, control.catalog, &bucket, config.as_ref())
-        && let Err(failure) = control.catalog.check_origin_may_change(&bucket)
-    {
+    let cluster = &*control.cluster;
+    // A node outside the ring may have missed any declaration.
+    if cluster.topology().is_some() && cluster.count_members(|member| cluster.is_reachable(member)) == 0 {
+        let failure = cluster.too_few_members(1, 0, Outcome::None);
+        return control.reply(requester, Err(failure));
+    }
+    let is_moved = changes_placement(cluster, control.catalog, &bucket, config.as_ref());
+    if is_moved && let Err(failure) = control.catalog.check_origin_may_change(&bucket) {
         return control.reply(requester, Err(failure));
     }
     let known = control.catalog.buckets().get(&bucket).cloned();
@@ -137,6 +142,12 @@ fn start_declare(
             version,
             config.as_ref().map(|config| config.conflicts),
         ),
+        // Nodes of protocol 10 would not pass it on.
+        placed: if is_moved && control.cluster.has_groups() {
+            version
+        } else {
+            known.map_or(0, |known| known.placed)
+        },
         bucket,
         version,
         by: control.cluster.me(),
@@ -230,7 +241,7 @@ fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
     let bucket = &work.record.bucket;
     let must_yield = work.is_held && control.catalog.must_yield(control.cluster, bucket);
     let is_overtaken =
-        control.cluster.has_groups() && (must_yield || work.base != control.catalog.declared_version(bucket));
+        (control.cluster.has_groups() && must_yield) || work.base != control.catalog.declared_version(bucket);
     let starts_over =
         |declaring: &mut Declaring| is_overtaken || declaring.is_trial() || declaring.is_outdated(control.catalog);
     if let Some(declaring) = work.declaring.take_if(starts_over) {
@@ -290,6 +301,8 @@ fn ask_to_hold_writes(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>
 
 /// A peer asks this node to hold back the writes of a bucket.
 pub(crate) fn on_hold(control: &mut Control<'_>, peer: NodeId, request: u64, bucket: Bucket) {
+    // If the peer has missed a declaration, it looks for keys under the wrong placement.
+    control.catalog.send_declaration(control.outbox, peer, &bucket);
     control
         .catalog
         .hold_writes(control.cluster, control.store, bucket, peer);
@@ -347,7 +360,6 @@ fn refuse_without_all_nodes(control: &mut Control<'_>, task: &Task<EmptyCheck>) 
 }
 
 /// A node has promised to hold back writes.
-
 pub(super) fn on_held(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>, from: NodeId) {
     if task.work.waiting.remove(&from) && task.work.waiting.is_empty() {
         return check_for_keys(control, task);

@@ -172,6 +172,7 @@ fn learn(control: &mut Control<'_>, declaring: Declaring) {
         by: NodeId(0),
         config: None,
         eras: Vec::new(),
+        placed: 0,
     };
     let known = control
         .catalog

@@ -278,6 +278,7 @@ fn records(name: &str, count: usize, config: Option<&BucketConfig>) -> Message {
         by: id("n2"),
         config: config.cloned(),
         eras: Vec::new(),
+        placed: 0,
     };
     Message::Buckets((0..count).map(record).collect())
 }

@@ -156,6 +156,7 @@ fn after_the_highest_version_that_nodes_accept_there_is_a_next_one() {
             by: id("n3"),
             config: None,
             eras: Vec::new(),
+            placed: 0,
         };
         let (from, message) = (id("n3"), Message::Buckets(vec![record]));
         world.watch.sent.clear();

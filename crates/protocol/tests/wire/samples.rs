@@ -95,6 +95,7 @@ fn record() -> BucketRecord {
         version: 1_790_000_000_000 << 16,
         by: NodeId(7),
         config: Some(config),
+        placed: 7,
         eras: vec![annulus_causality::Era {
             policy: ConflictPolicy::Siblings,
             until_ms: 9,
@@ -381,15 +382,15 @@ pub(crate) fn messages() -> Vec<Message> {
             bucket: bucket(),
         },
         Message::Release { bucket: bucket() },
-        Message::StillHeld {
-            bucket: bucket(),
-            declared: 300,
-        },
     ]);
     messages.extend(crate::access::samples());
     messages.extend(crate::inspect::samples());
     messages.extend(crate::links::samples());
     messages.extend(crate::groups::samples());
+    messages.push(Message::StillHeld {
+        bucket: bucket(),
+        declared: 300,
+    });
     messages
 }
 

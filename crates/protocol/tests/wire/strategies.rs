@@ -247,6 +247,7 @@ pub(crate) fn record() -> impl Strategy<Value = BucketRecord> {
         by,
         config,
         eras: Vec::new(),
+        placed: 0,
     })
 }
 
