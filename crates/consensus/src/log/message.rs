@@ -284,8 +284,8 @@ impl Envelope {
     }
 }
 
-/// No honest replica comes near this term or index.
-const MAX_NUMBER: u64 = 1 << 62;
+/// Above this, `raft` could overflow a term or an index.
+const MAX_NUMBER: u64 = 3 << 62;
 
 /// A leader counts the rounds of its reads. It leads each term in one run of its process, and `raft` ignores answers of other terms. So no answer
 /// can confirm a later read than the one that it was for.

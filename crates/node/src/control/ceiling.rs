@@ -1,4 +1,4 @@
-//! Limits the numbers that peers send and that this node later increments: incarnations, epochs, ballots and the versions of records.
+//! Limits the numbers that peers send and that this node later increments: incarnations, epochs, ballots, terms and the versions of records.
 //!
 //! **The rule.** A node ignores a hello or message with such a number above the *ceiling*. No honest node comes near it, and it rises with the
 //! time. So whatever a node has accepted, there is a next number, and a moment later all nodes accept that too. With a fixed limit, a peer
@@ -67,6 +67,7 @@ fn highest_number(message: &Message) -> u64 {
         Message::LinkProgress(reports) => reports.iter().map(|report| report.version).max(),
         Message::ClockHashes { durable, synced, .. } => Some(durable.incarnation.max(durable.batch).max(*synced)),
         Message::Closing { below, .. } => Some(*below),
+        Message::Groups(messages) => messages.iter().map(|message| message.envelope.term).max(),
         Message::Leads(leads) => leads.claims.iter().map(|claim| claim.term).max(),
         Message::Ballot { epoch, ballot, step } => {
             let other = match step {
