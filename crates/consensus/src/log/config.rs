@@ -61,6 +61,11 @@ impl Config {
         self.voters.iter().any(|voter| voter.id == id)
     }
 
+    /// Whether this replica votes, both before and after a change in progress.
+    pub fn counts_fully(&self, id: u64) -> bool {
+        self.stays(id) && (!self.is_joint() || self.outgoing.iter().any(|voter| voter.id == id))
+    }
+
     /// Whether the voters that count can decide.
     pub fn has_majority(&self, counts: impl Fn(Member) -> bool) -> bool {
         is_majority(&self.voters, &counts) && (!self.is_joint() || is_majority(&self.outgoing, &counts))

@@ -12,8 +12,12 @@ impl Cluster {
 
     /// See [`Cluster::holds`].
     pub(crate) fn holds_group(&self, group: Group) -> bool {
+        self.is_holder_of_group(self.me, group)
+    }
+
+    pub(crate) fn is_holder_of_group(&self, node: NodeId, group: Group) -> bool {
         self.topology()
-            .is_some_and(|topology| topology.is_holder(self.me, group.partition(topology.ring().partitions())))
+            .is_some_and(|topology| topology.is_holder(node, group.partition(topology.ring().partitions())))
     }
 
     /// The nodes that should vote.

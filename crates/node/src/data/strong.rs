@@ -65,6 +65,7 @@ pub(crate) struct Groups {
 /// This node's replica of a group.
 #[derive(Debug)]
 struct Held {
+    group: Group,
     replica: Replica,
     generation: u64,
     /// Whether its ID was drawn by this process. Then no old copy of the disk can have had it.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use annulus_api as api;
 use annulus_consensus::log::Member;
 use annulus_protocol::Orphan;
-use annulus_ring::{Group, NodeId, Topology};
+use annulus_ring::{Bucket, Group, NodeId, Placement, Topology};
 
 use super::Groups;
 use crate::catalog::Catalog;
@@ -40,6 +40,21 @@ impl Groups {
     pub(crate) fn is_orphaned(&self, cluster: &Cluster, group: Group) -> bool {
         let since = self.claims.leaderless.get(&group);
         since.is_some_and(|since| *since + WITHOUT_LEADER <= cluster.now()) && self.leader_of(cluster, group).is_none()
+    }
+
+    /// One of these for the keys with this prefix.
+    pub(crate) fn orphan_of(
+        &self,
+        cluster: &Cluster,
+        placement: Placement,
+        bucket: &Bucket,
+        prefix: &[u8],
+    ) -> Option<Group> {
+        let only = Group::of_prefix(placement, bucket, prefix);
+        let mut groups = self.claims.leaderless.keys().copied();
+        groups.find(|group| {
+            group.placement == placement && only.is_none_or(|only| only == *group) && self.is_orphaned(cluster, *group)
+        })
     }
 
     pub(super) fn own_orphans(&self, cluster: &Cluster, store: &Store) -> Vec<Orphan> {
@@ -131,18 +146,22 @@ impl Groups {
         }
     }
 
-    /// How many replicas cannot vote yet, although they should and their groups serve.
+    /// How many groups could not spare another voter yet, because this node's vote does not count, or it lacks their writes. A group that cannot elect
+    /// a leader is left out, and so is one that a change of the ring brings here or takes away.
     pub(crate) fn catching_up(&self, cluster: &Cluster, store: &Store) -> usize {
-        let is_behind = |(group, held): &(&Group, &super::Held)| {
-            let claimed = self.claims.of(**group).and_then(|(_, claim)| claim.committed);
-            let needs_snapshot = claimed.is_some_and(|(_, released)| released > held.replica.last().index);
-            let is_current =
-                store.is_complete(**group) && held.replica.config().stays(held.replica.id()) && !needs_snapshot;
+        let Some(topology) = cluster.topology() else { return 0 };
+        let is_behind = |held: &&super::Held| {
+            let (group, replica) = (held.group, &held.replica);
+            let partition = group.partition(topology.ring().partitions());
+            let mut rings = [topology.ring()].into_iter().chain(topology.other_ring());
+            let claimed = self.claims.of(group).and_then(|(_, claim)| claim.committed);
+            let needs_snapshot = claimed.is_some_and(|(_, released)| released > replica.last().index);
+            let is_current = replica.config().counts_fully(replica.id()) && store.is_complete(group) && !needs_snapshot;
             !is_current
-                && cluster.owners_of_group(**group).contains(&cluster.me())
-                && self.leader_of(cluster, **group).is_some()
+                && !self.is_orphaned(cluster, group)
+                && rings.all(|ring| ring.preference_list(partition).is_owner(cluster.me()))
         };
-        self.held.iter().filter(is_behind).count()
+        self.held.values().filter(is_behind).count()
     }
 
     /// `None` if the cluster has no groups.

@@ -5,10 +5,11 @@
 
 use annulus_consensus::log::Wanted;
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::{Group, Stage};
+use annulus_ring::{Group, NodeId, Stage};
 
 use super::Groups;
 use crate::cluster::Cluster;
+use crate::cluster::disk_space::Stores;
 use crate::data::store::Store;
 
 /// Where the ring wants a group to be.
@@ -36,7 +37,8 @@ pub(super) fn wanted(cluster: &Cluster, group: Group) -> Wanted {
 impl Groups {
     /// How many groups the change of the ring must wait for at this node.
     ///
-    /// A closed group cannot move. It holds up only a node that would delete its log, which may be the last one.
+    /// A closed group cannot move. It holds up only a node that would delete its log, which may be the last one. A full node
+    /// does not get the configuration, which follows entries with values. If the other voters are a majority, they show that the group has moved.
     pub(super) fn unmoved(&self, cluster: &Cluster, store: &Store) -> u64 {
         if !cluster.is_ring_changing() || planted(Mutant::VotersNotMoved) {
             return 0;
@@ -54,8 +56,18 @@ impl Groups {
                     || config.voters.is_empty()
                     || (closed.contains_key(group) && self.unused.contains(&group.placement))
             };
-            wanted.needs_epoch && wanted.holders.contains(&me) && !is_done
+            let is_spared = cluster.is_full()
+                && self.leader_of(cluster, **group).is_some()
+                && most_have_space(cluster, &wanted.voters);
+            wanted.needs_epoch && wanted.holders.contains(&me) && !is_done && !is_spared
         });
         unmoved.count() as u64
     }
+}
+
+fn most_have_space(cluster: &Cluster, voters: &[u64]) -> bool {
+    let with_space = voters
+        .iter()
+        .filter(|node| cluster.has_disk_space(NodeId(**node), Stores::Values));
+    2 * with_space.count() > voters.len()
 }

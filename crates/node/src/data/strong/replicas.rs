@@ -27,8 +27,9 @@ use crate::stored::OpenError;
 const REMEMBERED_INCARNATIONS: usize = 8;
 
 impl Held {
-    fn new(replica: Replica, generation: u64, is_new: bool) -> Held {
+    fn new(group: Group, replica: Replica, generation: u64, is_new: bool) -> Held {
         Held {
+            group,
             replica,
             generation,
             is_new,
@@ -41,9 +42,9 @@ impl Held {
         }
     }
 
-    fn starting(state: State, generation: u64, is_new: bool) -> Held {
+    fn starting(group: Group, state: State, generation: u64, is_new: bool) -> Held {
         let replica = Replica::open(state, Vec::new()).expect("a new state needs no entries");
-        Held::new(replica, generation, is_new)
+        Held::new(group, replica, generation, is_new)
     }
 }
 
@@ -79,7 +80,7 @@ impl Groups {
                 group,
                 Held {
                     sequences,
-                    ..Held::new(replica, loaded.generation, false)
+                    ..Held::new(group, replica, loaded.generation, false)
                 },
             );
             cx.store
@@ -161,7 +162,7 @@ impl Groups {
                 self.begin_generation(cx, group, founding);
             }
             if cluster.holds_group(group) {
-                let empty = || Held::starting(State::empty(new_id(cx.rng)), founding.generation, true);
+                let empty = || Held::starting(group, State::empty(new_id(cx.rng)), founding.generation, true);
                 self.held.entry(group).or_insert_with(empty);
             } else if self.held.contains_key(&group) && !is_declared_lost(cx.store) {
                 self.remove(cx.store, group);
@@ -200,6 +201,7 @@ impl Groups {
         }
         let state = State::founding(member_of(founder).id, founding.founders.iter().map(member_of).collect());
         let held = Held::starting(
+            group,
             state,
             founding.generation,
             founder.incarnation == cx.cluster.incarnation(),

@@ -93,7 +93,7 @@ impl Groups {
             if matches!(envelope.step, Step::Offer) {
                 self.tending.add(group, cluster.now() + TEND_AFTER);
             }
-            if held.lacks_data_for(cx.store, group, &envelope) {
+            if held.lacks_data_for(cx.store, &envelope) {
                 // The writes of an earlier snapshot arrive sooner.
                 held.snapshot.take_if(|(_, earlier)| earlier.term < envelope.term);
                 held.snapshot.get_or_insert((from, envelope));
@@ -170,7 +170,7 @@ impl Groups {
                 held.config_batch = cx.store.replica.last_batch() + 1;
             }
             has_changed |= ready.has_changed;
-            held.store_entries(cx.store, group, &mut self.last_sequence, &mut ready);
+            held.store_entries(cx.store, &mut self.last_sequence, &mut ready);
             for (to, envelope) in ready.messages {
                 if held.withholds(cluster, NodeId(to), &envelope) {
                     held.replica.on_unreachable(to);
@@ -248,13 +248,13 @@ impl Held {
     }
 
     /// A snapshot has no keys. If this replica took it without them, it would count as a copy of writes that it lacks, and might drop their entries.
-    pub(super) fn lacks_data_for(&self, store: &Store, group: Group, envelope: &Envelope) -> bool {
+    pub(super) fn lacks_data_for(&self, store: &Store, envelope: &Envelope) -> bool {
         let Step::Snapshot(snapshot) = &envelope.step else {
             return false;
         };
         let has_data = || {
             let frontier = Frontier::decode(&mut Reader::new(snapshot.state.clone()));
-            frontier.is_ok_and(|frontier| !frontier.is_inheriting && store.has_reached(group, &frontier))
+            frontier.is_ok_and(|frontier| !frontier.is_inheriting && store.has_reached(self.group, &frontier))
         };
         envelope.to == self.replica.id()
             && self.replica.would_restore(snapshot)
@@ -262,7 +262,8 @@ impl Held {
             && !planted(Mutant::SnapshotWithoutData)
     }
 
-    fn store_entries(&mut self, store: &mut Store, group: Group, last_sequence: &mut u64, ready: &mut Ready) {
+    fn store_entries(&mut self, store: &mut Store, last_sequence: &mut u64, ready: &mut Ready) {
+        let group = self.group;
         let first_replaced = if ready.restored.is_some() {
             Some(0)
         } else {

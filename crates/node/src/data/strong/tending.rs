@@ -53,13 +53,14 @@ impl Held {
         } else {
             self.replica.is_replaced(member)
         };
-        cluster.is_reachable(node) && !cluster.is_lost(node) && !is_gone
+        // A node that was declared lost may return, but it has deleted its replicas then.
+        cluster.is_reachable(node) && !cluster.is_lost(node) && cluster.is_holder_of_group(node, self.group) && !is_gone
     }
 
     /// Whether it may campaign, and go on leading.
-    fn may_lead(&self, cluster: &Cluster, store: &Store, group: Group) -> bool {
+    fn may_lead(&self, cluster: &Cluster, store: &Store) -> bool {
         let is_needed = self.replica.config().voters.len() == 1;
-        cluster.holds_group(group)
+        cluster.holds_group(self.group)
             && !cluster.is_lost(cluster.me())
             && self.replica.config().votes(self.replica.id())
             && (is_needed || !store.is_sync_stuck(cluster.now()))
@@ -166,7 +167,7 @@ impl Groups {
             .claims
             .of(group)
             .is_some_and(|(_, claim)| claim.term > held.replica.term());
-        if is_deposed || !held.may_lead(cluster, store, group) {
+        if is_deposed || !held.may_lead(cluster, store) {
             held.replica.step_down();
             self.note_role(cx, group);
             return true;
@@ -240,13 +241,13 @@ impl Groups {
         if held
             .snapshot
             .as_ref()
-            .is_some_and(|(_, snapshot)| !held.lacks_data_for(store, group, snapshot))
+            .is_some_and(|(_, snapshot)| !held.lacks_data_for(store, snapshot))
             && let Some((from, snapshot)) = held.snapshot.take()
         {
             // Only a heartbeat can fail.
             let _ = held.replica.receive(from.0, snapshot);
         }
-        let may_lead = held.may_lead(cluster, store, group);
+        let may_lead = held.may_lead(cluster, store);
         let is_fit = !self.is_leaving && store.is_complete(group) && held.replica.config().stays(held.replica.id());
         let waits = match self.claims.of(group) {
             Some((leader, claim)) if may_lead && is_fit => {
@@ -265,7 +266,7 @@ impl Groups {
                 is_wanted && claim.successor != Successor::Preferred
             }
             None if may_lead => {
-                held.campaign_in_turn(cx, group, is_fit);
+                held.campaign_in_turn(cx, is_fit);
                 true
             }
             _ => {
@@ -278,8 +279,8 @@ impl Groups {
 }
 
 impl Held {
-    fn campaign_in_turn(&mut self, cx: &mut Context<'_>, group: Group, is_fit: bool) {
-        let (cluster, term) = (cx.cluster, self.replica.term());
+    fn campaign_in_turn(&mut self, cx: &mut Context<'_>, is_fit: bool) {
+        let (cluster, group, term) = (cx.cluster, self.group, self.replica.term());
         let voters = self
             .replica
             .config()
@@ -331,7 +332,6 @@ fn rank(cluster: &Cluster, group: Group, node: NodeId) -> usize {
         .unwrap_or(2 * owners.len());
     match home {
         Some(home) if cluster.region_of(node) != home => place + owners.len(),
-
         _ => place,
     }
 }
