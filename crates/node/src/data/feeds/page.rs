@@ -95,7 +95,11 @@ impl Behaviour for Task<ChangesWork> {
         if work.sources.asked.is_empty() && cx.cluster.now() < self.deadline {
             return data.ask_sources(cx, self);
         }
-        let failure = timed_out(work.sources.asked.len(), work.answers.len(), Outcome::None);
+        let failure = if work.sources.asked.is_empty() && work.placement.is_strong() {
+            unavailable("the leaders of some keys have not answered in time")
+        } else {
+            timed_out(work.sources.asked.len(), work.answers.len(), Outcome::None)
+        };
         data.end_page(cx, *self, Err(failure));
     }
 
@@ -108,8 +112,7 @@ impl Behaviour for Task<ChangesWork> {
             }
             reply => {
                 let why = reply.err().map(|failure| failure.to_string()).unwrap_or_default();
-                let detail = format!("{why}; nothing was skipped, so send the same request again");
-                self.work.failure = Some(Failure::FeedUnavailable { detail });
+                self.work.failure = Some(unavailable(&why));
                 requests.tasks.keep_until(cx.cluster.now(), self);
             }
         }
@@ -320,6 +323,12 @@ impl DataPath {
         let work = task.work;
         let now = cx.cluster.now();
         let is_empty = page.as_ref().is_ok_and(|page| page.events.is_empty() && !page.has_more);
+        // Without a leader, this node cannot know that nothing has happened.
+        let (groups, request) = (&self.requests.groups, &work.request);
+        let page = match groups.orphan_of(cx.cluster, work.placement, &request.bucket, &request.prefix) {
+            Some(group) if is_empty => Err(unavailable(&groups.why_no_leader(cx.cluster, group))),
+            _ => page,
+        };
         if let Ok(page) = &page
             && !is_empty
             && !page.has_more
@@ -347,6 +356,11 @@ impl DataPath {
             }
         }
     }
+}
+
+fn unavailable(why: &str) -> Failure {
+    let detail = format!("{why}; nothing was skipped, so send the same request again");
+    Failure::FeedUnavailable { detail }
 }
 
 /// Where the page begins. `None` if the client has no position yet.

@@ -24,10 +24,14 @@ fn accept_loss(world: &mut World) -> Result<api::RingPlan, Failure> {
 fn all_disks_can_be_emptied_one_after_the_other() {
     let mut world = World::strong(3);
     world.write_all(id("n1"), "1");
+    world.sync_time = Duration::from_millis(4);
     for node in world.nodes() {
         world.replace(node, |_| {});
-        world.advance(8 * SECOND);
-        assert!(world.ready(node), "{:?}", world.groups(node));
+        let since = world.now();
+        while !world.ready(node) {
+            assert!(world.now() - since < 8 * SECOND, "{:?}", world.groups(node));
+            world.advance(Duration::from_millis(1));
+        }
     }
     world.assert_all(id("n1"), "1");
 }
@@ -199,4 +203,34 @@ fn full_follower_is_not_sent_the_same_entries_again_and_again() {
     world.advance(5 * SECOND);
     world.kill(others[1]);
     world.write_all(leader, "2");
+}
+
+#[test]
+fn node_that_has_missed_the_declaration_cannot_undo_it() {
+    let mut world = World::with(3, |settings| {
+        settings.strong_groups = GROUPS;
+        settings.region = settings.name.as_str().to_owned();
+    });
+    let (node, old, spare) = (id("n1"), id("n3"), id("n4"));
+    crate::ring_changes::join(&mut world, &["n4"]);
+    world.kill(spare);
+    world.advance(5 * SECOND);
+    let backup = copy(&world, old);
+    world.ask(node, Request::DeclareBucket(bucket(), spec())).unwrap();
+    world.write_all(node, "1");
+    world.kill(old);
+    put_back(&mut world, old, backup);
+    [old, spare].into_iter().for_each(|node| world.isolate(node));
+    [old, spare].into_iter().for_each(|node| world.start(node));
+    world.advance(15 * SECOND);
+    let eventual = || Request::DeclareBucket(bucket(), BucketSpec::default());
+    assert!(world.ask(spare, eventual()).is_err());
+    // It is the only node of its region, so it needs no other.
+    world.ask(old, eventual()).unwrap();
+    world.heal();
+    world.advance(10 * SECOND);
+    world.kill(node);
+    world.start(node);
+    world.advance(5 * SECOND);
+    world.nodes().into_iter().for_each(|node| world.assert_all(node, "1"));
 }

@@ -48,6 +48,7 @@ fn minority_refuses_and_answers_only_stale_reads() {
     };
     assert_eq!(values(&world.get(leader, &key("a"), stale).unwrap()), ["1"]);
     world.heal();
+    world.advance(SECOND);
     assert_eq!(world.read(leader, &key("a")), Ok(Some("2".into())));
 }
 

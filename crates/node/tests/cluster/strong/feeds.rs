@@ -11,6 +11,7 @@ fn page(world: &mut World, node: NodeId, since: Since, limit: usize) -> Result<A
         node,
         Request::Changes(ChangesRequest {
             limit,
+            prefix: key("").into(),
             ..crate::feeds::request(since)
         }),
     )? {
@@ -61,4 +62,24 @@ fn revisions_do_not_fall_when_another_source_takes_over() {
         revisions(&again).iter().all(|revision| *revision == latest),
         "{again:?}"
     );
+}
+
+/// etcd-io/etcd #3866.
+#[test]
+fn node_without_a_majority_does_not_say_that_nothing_has_happened() {
+    let (mut world, node) = (World::strong(3), id("n1"));
+    let start = page(&mut world, node, Since::Now, 10).unwrap();
+    let request = ChangesRequest {
+        wait: 10 * SECOND,
+        prefix: key("").into(),
+        ..crate::feeds::request(Since::Token(start.token.clone()))
+    };
+    let client = world.send(node, Request::Changes(request));
+    world.advance(SECOND);
+    world.isolate(node);
+    world.advance(10 * SECOND);
+    assert!(matches!(
+        world.reply(client),
+        Some(Err(Failure::FeedUnavailable { .. }))
+    ));
 }

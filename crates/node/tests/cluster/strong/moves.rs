@@ -176,3 +176,28 @@ fn closed_groups_without_a_bucket_hold_up_nothing() {
     world.advance(2 * SECOND);
     world.write_all(node, "1");
 }
+
+#[test]
+fn full_node_is_relieved_or_replaced() {
+    for removed in [&[][..], &["n3"]] {
+        let mut world = World::strong(3);
+        join(&mut world, &["n4"]);
+        world.free_space(id("n3"), 0);
+        world.advance(2 * SECOND);
+        world.write_all(id("n1"), "1");
+        begin(
+            &mut world,
+            &api::RingChange {
+                add: names(&["n4"]),
+                ..remove(removed)
+            },
+        )
+        .unwrap();
+        world.advance(30 * SECOND);
+        assert_eq!(latest(&mut world).state, "settled");
+        world.free_space(id("n3"), u64::MAX);
+        world.advance(5 * SECOND);
+        world.kill(id("n1"));
+        world.assert_all(id("n2"), "1");
+    }
+}

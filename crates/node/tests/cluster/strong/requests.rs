@@ -121,8 +121,14 @@ fn retry_gets_the_first_answer_until_its_lifetime_is_over() {
             ..spec()
         },
     );
+    // The log would otherwise stay for change feeds, up to its own limit.
+    world.kill(id("n1"));
+    world.settings(id("n1")).history_bytes = 0;
+    world.start(id("n1"));
+    world.advance(4 * SECOND);
     let increment = || vec![line(&key("a"), Action::Increment(NonZeroI64::new(5).unwrap()))];
-    let stored = |world: &World| world.metric(id("n1"), "stored_bytes");
+    let empty = world.metric(id("n1"), "stored_bytes");
+    let stored = |world: &World| world.metric(id("n1"), "stored_bytes").saturating_sub(empty);
     let first = world.run_request(id("n1"), once(1, 1, increment()));
     assert_eq!(world.run_request(id("n2"), once(1, 1, increment())), first);
     assert_eq!(
@@ -135,6 +141,7 @@ fn retry_gets_the_first_answer_until_its_lifetime_is_over() {
     world.advance(SECOND);
     let before = stored(&world);
     world.advance(62 * SECOND);
+
     assert!(
         stored(&world) < before / 50,
         "{} of {before} bytes are left",
