@@ -53,7 +53,7 @@ impl Replication {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
 pub struct Storage {
-    /// Its keys, including deleted and expired ones that are not removed yet. `None` if its engine cannot tell.
+    /// Its keys, including deleted and expired ones that are not removed yet, and remembered answers of strong buckets. `None` if its engine cannot tell.
     pub keys: Option<u64>,
     /// About how many bytes they take.
     pub bytes: u64,

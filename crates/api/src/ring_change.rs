@@ -72,7 +72,7 @@ pub struct MemberSettings {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
 pub struct RingPlan {
-    /// The ID of the change, once it has begun.
+    /// The ID of the change, once it has begun. `accept_loss` alone is done at once, and has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// The epoch of the ring that it changes.

@@ -411,7 +411,9 @@ impl RingChanges {
             Wish::Begin(requester, mut view) | Wish::Recover(requester, mut view) => {
                 let reply = if is_mine {
                     let change = control.cluster.topology().and_then(Topology::change);
-                    view.id = Some(change.map_or(attempt.epoch, |change| change.id).to_string());
+                    let id = change.map_or(attempt.epoch, |change| change.id).to_string();
+                    // Accepting a loss moves nothing, so it has no progress to ask for.
+                    view.id = change_view(control.cluster, control.store, &id).map(|status| status.id);
                     Ok(Answer::RingPlan(*view))
                 } else {
                     Err(busy(
