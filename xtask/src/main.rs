@@ -263,11 +263,14 @@ fn compare() -> Result<(), String> {
         "redis",
         "etcd",
         "annulus",
+        "annulus-strong",
         "--seconds",
         "1",
         "--keys",
         "1000",
     ];
+    programs::run_with(&root(), Command::new("scripts/bench").args(arguments))?;
+    let arguments = ["compare", "--increments", "--seconds", "1", "--clients", "8"];
     programs::run_with(&root(), Command::new("scripts/bench").args(arguments))
 }
 

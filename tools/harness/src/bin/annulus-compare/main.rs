@@ -4,6 +4,7 @@
 
 mod connection;
 mod error;
+mod increments;
 mod load;
 mod program;
 mod report;
@@ -57,6 +58,9 @@ struct Arguments {
     /// Replace the figures in docs/benchmarks.md; needs all systems
     #[arg(long, conflicts_with = "systems")]
     write_docs: bool,
+    /// Instead, let all clients increment one key by compare-and-set, in etcd and in a strong bucket
+    #[arg(long, conflicts_with_all = ["systems", "keys", "json", "plot", "write_docs"])]
+    increments: bool,
     /// The annulus binary
     #[arg(
         long,
@@ -84,12 +88,12 @@ fn main() -> ExitCode {
             let mut interrupts = Interrupts::new()?;
             // Dropping the comparison ends all servers and deletes their files.
             tokio::select! {
-                report = compare(&arguments) => report.map(Some),
+                done = run(&arguments) => done.map(Some),
                 () = interrupts.wait() => Ok(None),
             }
         })
     });
-    match done.and_then(|report| report.map(|report| publish(&report, &arguments)).transpose()) {
+    match done {
         Ok(Some(())) => ExitCode::SUCCESS,
         Ok(None) => ExitCode::from(INTERRUPTED),
         Err(error) => {
@@ -99,14 +103,43 @@ fn main() -> ExitCode {
     }
 }
 
-async fn compare(arguments: &Arguments) -> Result<Report> {
+async fn run(arguments: &Arguments) -> Result<()> {
     check_is_disk(&arguments.dir)?;
+    let load = Load::new(arguments.clients, arguments.keys, arguments.seconds);
+    if arguments.increments {
+        compare_increments(arguments, &load).await
+    } else {
+        publish(&compare(arguments, &load).await?, arguments)
+    }
+}
+
+async fn compare_increments(arguments: &Arguments, load: &Load) -> Result<()> {
+    for system in systems::ALL.iter().filter(|system| system.is_linearizable()) {
+        let installed = match system.program.find(&arguments.annulus)? {
+            Found::Installed(installed) => installed,
+            Found::Missing { package } => {
+                println!("{}: skipped; install {package}", system.name);
+                continue;
+            }
+        };
+        let mut servers = Servers::start(system, &installed.path, &arguments.dir)?;
+        servers.ready().await?;
+        let rate = increments::measure(load, &servers.target()).await;
+        servers.check()?;
+        println!(
+            "{}{}: {:.0} increments per second, each counted once",
+            installed.title, system.setup, rate?
+        );
+    }
+    Ok(())
+}
+
+async fn compare(arguments: &Arguments, load: &Load) -> Result<Report> {
     let mut chosen = arguments.systems.clone();
     if chosen.is_empty() {
         chosen.extend(&systems::ALL);
     }
-    let load = Load::new(arguments.clients, arguments.keys, arguments.seconds);
-    let mut report = Report::new(&load);
+    let mut report = Report::new(load);
     for system in chosen {
         let installed = match system.program.find(&arguments.annulus)? {
             Found::Installed(installed) => installed,
@@ -116,7 +149,7 @@ async fn compare(arguments: &Arguments) -> Result<Report> {
             }
         };
         eprintln!("measuring {}", system.name);
-        let rows = measure(system, &installed, &load, &arguments.dir).await;
+        let rows = measure(system, &installed, load, &arguments.dir).await;
         report.add(rows.map_err(|error| Error::Failed(format!("{}: {error}", system.name)))?);
     }
     if !report.is_empty() {

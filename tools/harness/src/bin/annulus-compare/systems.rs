@@ -54,8 +54,10 @@ impl Serialize for Promise {
 const BOUND_NOTE: &str = "`hop` and `wal` are lower bounds, not stores. `hop` is an HTTP server that asks another node before it answers, \
     and keeps nothing. `wal` also appends each write to a log on every node and syncs it, but cannot read it back.";
 
+const LINEARIZABLE_NOTE: &str = "etcd and strong buckets promise more: their reads and writes are linearizable.";
+
 /// All systems, in the order of measurement.
-pub(crate) static ALL: [System; 7] = [
+pub(crate) static ALL: [System; 8] = [
     System {
         name: "hop",
         program: Program::LowerBound,
@@ -115,7 +117,7 @@ pub(crate) static ALL: [System; 7] = [
         write: Promise::OnDisk,
         read: Some(Promise::ReadFromMajority),
         arguments: etcd,
-        note: Some("etcd promises more: its reads and writes are linearizable."),
+        note: Some(LINEARIZABLE_NOTE),
     },
     System {
         name: "annulus",
@@ -131,6 +133,19 @@ pub(crate) static ALL: [System; 7] = [
         note: None,
     },
     System {
+        name: "annulus-strong",
+        program: Program::Annulus,
+        setup: ", strong bucket",
+        protocol: Protocol::Annulus {
+            bucket: r#"{"consistency":"strong"}"#,
+        },
+        client_nodes: NODES,
+        write: Promise::OnDisk,
+        read: Some(Promise::ReadFromMajority),
+        arguments: annulus,
+        note: Some(LINEARIZABLE_NOTE),
+    },
+    System {
         name: "annulus-memory",
         program: Program::Annulus,
         setup: ", `durability=memory`",
@@ -144,6 +159,12 @@ pub(crate) static ALL: [System; 7] = [
         note: None,
     },
 ];
+
+impl System {
+    pub(crate) fn is_linearizable(&self) -> bool {
+        self.note == Some(LINEARIZABLE_NOTE)
+    }
+}
 
 pub(crate) fn find(name: &str) -> Option<&'static System> {
     ALL.iter().find(|system| system.name == name)

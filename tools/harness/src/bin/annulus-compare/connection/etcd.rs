@@ -1,8 +1,8 @@
-//! The gRPC calls `Put` and `Range` of etcd. Their few fields are encoded by hand, so that no code has to be generated.
+//! The gRPC calls `Put`, `Range` and `Txn` of etcd. Their few fields are encoded by hand, so that no code has to be generated.
 
 use std::net::SocketAddr;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use h2::client::SendRequest;
 use http::{HeaderMap, Request};
 use tokio::net::TcpStream;
@@ -10,9 +10,10 @@ use tokio::net::TcpStream;
 use super::VALUE_BYTES;
 use crate::error::{Error, Result};
 
-/// The fields `key` and `value` have these numbers in both requests and in the answer.
+/// The fields `key` and `value` have these numbers in `Put` and `Range`.
 const KEY: u8 = 1;
 const VALUE: u8 = 2;
+const LENGTH_DELIMITED: u8 = 2;
 /// The flag for compression and the length, which precede each gRPC message.
 const PREFIX_BYTES: usize = 5;
 
@@ -29,7 +30,7 @@ impl Connection {
         Ok(Connection { requests, address })
     }
 
-    pub(super) async fn write(&mut self, key: &str, value: &[u8]) -> Result<()> {
+    pub(crate) async fn write(&mut self, key: &str, value: &[u8]) -> Result<()> {
         let mut message = BytesMut::with_capacity(2 * VALUE_BYTES);
         put_field(&mut message, KEY, key.as_bytes());
         put_field(&mut message, VALUE, value);
@@ -37,15 +38,35 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns the size of the whole answer. The read is linearizable, which is the default.
-    pub(super) async fn read(&mut self, key: &str) -> Result<usize> {
+    /// The read is linearizable, which is the default. A missing key has an empty value.
+    pub(crate) async fn read(&mut self, key: &str) -> Result<Bytes> {
+        const FOUND: u8 = 2;
+        const FOUND_VALUE: u8 = 5;
         let mut message = BytesMut::new();
         put_field(&mut message, KEY, key.as_bytes());
-        self.call("Range", &message).await
+        let found = field(self.call("Range", &message).await?, FOUND);
+        Ok(found.and_then(|found| field(found, FOUND_VALUE)).unwrap_or_default())
     }
 
-    /// Calls a method of the service `KV`, and returns the size of the answer.
-    async fn call(&mut self, method: &str, message: &[u8]) -> Result<usize> {
+    /// Writes the key if it has the value `old`. Returns whether it did.
+    pub(crate) async fn replace(&mut self, key: &str, old: &[u8], new: &[u8]) -> Result<bool> {
+        const SUCCEEDED: u8 = 2;
+        // `Compare` with the target `VALUE`.
+        let mut compare = BytesMut::from(&[2 << 3, 3][..]);
+        put_field(&mut compare, 3, key.as_bytes());
+        put_field(&mut compare, 7, old);
+        let (mut put, mut operation, mut message) = (BytesMut::new(), BytesMut::new(), BytesMut::new());
+        put_field(&mut put, KEY, key.as_bytes());
+        put_field(&mut put, VALUE, new);
+        put_field(&mut operation, 2, &put);
+        put_field(&mut message, 1, &compare);
+        put_field(&mut message, 2, &operation);
+        // A field that is false is left out.
+        Ok(field(self.call("Txn", &message).await?, SUCCEEDED).is_some())
+    }
+
+    /// Calls a method of the service `KV`, and returns its answer.
+    async fn call(&mut self, method: &str, message: &[u8]) -> Result<Bytes> {
         let mut body = BytesMut::with_capacity(PREFIX_BYTES + message.len());
         body.put_u8(0);
         body.put_u32(u32::try_from(message.len()).expect("a message is not much longer than a value"));
@@ -61,15 +82,16 @@ impl Connection {
         stream.send_data(body.freeze(), true)?;
 
         let (head, mut body) = response.await?.into_parts();
-        let mut length = 0;
+        let mut answer = BytesMut::new();
         while let Some(part) = body.data().await {
-            let part = part?.len();
-            body.flow_control().release_capacity(part)?;
-            length += part;
+            let part = part?;
+            body.flow_control().release_capacity(part.len())?;
+            answer.put(part);
         }
+        let length = answer.len();
         // An answer without a body has the status in its headers.
         check(&body.trailers().await?.unwrap_or(head.headers))?;
-        Ok(length)
+        Ok(answer.freeze().split_off(PREFIX_BYTES.min(length)))
     }
 }
 
@@ -80,9 +102,30 @@ fn check(headers: &HeaderMap) -> Result<()> {
     }
 }
 
+/// The first field with this number, in a message that has only numbers and bytes. It is empty for a number.
+fn field(mut message: Bytes, number: u8) -> Option<Bytes> {
+    loop {
+        let (tag, value) = (message.try_get_u8().ok()?, varint(&mut message)?);
+        let length = if tag & 7 == LENGTH_DELIMITED { value } else { 0 };
+        let bytes = message.split_to(length.min(message.len()));
+        if tag >> 3 == number {
+            return Some(bytes);
+        }
+    }
+}
+
+fn varint(message: &mut Bytes) -> Option<usize> {
+    let bytes = message.split_to(message.iter().position(|byte| *byte < 0x80)? + 1);
+    Some(
+        bytes
+            .iter()
+            .rev()
+            .fold(0, |value, byte| value << 7 | usize::from(byte & 0x7f)),
+    )
+}
+
 /// Appends a field of bytes to a protobuf message.
 fn put_field(message: &mut BytesMut, number: u8, bytes: &[u8]) {
-    const LENGTH_DELIMITED: u8 = 2;
     message.put_u8(number << 3 | LENGTH_DELIMITED);
     let mut length = bytes.len();
     while length >= 0x80 {

@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 use super::text::Text;
 use crate::error::{Error, Result};
 
-const BUCKET: &str = "compare";
+pub(crate) const BUCKET: &str = "compare";
 
 pub(crate) struct Connection(Text);
 

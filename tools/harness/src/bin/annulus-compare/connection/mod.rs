@@ -2,7 +2,7 @@
 //!
 //! The clients share the processors with the servers, so these connections do no more than the measurement needs.
 
-mod etcd;
+pub(crate) mod etcd;
 mod http;
 mod redis;
 mod text;
@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use tokio::net::TcpStream;
 
+pub(crate) use self::http::BUCKET;
 use crate::error::{Error, Result};
 
 /// Size of every value.
@@ -65,11 +66,11 @@ impl Connection {
             match self {
                 Connection::Annulus(connection) => connection.read(key).await,
                 Connection::Redis(connection) => connection.read(key).await,
-                Connection::Etcd(connection) => connection.read(key).await,
+                Connection::Etcd(connection) => connection.read(key).await.map(|value| value.len()),
             }
         })
         .await?;
-        // An answer of etcd has other fields too, but without a value it is much shorter than one.
+
         if bytes >= VALUE_BYTES {
             Ok(())
         } else {

@@ -140,6 +140,7 @@ impl Row {
             name: system.name,
             title: match operation {
                 Operation::Write => format!("{title}{}", system.setup),
+                Operation::Read if system.is_linearizable() => format!("{title}{}", system.setup),
                 Operation::Read => title.to_owned(),
             },
             operation,
