@@ -110,6 +110,10 @@ pub struct Measures {
 
 /// Something that the runtime must do for a node.
 #[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "most effects are messages, and a box would cost each an allocation"
+)]
 pub enum Effect {
     /// Answer a client.
     Reply {

@@ -100,7 +100,7 @@ mod tests {
         };
         let mut lock = Version::new("".into(), None, Vec::new(), modified, Some(NOON + 1000 * ttl_seconds));
         lock.revision = NonZeroU64::new(7);
-        timer.end_of(&lock).unwrap().nanos() / 1_000_000_000
+        timer.end_of(&lock).expect("a lock ends").nanos() / 1_000_000_000
     }
 
     #[test]

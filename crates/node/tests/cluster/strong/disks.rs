@@ -62,7 +62,7 @@ fn restored_voter_does_not_either() {
     world.write(leader, put(&key("a"), "1")).unwrap();
     world.kill(leader);
     world.kill(others[1]);
-    put_back(&mut world, others[1], backup);
+    put_back(&world, others[1], backup);
     world.settings(others[1]).is_restored = true;
     others.iter().for_each(|node| world.start(*node));
     world.advance(10 * SECOND);
@@ -219,7 +219,7 @@ fn node_that_has_missed_the_declaration_cannot_undo_it() {
     world.ask(node, Request::DeclareBucket(bucket(), spec())).unwrap();
     world.write_all(node, "1");
     world.kill(old);
-    put_back(&mut world, old, backup);
+    put_back(&world, old, backup);
     [old, spare].into_iter().for_each(|node| world.isolate(node));
     [old, spare].into_iter().for_each(|node| world.start(node));
     world.advance(15 * SECOND);

@@ -65,8 +65,10 @@ impl Counter {
                 let next = |values: &[Value]| {
                     Put::new((values.first().map_or(0, |value| number(&value.bytes)) + 1).to_string())
                 };
-                let mut options = Options::default();
-                options.deadline = Some(PATIENCE);
+                let options = Options {
+                    deadline: Some(PATIENCE),
+                    ..Options::default()
+                };
                 let stored = client.update(BUCKET, KEY, next, &options).await;
                 Ok(number(&stored.map_err(|error| Error::Answer(error.to_string()))?))
             }
