@@ -10,6 +10,7 @@ pub(crate) mod ceiling;
 pub(crate) mod consumer;
 pub(crate) mod declare;
 pub(crate) mod declaring;
+pub(crate) mod holding;
 mod inspect;
 pub(crate) mod links;
 pub(crate) mod list_buckets;

@@ -114,8 +114,8 @@ value::wire_enum!(Message {
     33 => Echo { sent },
     34 => Echoed { sent },
     35 => ClocksWanted(partitions),
-    36 => Hold { request, bucket },
-    37 => Release { bucket },
+    36 => Hold { request, bucket, rank since 11 },
+    37 => Release { bucket, rank since 11 },
     38 => Access(records),
     39 => DeclareAccess { request, record },
     40 => Inspect { request, question },
@@ -127,7 +127,7 @@ value::wire_enum!(Message {
     46 => Leads(leads),
     47 => Ask(ask),
     48 => Told { request, attempt, told },
-    49 => StillHeld { bucket, declared },
+    49 => StillHeld { bucket, rank },
 });
 
 value::wire_struct!(RegionReport {

@@ -157,7 +157,7 @@ pub struct Vouching {
     pub vouched: Option<u64>,
 }
 
-/// A bucket's declaration. If nodes have different ones, the greatest (`placed`, `version`, `by`) wins.
+/// A bucket's declaration. If nodes have different ones, the greatest [`Rank`] wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketRecord {
     /// The bucket.
@@ -173,6 +173,28 @@ pub struct BucketRecord {
     /// The version of the last declaration that has changed the bucket's placement. 0 if the cluster had no strong buckets then. So a node that has missed
     /// this change cannot undo it by a later declaration, which would hide all keys.
     pub placed: u64,
+}
+
+/// The order of a bucket's declarations. The fields are those of [`BucketRecord`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Rank {
+    /// Not above `version`.
+    pub placed: u64,
+    /// When the declaration was made.
+    pub version: u64,
+    /// Where it was made.
+    pub by: NodeId,
+}
+
+impl BucketRecord {
+    /// Its place among the declarations of its bucket.
+    pub fn rank(&self) -> Rank {
+        Rank {
+            placed: self.placed.min(self.version),
+            version: self.version,
+            by: self.by,
+        }
+    }
 }
 
 /// A consumer of a change feed. If nodes have different records of it, the greatest (`version`, `by`) wins.
@@ -247,18 +269,22 @@ pub enum Message {
         request: u64,
         /// The bucket.
         bucket: Bucket,
+        /// Of the declaration that is to come. Since protocol 11.
+        rank: Option<Rank>,
     },
     /// The declaration has failed, and the bucket takes writes again.
     Release {
         /// The bucket.
         bucket: Bucket,
+        /// Of that declaration. Since protocol 11.
+        rank: Option<Rank>,
     },
-    /// Asks what has become of the declaration for a [`Message::Hold`]. The answer is the declaration, or [`Message::Release`]. Since protocol 11.
+    /// The sender still waits for a declaration. The receiver sends a record that settles it, or [`Message::Release`], or else waits too. Since protocol 11.
     StillHeld {
         /// The bucket.
         bucket: Bucket,
-        /// The version of its declaration that the sender knows.
-        declared: u64,
+        /// Of that declaration.
+        rank: Rank,
     },
     /// Asks a replica to store a delta.
     Write(PeerWrite),

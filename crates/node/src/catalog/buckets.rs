@@ -62,11 +62,11 @@ impl Record for BucketRecord {
     }
 
     fn join(&self, other: Self) -> Option<Self> {
-        (rank(&other) > rank(self)).then_some(other)
+        (other.rank() > self.rank()).then_some(other)
     }
 
     fn corrects(&self, declared: &Self) -> bool {
-        rank(self) > rank(declared)
+        self.rank() > declared.rank()
     }
 
     fn store(table: &Table<Self>) -> Vec<Named> {
@@ -126,11 +126,6 @@ impl Table<BucketRecord> {
     }
 }
 
-fn rank(record: &BucketRecord) -> (u64, (u64, NodeId)) {
-    // The ceiling limits only the version.
-    (record.placed.min(record.version), record.version())
-}
-
 fn encode_placed(record: &BucketRecord, out: &mut Vec<u8>) {
     put_bytes(out, record.bucket.as_str().as_bytes());
     put_varint(out, record.placed);
@@ -140,7 +135,7 @@ fn decode_placed(reader: &mut Reader) -> Result<(Bucket, u64), DecodeError> {
     Ok((decode_bucket(reader)?, reader.varint("version")?))
 }
 
-fn decode_bucket(reader: &mut Reader) -> Result<Bucket, DecodeError> {
+pub(super) fn decode_bucket(reader: &mut Reader) -> Result<Bucket, DecodeError> {
     Bucket::parse(&reader.string("bucket")?).map_err(|_| reader.malformed("bucket"))
 }
 

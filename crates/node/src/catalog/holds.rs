@@ -3,171 +3,180 @@
 //! A key is stored by its bucket's placement, and can be found only with the same one. So a placement can change only while the bucket is
 //! empty, and a write that arrives between the check and the declaration would be lost from view.
 //!
-//! **The rule.** Before the check, every node promises to store nothing more in the bucket under the present placement. It takes such
-//! writes again if the declaration fails, or if a later declaration brings the placement back. Otherwise it refuses them until no write
-//! from before the promise can still be on its way. Neither time nor a restart ends a promise: the node that has asked for it may have stored
-//! the declaration just before it died, and would bring it when it returns.
+//! **The rule.** Before the check, every node is told the [`Rank`] of the declaration that is to come. It stores nothing in the bucket while that
+//! declaration could still win: until it has that record or a greater one, or the declarer has given up. Neither time nor a restart ends this,
+//! because the declarer may have stored the record just before it died. Afterwards, the node refuses writes under the former placement for as long
+//! as some may be on their way.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use annulus_causality::{DecodeError, Instant, Reader, put_bytes, put_varint};
 use annulus_coordinator::Failure;
-use annulus_ring::{Bucket, NodeId, Placement};
+use annulus_protocol::{BucketRecord, Rank};
+use annulus_ring::{Bucket, NodeId, Placement, Topology};
 
 use crate::catalog::Catalog;
+use crate::catalog::buckets::decode_bucket;
 use crate::cluster::Cluster;
 use crate::stored::{Lookup, OpenError, Records, encoded_all, read_all};
 
 const HOLDS: &str = "holds";
 /// How long a write from before the promise may still be on its way.
 const IN_FLIGHT: Duration = Duration::from_secs(60);
+/// A declarer of protocol 10 announces no rank, so its hold ends by time.
+const UNRANKED: Duration = Duration::from_secs(10);
+/// So many releases are remembered for peers that have missed them.
+const RELEASES: usize = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct Holds {
-    all: BTreeMap<Bucket, Hold>,
+    all: BTreeMap<Bucket, Vec<Hold>>,
+    released: VecDeque<Rank>,
     /// The record of the pending holds, as it was stored last.
     stored: Vec<u8>,
 }
 
-#[derive(Debug)]
-struct Hold {
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Hold {
+    pub(crate) rank: Rank,
+    /// Whether the declarer has named the rank. If not, it is the least possible one.
+    pub(crate) is_ranked: bool,
+    /// The bucket's placement when the hold began.
     placement: Placement,
-    /// The version of the bucket's declaration when the promise was given.
-    declared: u64,
-    /// When it was given. `None` if that was before this node started.
+    /// `None` if it began before this node started.
     since: Option<Instant>,
-    /// The nodes that have asked for it.
-    by: BTreeSet<NodeId>,
-}
-
-/// A promise whose declaration has neither arrived nor failed.
-#[derive(Debug)]
-pub(crate) struct Promise {
-    pub(crate) bucket: Bucket,
-    pub(crate) to: NodeId,
-    pub(crate) age: Duration,
 }
 
 impl Holds {
     pub(super) fn load(get: Lookup<'_>) -> Result<Holds, OpenError> {
-        Ok(Holds {
-            all: read_all(get, HOLDS, decode)?.into_iter().collect(),
+        let mut holds = Holds {
             stored: get(HOLDS)?.unwrap_or_default().into(),
-        })
+            ..Holds::default()
+        };
+        for (bucket, hold) in read_all(get, HOLDS, decode)? {
+            holds.all.entry(bucket).or_default().push(hold);
+        }
+        Ok(holds)
     }
 }
 
 impl Hold {
-    fn age(&self, cluster: &Cluster) -> Duration {
+    pub(crate) fn age(&self, cluster: &Cluster) -> Duration {
         self.since
             .map_or(Duration::MAX, |since| cluster.now().saturating_duration_since(since))
+    }
+
+    fn is_pending(&self, cluster: &Cluster, known: Option<&BucketRecord>) -> bool {
+        known.is_none_or(|known| known.rank() < self.rank) && (self.is_ranked || self.age(cluster) < UNRANKED)
     }
 }
 
 fn encode((bucket, hold): (&Bucket, &Hold), out: &mut Vec<u8>) {
     put_bytes(out, bucket.as_str().as_bytes());
     out.push(hold.placement.number());
-    put_varint(out, hold.declared);
-    put_varint(out, hold.by.len() as u64);
-    hold.by.iter().for_each(|node| put_varint(out, node.0));
+    for number in [hold.rank.placed, hold.rank.version, hold.rank.by.0] {
+        put_varint(out, number);
+    }
 }
 
 fn decode(reader: &mut Reader) -> Result<(Bucket, Hold), DecodeError> {
-    let name = reader.bytes(HOLDS)?;
-    let bucket = str::from_utf8(&name).ok().and_then(|name| Bucket::parse(name).ok());
-    let bucket = bucket.ok_or_else(|| reader.malformed(HOLDS))?;
+    let bucket = decode_bucket(reader)?;
     let placement = Placement::numbered(reader.u8(HOLDS)?).ok_or_else(|| reader.malformed(HOLDS))?;
-    let (declared, count) = (reader.varint(HOLDS)?, reader.varint(HOLDS)?);
-    let by = (0..count).map(|_| reader.varint(HOLDS).map(NodeId));
-    let hold = Hold {
-        placement,
-        declared,
-        since: None,
-        by: by.collect::<Result<_, _>>()?,
+    let rank = Rank {
+        placed: reader.varint(HOLDS)?,
+        version: reader.varint(HOLDS)?,
+        by: NodeId(reader.varint(HOLDS)?),
     };
-    Ok((bucket, hold))
+    Ok((
+        bucket,
+        Hold {
+            rank,
+            is_ranked: true,
+            placement,
+            since: None,
+        },
+    ))
 }
 
 impl Catalog {
     /// Promises to store nothing more in this bucket until it is declared. The promise counts once the batch is durable.
-    pub(crate) fn hold_writes(&mut self, cluster: &Cluster, records: &mut impl Records, bucket: Bucket, by: NodeId) {
+    pub(crate) fn hold_writes(
+        &mut self,
+        cluster: &Cluster,
+        records: &mut impl Records,
+        bucket: Bucket,
+        by: NodeId,
+        rank: Option<Rank>,
+    ) {
+        let least = Rank {
+            placed: self.buckets().get(&bucket).map_or(0, |known| known.rank().placed),
+            version: self.declared_version(&bucket) + 1,
+            by,
+        };
         let hold = Hold {
-            by: self.declarers(cluster, &bucket).chain([by]).collect(),
+            rank: rank.unwrap_or(least),
+            is_ranked: rank.is_some(),
             placement: self.bucket_config(cluster, &bucket).placement,
-            declared: self.declared_version(&bucket),
             since: Some(cluster.now()),
         };
-        self.holds.all.insert(bucket, hold);
-        self.store_holds(cluster, records);
+        let holds = self.holds.all.entry(bucket).or_default();
+        if !holds.iter().any(|known| Some(known.rank) == rank) {
+            holds.push(hold);
+            self.store_holds(cluster, records);
+        }
     }
 
-    /// The declaration has failed.
-    pub(crate) fn release_writes(&mut self, bucket: &Bucket, by: NodeId) {
-        if let Some(hold) = self.holds.all.get_mut(bucket)
-            && hold.by.remove(&by)
-            && hold.by.is_empty()
-        {
-            self.holds.all.remove(bucket);
+    /// A declaration will never be stored. Without a rank, that holds for all those of the node `from`.
+    pub(crate) fn release_writes(&mut self, cluster: &Cluster, bucket: &Bucket, from: NodeId, rank: Option<Rank>) {
+        let (known, holds) = (self.buckets.get(bucket), &mut self.holds);
+        let is_released = |hold: &Hold| rank.map_or(!hold.is_ranked && hold.rank.by == from, |rank| hold.rank == rank);
+        if let Some(all) = holds.all.get_mut(bucket) {
+            all.retain(|hold| !(is_released(hold) && hold.is_pending(cluster, known)));
         }
+        holds.released.extend(rank);
+        holds.released.drain(..holds.released.len().saturating_sub(RELEASES));
+    }
+
+    pub(crate) fn was_released(&self, rank: Rank) -> bool {
+        self.holds.released.contains(&rank)
     }
 
     /// Stores the holds that are pending, and forgets those that have ended.
     pub(crate) fn store_holds(&mut self, cluster: &Cluster, records: &mut impl Records) {
-        let pending: BTreeSet<Bucket> = self
-            .promises(cluster)
-            .into_iter()
-            .map(|promise| promise.bucket)
-            .collect();
-        let holds = &mut self.holds;
-        holds
-            .all
-            .retain(|bucket, hold| pending.contains(bucket) || hold.age(cluster) < IN_FLIGHT);
-        let record = encoded_all(holds.all.iter().filter(|(bucket, _)| pending.contains(*bucket)), encode);
-        if record != holds.stored {
+        self.holds.all.retain(|bucket, holds| {
+            holds.retain(|hold| hold.is_pending(cluster, self.buckets.get(bucket)) || hold.age(cluster) < IN_FLIGHT);
+            !holds.is_empty()
+        });
+        let pending = self
+            .held_buckets()
+            .flat_map(|bucket| self.pending_holds(cluster, bucket).map(move |hold| (bucket, hold)));
+        let record = encoded_all(pending.filter(|(_, hold)| hold.is_ranked), encode);
+        if record != self.holds.stored {
             records.put(HOLDS, &record);
-            holds.stored = record;
+            self.holds.stored = record;
         }
     }
 
-    pub(crate) fn promises(&self, cluster: &Cluster) -> Vec<Promise> {
-        let promises = self.holds.all.iter().flat_map(|(bucket, hold)| {
-            self.declarers(cluster, bucket).map(move |to| Promise {
-                bucket: bucket.clone(),
-                to,
-                age: hold.age(cluster),
-            })
-        });
-        promises.collect()
+    /// The buckets that may have pending holds.
+    pub(crate) fn held_buckets(&self) -> impl Iterator<Item = &Bucket> {
+        self.holds.all.keys()
     }
 
-    /// The nodes that may be about to give a bucket another placement, in order.
-    pub(crate) fn declarers(&self, cluster: &Cluster, bucket: &Bucket) -> impl Iterator<Item = NodeId> + use<'_> {
-        let hold = self.holds.all.get(bucket);
-        let hold = hold.filter(|hold| hold.placement == self.bucket_config(cluster, bucket).placement);
-        let latest = hold.and_then(|hold| {
-            self.buckets()
-                .get(bucket)
-                .filter(|record| record.version != hold.declared)
-        });
-        let by = hold.into_iter().flat_map(|hold| &hold.by).copied();
-        by.filter(move |node| latest.is_none_or(|record| record.by != *node))
-    }
-
-    /// Whether another node is about to give the bucket another placement, and goes first. A declaration that this node stored now could replace
-    /// that one after writes were acknowledged under it.
-    pub(crate) fn must_yield(&self, cluster: &Cluster, bucket: &Bucket) -> bool {
-        let first = self.declarers(cluster, bucket).next();
-        first.is_some_and(|first| first != cluster.me())
+    /// The holds whose declarations could still win.
+    pub(crate) fn pending_holds(&self, cluster: &Cluster, bucket: &Bucket) -> impl Iterator<Item = &Hold> {
+        let holds = self.holds.all.get(bucket).into_iter().flatten();
+        holds.filter(move |hold| hold.is_pending(cluster, self.buckets().get(bucket)))
     }
 
     /// Whether a write under this placement would be lost from view.
     pub(crate) fn refuses_write(&self, cluster: &Cluster, bucket: &Bucket, placement: Placement) -> bool {
-        let Some(hold) = self.holds.all.get(bucket).filter(|hold| hold.placement == placement) else {
+        let Some(holds) = self.holds.all.get(bucket) else {
             return false;
         };
-        self.declarers(cluster, bucket).next().is_some()
-            || (hold.age(cluster) < IN_FLIGHT && self.bucket_config(cluster, bucket).placement != placement)
+        let is_late = |hold: &Hold| hold.placement == placement && hold.age(cluster) < IN_FLIGHT;
+        self.is_held(cluster, bucket)
+            || (self.bucket_config(cluster, bucket).placement != placement && holds.iter().any(is_late))
     }
 
     /// # Errors
@@ -178,18 +187,45 @@ impl Catalog {
         bucket: &Bucket,
         placement: Placement,
     ) -> Result<(), Failure> {
-        if !self.refuses_write(cluster, bucket, placement) {
-            return Ok(());
+        if self.refuses_write(cluster, bucket, placement) {
+            Err(self.why_held(cluster, bucket))
+        } else {
+            Ok(())
         }
-        let away = self
-            .declarers(cluster, bucket)
-            .find(|node| !cluster.is_reachable(*node));
-        let reason = match away.map(|node| cluster.name_of(node)) {
-            Some(name) => format!(
-                "{name} was declaring or deleting bucket {bucket} when it went away; the bucket takes writes again when {name} is back, or was declared lost"
-            ),
-            None => format!("bucket {bucket} is just being declared or deleted; try again"),
+    }
+
+    /// Whether an answer from the eventual copies of a bucket could lack writes of a strong one: it is strong, or may have become so.
+    pub(crate) fn may_be_strong(&self, cluster: &Cluster, bucket: &Bucket) -> bool {
+        cluster.has_groups()
+            && (self.bucket_config(cluster, bucket).placement.is_strong() || self.is_held(cluster, bucket))
+    }
+
+    pub(crate) fn is_held(&self, cluster: &Cluster, bucket: &Bucket) -> bool {
+        self.pending_holds(cluster, bucket).next().is_some()
+    }
+
+    /// # Errors
+    /// [`Failure::NotReady`] if a read could miss the writes of a strong placement that this node does not know yet.
+    pub(crate) fn check_may_read(&self, cluster: &Cluster, bucket: &Bucket) -> Result<(), Failure> {
+        if self.is_held(cluster, bucket) && cluster.has_groups() {
+            Err(self.why_held(cluster, bucket))
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(crate) fn why_held(&self, cluster: &Cluster, bucket: &Bucket) -> Failure {
+        let members = cluster.topology().map(Topology::members).unwrap_or_default();
+        let away: Vec<&NodeId> = members.iter().filter(|node| !cluster.is_reachable(**node)).collect();
+        let reason = if away.is_empty() || !self.is_held(cluster, bucket) {
+            format!("bucket {bucket} is just being declared or deleted; try again")
+        } else {
+            format!(
+                "a declaration or deletion of bucket {bucket} was interrupted, and {} may have stored it; the bucket takes writes again when all nodes are \
+                 back, or were declared lost",
+                cluster.names_of(away)
+            )
         };
-        Err(Failure::NotReady { reason })
+        Failure::NotReady { reason }
     }
 }

@@ -8,26 +8,22 @@ use annulus_api::Survives;
 use annulus_coordinator::{
     Answer, BucketConfig, BucketSpec, BucketView, Failure, Level, ListRequest, Mode, Options, Outcome, Reply,
 };
-use annulus_protocol::{BucketRecord, Message};
+use annulus_protocol::BucketRecord;
 use annulus_ring::{Bucket, Group, NodeId, Placement, Regions};
 use bytes::Bytes;
 
-use crate::catalog::{Catalog, Promise};
+use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::control::bucket_config::declared_config;
-use crate::control::declare::{Declaration, DeclareWork, declare_for, replicate, store_and_replicate};
+use crate::control::declare::{Declaration, DeclareWork, declare_for, replicate};
 use crate::control::declaring::Declaring;
+use crate::control::holding::{ask_to_hold, release};
 use crate::control::{Behaviour, Control, ControlPlane};
-use crate::data::store::durable::Completion;
 use crate::requester::{Requester, TaskId};
-use crate::task::{Task, timed_out, work_of};
+use crate::task::{Task, timed_out};
 
 /// Pause before owners are asked again whether a bucket is empty.
 const RETRY: Duration = Duration::from_millis(100);
-/// A node that has held back writes for this long asks what has become of the declaration.
-const ASK_AFTER: Duration = Duration::from_secs(1);
-/// Longer than a declaration may take. Nodes of protocol 10 cannot be asked.
-const LONGEST_DECLARATION: Duration = Duration::from_secs(10);
 
 /// Checks that a bucket is empty, before its record is stored.
 #[derive(Debug)]
@@ -154,16 +150,6 @@ fn start_declare(
         config,
     };
     let Some(owners) = check else {
-        // This record could replace one that another node is storing, under which writes may be acknowledged before both meet.
-        let placement = control.catalog.bucket_config(control.cluster, &record.bucket).placement;
-        if control.cluster.has_groups()
-            && let Err(failure) = control
-                .catalog
-                .check_not_held(control.cluster, &record.bucket, placement)
-        {
-            return control.reply(requester, Err(failure));
-        }
-
         return match declaring {
             Some(declaring) if declaring.is_trial() => control.resumed.push_back(declaring),
             declaring => declare_for(control, requester, Declaration::Bucket(record), declaring),
@@ -239,9 +225,12 @@ pub(super) fn on_checked(control: &mut Control<'_>, id: TaskId, reply: Reply) {
 fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
     let work = &mut task.work;
     let bucket = &work.record.bucket;
-    let must_yield = work.is_held && control.catalog.must_yield(control.cluster, bucket);
-    let is_overtaken =
-        (control.cluster.has_groups() && must_yield) || work.base != control.catalog.declared_version(bucket);
+    // Of declarations that run at the same time, only the one that would win goes on.
+    let is_beaten = control
+        .catalog
+        .pending_holds(control.cluster, bucket)
+        .any(|hold| hold.rank > work.record.rank());
+    let is_overtaken = is_beaten || work.base != control.catalog.declared_version(bucket);
     let starts_over =
         |declaring: &mut Declaring| is_overtaken || declaring.is_trial() || declaring.is_outdated(control.catalog);
     if let Some(declaring) = work.declaring.take_if(starts_over) {
@@ -266,11 +255,7 @@ fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
         let check = task.work;
         let work = DeclareWork::new(Declaration::Bucket(check.record), check.required, check.declaring);
         let task = Task::new(control.cluster, task.id, task.requester, task.deadline, work);
-        if check.is_held {
-            store_and_replicate(control, task)
-        } else {
-            replicate(control, task)
-        }
+        replicate(control, task);
     }
 }
 
@@ -282,72 +267,11 @@ fn ask_to_hold_writes(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>
 
     let (request, work) = (task.id, &mut task.work);
     (work.is_held, work.owners) = (true, Level::All);
-    work.waiting = peers_that_hold_writes(control.cluster);
-    control.catalog.hold_writes(
-        control.cluster,
-        control.store,
-        work.record.bucket.clone(),
-        control.cluster.me(),
-    );
-    for &to in &work.waiting {
-        let bucket = work.record.bucket.clone();
-        control.outbox.send(to, Message::Hold { request, bucket });
-    }
+    work.waiting = ask_to_hold(control, request, &work.record);
     if work.waiting.is_empty() {
         return check_for_keys(control, task);
     }
     control.tasks.keep(task);
-}
-
-/// A peer asks this node to hold back the writes of a bucket.
-pub(crate) fn on_hold(control: &mut Control<'_>, peer: NodeId, request: u64, bucket: Bucket) {
-    // If the peer has missed a declaration, it looks for keys under the wrong placement.
-    control.catalog.send_declaration(control.outbox, peer, &bucket);
-    control
-        .catalog
-        .hold_writes(control.cluster, control.store, bucket, peer);
-    control.store.after_sync(Completion::PeerDeclare { peer, request });
-}
-
-/// Finds out what has become of the declarations for which this node holds back writes.
-pub(crate) fn follow_up_holds(control: &mut Control<'_>) {
-    for Promise { bucket, to, age } in control.catalog.promises(control.cluster) {
-        let cluster = &*control.cluster;
-        let is_in_ring = cluster.topology().is_some_and(|topology| topology.member(to).is_some());
-        let has_ended = if to == cluster.me() {
-            !is_checking(control, &bucket)
-        } else if !cluster.is_reachable(to) {
-            cluster.is_lost(to) || (!is_in_ring && age > LONGEST_DECLARATION)
-        } else if cluster.speaks(to, 11) {
-            if age > ASK_AFTER {
-                let (bucket, declared) = (bucket.clone(), control.catalog.declared_version(&bucket));
-                control.outbox.send(to, Message::StillHeld { bucket, declared });
-            }
-            false
-        } else {
-            age > LONGEST_DECLARATION
-        };
-        if has_ended {
-            control.catalog.release_writes(&bucket, to);
-        }
-    }
-    control.catalog.store_holds(control.cluster, control.store);
-}
-
-/// A peer still holds back writes for this node, and knows this version of the declaration.
-pub(crate) fn on_still_held(control: &mut Control<'_>, peer: NodeId, bucket: Bucket, declared: u64) {
-    if declared < control.catalog.declared_version(&bucket) {
-        control.catalog.send_declaration(control.outbox, peer, &bucket);
-    } else if !is_checking(control, &bucket) {
-        control.outbox.send(peer, Message::Release { bucket });
-    }
-}
-
-/// Whether a declaration at this node relies on the promises for this bucket.
-fn is_checking(control: &Control<'_>, bucket: &Bucket) -> bool {
-    let relies = |check: &EmptyCheck| check.is_held && check.record.bucket == *bucket;
-    let mut checks = control.tasks.matching(|task| work_of(task).is_some_and(relies));
-    checks.next().is_some()
 }
 
 /// A node that has not promised could take writes that the declaration would hide.
@@ -372,21 +296,10 @@ fn refuse_declaration(control: &mut Control<'_>, task: &Task<EmptyCheck>, failur
     control.reply(task.requester, Err(failure));
 }
 
-/// Tells all nodes that they need not hold back writes for this declaration any more.
 fn release_held_writes(control: &mut Control<'_>, check: &EmptyCheck) {
-    if check.is_held && !is_checking(control, &check.record.bucket) {
-        let bucket = &check.record.bucket;
-        control.catalog.release_writes(bucket, control.cluster.me());
-        for peer in peers_that_hold_writes(control.cluster) {
-            control.outbox.send(peer, Message::Release { bucket: bucket.clone() });
-        }
+    if check.is_held {
+        release(control, &check.record);
     }
-}
-
-/// Nodes of protocol 9 cannot.
-fn peers_that_hold_writes(cluster: &Cluster) -> BTreeSet<NodeId> {
-    let peers = cluster.reachable_peers().into_iter();
-    peers.filter(|peer| cluster.speaks(*peer, 10)).collect()
 }
 
 /// `config` is `None` if the bucket is dropped.
@@ -438,8 +351,8 @@ pub(crate) fn read_bucket(cluster: &Cluster, catalog: &Catalog, bucket: Bucket) 
 fn why_keys_prevent(record: &BucketRecord, present: Placement) -> &'static str {
     match &record.config {
         Some(config) if config.placement.is_strong() != present.is_strong() => {
-            "`consistency` can change only while it is empty, and a declaration without it means `eventual`; declare another bucket, and copy the \
-             keys with `annulus bucket copy`"
+            "`consistency` can change only while it is empty, and a declaration without it means `eventual`; PATCH and `annulus bucket set` change only \
+             what they name; for the other kind, declare another bucket, and copy the keys with `annulus bucket copy`"
         }
         Some(config) if config.placement.is_regional() && present.is_regional() && config.placement != present => {
             "it shares its placement with other buckets; move all of them with one request to /v1/cluster/changes"

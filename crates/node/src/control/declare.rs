@@ -10,8 +10,9 @@ use crate::control::access::{AccessChange, access_reply};
 use crate::control::bucket::{bucket_view, on_held};
 use crate::control::consumer::consumer_view;
 use crate::control::declaring::{Declaring, on_replicated};
+use crate::control::holding::on_held_for_renewal;
 use crate::control::links::operator::read_link;
-use crate::control::merging::{merge_records, publish};
+use crate::control::merging::publish;
 use crate::control::{Behaviour, Control, ControlPlane};
 use crate::data::store::durable::Completion;
 use crate::requester::{Requester, TaskId};
@@ -35,8 +36,6 @@ pub(super) struct DeclareWork {
     declaring: Option<Declaring>,
     waiting: BTreeSet<NodeId>,
     stored: BTreeSet<NodeId>,
-    /// Whether the peers get it only once it is durable here.
-    is_withheld: bool,
 }
 
 impl DeclareWork {
@@ -47,7 +46,6 @@ impl DeclareWork {
             declaring,
             waiting: BTreeSet::new(),
             stored: BTreeSet::new(),
-            is_withheld: false,
         }
     }
 }
@@ -106,34 +104,15 @@ pub(super) fn replicate(control: &mut Control<'_>, mut task: Box<Task<DeclareWor
     control.tasks.keep(task);
 }
 
-/// Like [`replicate`], but the peers get the record only once it is durable here. So this node can say after a crash whether any of them may have it.
-pub(super) fn store_and_replicate(control: &mut Control<'_>, mut task: Box<Task<DeclareWork>>) {
-    if let Declaration::Bucket(record) = &task.work.declaration {
-        merge_records(control, vec![record.clone()]);
-    }
-    task.work.is_withheld = true;
-    control
-        .store
-        .await_own_sync(control.cluster, control.outbox, task.id, Completion::Declare);
-    control.tasks.keep(task);
-}
-
 /// A node has stored the record, or has promised to hold back writes. It may be this node.
 pub(crate) fn on_declared(control: &mut Control<'_>, id: TaskId, from: NodeId) {
     if let Some(mut task) = control.tasks.take::<DeclareWork>(id) {
-        if task.work.is_withheld {
-            // A late promise of a peer changes nothing.
-            task.work.is_withheld = from != control.cluster.me();
-            return if task.work.is_withheld {
-                control.tasks.keep(task)
-            } else {
-                replicate(control, task)
-            };
-        }
         task.work.stored.extend(task.work.waiting.take(&from));
         advance_declare(control, task);
     } else if let Some(check) = control.tasks.take(id) {
         on_held(control, check, from);
+    } else if let Some(renewal) = control.tasks.take(id) {
+        on_held_for_renewal(control, renewal, from);
     }
 }
 

@@ -42,6 +42,8 @@ pub(crate) struct Declaring {
     pub(crate) bucket: Bucket,
     /// When to stop waiting for the ring, or for other patches.
     pub(crate) deadline: Instant,
+    /// Whether it waits for another declaration of its bucket.
+    pub(crate) is_held_up: bool,
     asked: Asked,
     step: Step,
     /// What the request last tried to store.
@@ -95,6 +97,7 @@ impl Declaring {
                 Asked::Patch(_) => Step::Learning,
             },
             asked,
+            is_held_up: false,
             edit: None,
             rounds: 0,
         }

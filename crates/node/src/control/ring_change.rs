@@ -372,6 +372,7 @@ impl RingChanges {
     pub(super) fn resume(&mut self, control: &mut Control<'_>) {
         self.end_if_decided(control);
         self.answer_cancellations(control);
+        self.place_released(control);
         while let Some(declaring) = control.resumed.pop_front() {
             self.declare(control, declaring);
         }

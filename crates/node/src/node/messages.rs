@@ -6,9 +6,9 @@ use annulus_ring::NodeId;
 
 use crate::cluster::epoch::{HeardEpoch, exchanges_dots};
 use crate::cluster::ring::DurableTopology;
-use crate::control::bucket::{on_hold, on_still_held};
 use crate::control::ceiling::is_plausible;
 use crate::control::declare::on_declared;
+use crate::control::holding::{on_hold, on_still_held};
 use crate::control::list_buckets::{BucketsPart, on_buckets_listed, on_list_buckets};
 use crate::control::merging::{compare_records, merge_link_progress, merge_records, on_declare};
 use crate::control::topology::{advertise, confirm_epoch, on_topology};
@@ -171,9 +171,9 @@ impl Node {
             Message::DeclareAccess { request, record } => on_declare(&mut self.control(), from, request, &*record),
             Message::DeclareLink { request, record } => on_declare(&mut self.control(), from, request, &*record),
             Message::Declared { request } => on_declared(&mut self.control(), request, from),
-            Message::Hold { request, bucket } => on_hold(&mut self.control(), from, request, bucket),
-            Message::StillHeld { bucket, declared } => on_still_held(&mut self.control(), from, bucket, declared),
-            Message::Release { bucket } => self.catalog.release_writes(&bucket, from),
+            Message::Hold { request, bucket, rank } => on_hold(&mut self.control(), from, request, bucket, rank),
+            Message::StillHeld { bucket, rank } => on_still_held(&mut self.control(), from, bucket, rank),
+            Message::Release { bucket, rank } => self.catalog.release_writes(&self.cluster, &bucket, from, rank),
 
             // Operators' questions.
             Message::ListBuckets { request, after } => {

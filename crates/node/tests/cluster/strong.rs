@@ -1,5 +1,6 @@
 //! Strong buckets. Bucket `b` is one in all these tests.
 
+mod declarations;
 mod disks;
 mod elections;
 mod feeds;

@@ -6,7 +6,7 @@ use annulus_membership::Gossip;
 use annulus_ring::{Bucket, Key, NodeId, Placement};
 
 use super::value::{Wire, fixed, wire_by_itself, wire_enum, wire_struct};
-use crate::message::{BucketRecord, Vouching};
+use crate::message::{BucketRecord, Rank, Vouching};
 
 /// The last protocol whose declarations have no eras.
 const WITHOUT_ERAS: u16 = 10;
@@ -115,6 +115,7 @@ wire_struct!(BucketRecord {
     eras since 11,
     placed since 11
 });
+wire_struct!(Rank { placed, version, by });
 wire_struct!(Era { policy, until_ms });
 wire_struct!(Vouching { is_safe, vouched });
 

@@ -7,7 +7,7 @@ use super::value::{Wire, wire_enum, wire_struct};
 use crate::links::CHECKS_SINCE;
 
 /// The request parameters that [`Failure::Invalid`] can name. They are encoded as text, so later versions can add more.
-const PARAMETERS: [&str; 23] = [
+const PARAMETERS: [&str; 24] = [
     "r",
     "w",
     "sloppy",
@@ -31,6 +31,7 @@ const PARAMETERS: [&str; 23] = [
     "Annulus-Meta",
     "If-Match",
     "If-None-Match",
+    "atomic",
 ];
 
 /// Replaces parameter names that this version does not know.

@@ -380,8 +380,12 @@ pub(crate) fn messages() -> Vec<Message> {
         Message::Hold {
             request: 300,
             bucket: bucket(),
+            rank: Some(RANK),
         },
-        Message::Release { bucket: bucket() },
+        Message::Release {
+            bucket: bucket(),
+            rank: Some(RANK),
+        },
     ]);
     messages.extend(crate::access::samples());
     messages.extend(crate::inspect::samples());
@@ -389,10 +393,16 @@ pub(crate) fn messages() -> Vec<Message> {
     messages.extend(crate::groups::samples());
     messages.push(Message::StillHeld {
         bucket: bucket(),
-        declared: 300,
+        rank: RANK,
     });
     messages
 }
+
+const RANK: annulus_protocol::Rank = annulus_protocol::Rank {
+    placed: 7,
+    version: 300,
+    by: NodeId(2),
+};
 
 fn peer_write(hint_for: Option<NodeId>) -> PeerWrite {
     PeerWrite {

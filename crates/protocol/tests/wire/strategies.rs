@@ -501,9 +501,13 @@ fn data() -> impl Strategy<Value = Message> {
         instant().prop_map(|sent| Message::Echo { sent }),
         instant().prop_map(|sent| Message::Echoed { sent }),
         vec(partition(), 0..3).prop_map(Message::ClocksWanted),
-        (number(), bucket()).prop_map(|(request, bucket)| Message::Hold { request, bucket }),
-        bucket().prop_map(|bucket| Message::Release { bucket }),
-        (bucket(), number()).prop_map(|(bucket, declared)| Message::StillHeld { bucket, declared }),
+        (number(), bucket(), option::of(rank())).prop_map(|(request, bucket, rank)| Message::Hold {
+            request,
+            bucket,
+            rank
+        }),
+        (bucket(), option::of(rank())).prop_map(|(bucket, rank)| Message::Release { bucket, rank }),
+        (bucket(), rank()).prop_map(|(bucket, rank)| Message::StillHeld { bucket, rank }),
         (number(), result(Just(()))).prop_map(|(request, result)| Message::WriteDone { request, result }),
         (number(), instant(), number(), wire_key(), option::of(number()), asks()).prop_map(
             |(request, deadline, epoch, at, digest, asks)| Message::Read(PeerRead {
@@ -667,4 +671,12 @@ fn closing_step() -> impl Strategy<Value = ClosingStep> {
 
 pub(crate) fn message() -> impl Strategy<Value = Message> {
     prop_oneof![data(), requests(), crate::members::message(), crate::groups::message()]
+}
+
+fn rank() -> impl Strategy<Value = annulus_protocol::Rank> {
+    (number(), number(), number()).prop_map(|(placed, version, by)| annulus_protocol::Rank {
+        placed,
+        version,
+        by: NodeId(by),
+    })
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_api as api;
-use annulus_coordinator::Failure;
+use annulus_coordinator::{Failure, Outcome};
 use annulus_ring::{Founder, Founding, Group, NodeId, Placement, Topology};
 
 use super::plan::{describe_plan, plan_change};
@@ -14,8 +14,8 @@ use crate::control::Control;
 pub(super) fn plan_founding(cluster: &Cluster, placement: Placement) -> Result<Option<Topology>, Failure> {
     let topology = &cluster.formed()?.topology;
     if cluster.members_if_all_reachable().is_none() {
-        let reason = "the first strong bucket with these copies needs all nodes, and some cannot be reached".to_owned();
-        return Err(Failure::NotReady { reason });
+        let reachable = cluster.count_members(|member| cluster.is_reachable(member));
+        return Err(cluster.too_few_members(cluster.member_count(), reachable, Outcome::None));
     }
     if topology.change().is_some() && !topology.has_taken_effect() {
         return Ok(None);
@@ -77,7 +77,7 @@ pub(super) fn plan_accepting_loss(
     }
     if !closed.is_empty() {
         view.warnings.push(format!(
-            "{} of the {} groups of strong buckets have lost most of their copies; they go on with what the remaining ones have, so acknowledged writes \
+            "{} of the {} groups of strong buckets have no majority of their copies left; they go on with what the remaining ones have, so acknowledged writes \
              may be missing, deleted keys may return, and locks may be held twice",
             closed.len(),
             next.groups().len()
@@ -86,10 +86,15 @@ pub(super) fn plan_accepting_loss(
     Ok((founded_again(cluster, next, closed), view))
 }
 
-/// The topology in which the closed groups of a placement begin again, if it has any, and no bucket that could lose keys by that.
+/// The topology in which the closed groups of a placement begin again, if it has any, and this node knows no bucket that could lose keys by that.
 pub(super) fn plan_reuse(control: &Control<'_>, placement: Placement) -> Option<Topology> {
     let cluster = &*control.cluster;
-    let topology = cluster.topology().filter(|_| is_unused(control, placement))?;
+    let is_used = control
+        .catalog
+        .buckets()
+        .declared()
+        .any(|(_, config)| config.placement == placement);
+    let topology = cluster.topology().filter(|_| !is_used)?;
     let mut closed = control.data.requests.groups.closed_in(cluster, control.store, topology);
     closed.retain(|group, _| group.placement == placement);
     (!closed.is_empty()).then(|| founded_again(cluster, topology.founding(BTreeMap::new()), closed))
@@ -114,7 +119,7 @@ pub(super) fn without_abandoned_groups(control: &Control<'_>, next: Topology) ->
 }
 
 /// Whether no node knows a bucket with this placement.
-fn is_unused(control: &Control<'_>, placement: Placement) -> bool {
+pub(super) fn is_unused(control: &Control<'_>, placement: Placement) -> bool {
     let (cluster, buckets) = (&*control.cluster, control.catalog.buckets());
     let is_known = |member: &NodeId| *member == cluster.me() || buckets.has_all_of(*member);
     cluster

@@ -15,12 +15,14 @@ use crate::control::Control;
 use crate::control::bucket::declare_bucket;
 use crate::control::bucket_config::declared_config;
 use crate::control::declaring::{Declaring, advance_declaration};
-use crate::control::ring_change::founding::{plan_founding, plan_reuse};
+use crate::control::ring_change::founding::{is_unused, plan_founding, plan_reuse};
 use crate::control::ring_change::plan::{describe_plan, moves, with_absent};
 use crate::control::ring_change::{RingChanges, Wish, busy, check_voters};
 
 /// What a declaration needs before it can be stored.
 enum Needs {
+    /// The word of all members that no bucket uses its groups.
+    Catalogs,
     /// Nothing: the ring knows its placement.
     Nothing,
     /// This topology.
@@ -50,7 +52,9 @@ impl RingChanges {
             Err(failure) => return control.reply(declaring.requester, Err(failure)),
         };
         // Without a trial, the ring would change for a declaration that is then refused.
-        if matches!(needs, Needs::Nothing) || (!matches!(needs, Needs::Turn) && declaring.begin_trial()) {
+        if matches!(needs, Needs::Nothing)
+            || (!matches!(needs, Needs::Turn | Needs::Catalogs) && declaring.begin_trial())
+        {
             return declare_bucket(control, declaring, &spec, regional);
         }
         let failure = match needs {
@@ -58,18 +62,26 @@ impl RingChanges {
                 Ok(()) => return self.propose(control, Wish::Place(Box::new(declaring)), &topology),
                 Err(failure) => failure,
             },
-            _ if control.cluster.now() < declaring.deadline => return self.placing.push(declaring),
-            Needs::Turn => Failure::NotReady {
-                reason: format!(
-                    "bucket {} is being declared at the same time; try again",
-                    declaring.bucket
-                ),
-            },
+            _ if control.cluster.now() < declaring.deadline => {
+ declaring.is_held_up = matches!(needs, Needs::Turn);
+ return self.placing.push(declaring); }
+            Needs::Turn => control.catalog.why_held(control.cluster, &declaring.bucket),
+Needs::Catalogs => Failure::NotReady { reason: "the groups that the bucket would get are closed; they open when all nodes are up, and none knows a bucket in them".to_owned() },
             _ => busy(
                 "the bucket's copies get other places only after the change of the ring in progress; `annulus ring changes` shows what it waits for",
             ),
         };
         control.reply(declaring.requester, Err(failure));
+    }
+
+    /// Goes on with declarations that have waited for another one of their bucket.
+    pub(super) fn place_released(&mut self, control: &mut Control<'_>) {
+        let is_due = |declaring: &mut Declaring| {
+            declaring.is_held_up && !control.catalog.is_held(control.cluster, &declaring.bucket)
+        };
+        for declaring in self.placing.extract_if(.., is_due).collect::<Vec<_>>() {
+            self.place(control, declaring);
+        }
     }
 
     /// Goes on with declarations that wait for the end of a change.
@@ -83,7 +95,8 @@ impl RingChanges {
 /// The placement that a declaration gets if it has regions, and what it needs.
 fn needs_of(control: &Control<'_>, bucket: &Bucket, spec: &BucketSpec) -> Result<(Option<Placement>, Needs), Failure> {
     let cluster = &*control.cluster;
-    if cluster.has_groups() && control.catalog.must_yield(cluster, bucket) {
+    // This declaration could replace the one that is to come, after writes were acknowledged under that.
+    if control.catalog.is_held(cluster, bucket) {
         return Ok((None, Needs::Turn));
     }
     let is_strong = spec.consistency == Some(Consistency::Strong);
@@ -103,11 +116,12 @@ fn needs_of(control: &Control<'_>, bucket: &Bucket, spec: &BucketSpec) -> Result
     }
     let placement = declared_config(cluster, spec, regional)?.placement;
     if cluster.formed()?.topology.is_founded(placement) {
-        let reuse = plan_reuse(control, placement);
-        return Ok((
-            regional,
-            reuse.map_or(Needs::Nothing, |next| Needs::Topology(Box::new(next))),
-        ));
+        let needs = match plan_reuse(control, placement) {
+            None => Needs::Nothing,
+            Some(next) if is_unused(control, placement) => Needs::Topology(Box::new(next)),
+            Some(_) => Needs::Catalogs,
+        };
+        return Ok((regional, needs));
     }
     let founding = plan_founding(cluster, placement)?;
     Ok((

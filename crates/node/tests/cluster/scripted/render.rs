@@ -73,7 +73,7 @@ impl Names {
             Message::Topology(bytes) => topology(bytes),
             Message::Buckets(records) => list(records.iter().map(|record| record.bucket.as_str().to_owned())),
             Message::Declare { record, .. } => declaration(record),
-            Message::Hold { bucket, .. } | Message::StillHeld { bucket, .. } | Message::Release { bucket } => {
+            Message::Hold { bucket, .. } | Message::StillHeld { bucket, .. } | Message::Release { bucket, .. } => {
                 bucket.as_str().to_owned()
             }
             Message::Consumers(records) => list(records.iter().map(|record| record.name.as_str().to_owned())),

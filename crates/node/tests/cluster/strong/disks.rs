@@ -204,33 +204,3 @@ fn full_follower_is_not_sent_the_same_entries_again_and_again() {
     world.kill(others[1]);
     world.write_all(leader, "2");
 }
-
-#[test]
-fn node_that_has_missed_the_declaration_cannot_undo_it() {
-    let mut world = World::with(3, |settings| {
-        settings.strong_groups = GROUPS;
-        settings.region = settings.name.as_str().to_owned();
-    });
-    let (node, old, spare) = (id("n1"), id("n3"), id("n4"));
-    crate::ring_changes::join(&mut world, &["n4"]);
-    world.kill(spare);
-    world.advance(5 * SECOND);
-    let backup = copy(&world, old);
-    world.ask(node, Request::DeclareBucket(bucket(), spec())).unwrap();
-    world.write_all(node, "1");
-    world.kill(old);
-    put_back(&world, old, backup);
-    [old, spare].into_iter().for_each(|node| world.isolate(node));
-    [old, spare].into_iter().for_each(|node| world.start(node));
-    world.advance(15 * SECOND);
-    let eventual = || Request::DeclareBucket(bucket(), BucketSpec::default());
-    assert!(world.ask(spare, eventual()).is_err());
-    // It is the only node of its region, so it needs no other.
-    world.ask(old, eventual()).unwrap();
-    world.heal();
-    world.advance(10 * SECOND);
-    world.kill(node);
-    world.start(node);
-    world.advance(5 * SECOND);
-    world.nodes().into_iter().for_each(|node| world.assert_all(node, "1"));
-}

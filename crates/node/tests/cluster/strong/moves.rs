@@ -172,6 +172,11 @@ fn closed_groups_without_a_bucket_hold_up_nothing() {
     world.advance(30 * SECOND);
     assert_eq!(latest(&mut world).state, "settled");
     assert_eq!(world.groups(node).closed, 0);
+    // For a moment, this node then does not know whether the others have its catalog.
+    let other = annulus_ring::Bucket::parse("other").unwrap();
+    world
+        .ask(node, Request::DeclareBucket(other, BucketSpec::default()))
+        .unwrap();
     world.ask(node, Request::DeclareBucket(bucket(), single())).unwrap();
     world.advance(2 * SECOND);
     world.write_all(node, "1");

@@ -275,34 +275,6 @@ fn explanation_names_the_leader_and_shows_the_copies() {
     assert!(summary.ends_with("All 3 owners are current."), "{summary}");
 }
 
-/// The declarer dies after each number of milliseconds, and stays away for longer than any declaration takes.
-#[test]
-fn interrupted_deletion_of_the_bucket_hides_no_later_write() {
-    let mut refusals = 0;
-    for millis in 0..12 {
-        let (mut world, declarer, other) = (World::strong(3), id("n1"), id("n2"));
-        world.sync_time = Duration::from_millis(4);
-        world.send(declarer, Request::DropBucket(bucket()));
-        world.advance(Duration::from_millis(millis));
-        world.isolate(declarer);
-        world.advance(SECOND / 10);
-        world.kill(declarer);
-        world.kill(other);
-        world.start(other);
-        world.heal();
-        world.advance(20 * SECOND);
-        let written = world.write(other, put(&key("a"), "1"));
-        refusals += u32::from(written.is_err());
-        world.start(declarer);
-        world.advance(5 * SECOND);
-        if written.is_ok() {
-            assert_eq!(world.read(other, &key("a")), Ok(Some("1".into())), "{millis} ms");
-        }
-        world.put(other, &key("b"), "2", None, Options::default()).unwrap();
-    }
-    assert!(refusals > 0);
-}
-
 #[test]
 fn large_answers_leave_room_for_small_ones() {
     let (mut world, node) = (World::strong(1), id("n1"));
