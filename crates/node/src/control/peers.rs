@@ -193,7 +193,8 @@ impl ControlPlane {
         let last = seen.max(control.cluster.incarnation());
         self.begin_incarnation(control, last, control.cluster.wall_millis());
         control.store.recover_all(control.cluster, control.outbox);
-        forget_votes(control);
+        // It keeps its votes in groups: a start whose first sync has failed looks the same. Only a witness proves that the disk is old.
+        control.cluster.forget_votes(control.store);
         let text = "A peer has seen a later incarnation of this node than its data directory knows. The directory was \
                     restored from a backup or cloned. The node continues with a new incarnation. Its partitions are \
                     recovering: they answer no reads until it has caught up with the other owners.";
@@ -225,13 +226,6 @@ impl ControlPlane {
     }
 }
 
-/// The data directory is an old copy, so it may lack promises that this node has made, about the ring and in groups.
-fn forget_votes(control: &mut Control<'_>) {
-    control.cluster.forget_votes(control.store);
-    let (data, cx) = &mut control.data_path();
-    data.requests.groups.distrust(cx);
-}
-
 /// Takes the peer's clocks from the handshake, so that they are known before the first request on the connection.
 fn note_wall_clock(cluster: &mut Cluster, store: &mut Store, hello: &Hello) {
     if let Some(wall) = hello.wall {
@@ -253,7 +247,9 @@ fn check_witness(control: &mut Control<'_>, answer: &Hello) {
         .witnessed
         .is_some_and(|said| control.store.accept_if_later(cluster, said))
     {
-        forget_votes(control);
+        cluster.forget_votes(control.store);
+        let (data, cx) = &mut control.data_path();
+        data.requests.groups.distrust(cx);
         if control.store.has_recovered_all() {
             // The disk was lost before this process started, so one recovery is enough.
             return;
