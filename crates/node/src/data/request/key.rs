@@ -50,7 +50,8 @@ impl Requests {
         if config.placement.is_strong() {
             return self.try_strong_key(cx, requester, &config, request);
         }
-        request.idempotency = None;
+        // The request keeps its `idempotency`, because it begins again if an owner knows that the bucket is strong.
+        cx.catalog.check_may_read(cluster, &request.bucket)?;
         if std::mem::take(&mut request.options.is_stale) {
             request.options.r.get_or_insert(Level::One);
         }

@@ -122,6 +122,9 @@ impl Requests {
         refused: BTreeSet<NodeId>,
     ) -> Result<(), Failure> {
         let cluster = cx.cluster;
+        if !matches!(requester, Requester::Declaration(_)) {
+            cx.catalog.check_may_read(cluster, &request.bucket)?;
+        }
         let config = cx.catalog.bucket_config(cluster, &request.bucket);
         if config.placement.is_strong() {
             if matches!(requester, Requester::Client(..)) {
@@ -244,6 +247,9 @@ fn peer_list(cluster: &Cluster, id: TaskId, to: NodeId, work: &ListWork, options
 pub(crate) fn on_peer_list(cx: &mut Context<'_>, from: NodeId, page: &PeerList) {
     let mode = if page.is_strict { Mode::Strict } else { Mode::Sloppy };
     let result = if !cx.store.in_time(cx.cluster, cx.outbox, page.deadline) {
+        Err(Refusal::Expired)
+    } else if cx.catalog.bucket_config(cx.cluster, &page.bucket).placement.is_strong() {
+        cx.catalog.send_declaration(cx.outbox, from, &page.bucket);
         Err(Refusal::Expired)
     } else if cx.cluster.check_epoch(page.epoch).is_err() {
         Err(Refusal::OldEpoch)

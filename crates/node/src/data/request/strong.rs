@@ -22,8 +22,8 @@ use crate::requester::{Requester, TaskId};
 use crate::task::{Task, work_of};
 
 /// The first pause after a refusal. Each one is twice as long, up to [`LONGEST_PAUSE`]. News of another leader ends it.
-pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(2);
-pub(super) const LONGEST_PAUSE: Duration = Duration::from_millis(200);
+const FIRST_PAUSE: Duration = Duration::from_millis(2);
+const LONGEST_PAUSE: Duration = Duration::from_millis(200);
 /// A request that may be repeated is sent again after this time, because its answer may be lost.
 pub(super) const ASK_AGAIN: Duration = Duration::from_millis(1500);
 
@@ -174,8 +174,7 @@ impl Requests {
             let reason = format!("bucket {bucket} has just got another declaration; try again");
             return self.end_strong(cx, *task, Err(Failure::NotReady { reason }));
         }
-        let is_hopeless =
-            node.is_none() && self.groups.is_orphaned(cluster, group) && !cluster.reaches_most_owners(group);
+        let is_hopeless = node.is_none() && self.groups.is_hopeless(cluster, group);
         if task.deadline <= cluster.now() || is_hopeless || (work.may_have_written && !work.may_repeat()) {
             let refusal = work.refusal.take().filter(|_| node.is_some() || work.may_have_written);
             let detail = refusal.unwrap_or_else(|| self.groups.why_no_leader(cluster, group));

@@ -111,7 +111,7 @@ impl Requests {
                 None => leaderless = Some(group),
             }
         }
-        let is_hopeless = |group| self.groups.is_orphaned(cluster, group) && !cluster.reaches_most_owners(group);
+        let is_hopeless = |group| self.groups.is_hopeless(cluster, group);
         if task.deadline <= cluster.now() || leaderless.is_some_and(is_hopeless) {
             let why = leaderless
                 .map(|group| self.groups.why_no_leader(cluster, group))
