@@ -37,6 +37,8 @@ pub(crate) struct Groups {
     epoch: u64,
     /// The placements that no bucket has any more, as of the last second. Their groups have no keys, so it does not matter if they are closed.
     unused: BTreeSet<Placement>,
+    /// The closed groups that have no leader, as of the last second.
+    known_closed: BTreeSet<Group>,
     /// See [`Founder::incarnation`](annulus_ring::Founder::incarnation).
     incarnations: Vec<u64>,
     /// The number of the last entry that was stored, in any group.

@@ -32,7 +32,11 @@ impl Facts {
     }
 
     fn origin(&self, version: &VersionView) -> String {
-        format!("{} ago through {}", self.ago(version.modified_ms), version.written_by)
+        match self.group {
+            // The actor is the group's, and names no node.
+            Some(_) => format!("{} ago", self.ago(version.modified_ms)),
+            None => format!("{} ago through {}", self.ago(version.modified_ms), version.written_by),
+        }
     }
 }
 

@@ -20,13 +20,17 @@ use crate::data::store::Store;
 const WITHOUT_LEADER: Duration = Duration::from_secs(2);
 
 impl Groups {
-    pub(super) fn note_leaderless(&mut self, cluster: &Cluster) {
+    pub(super) fn note_leaderless(&mut self, cluster: &Cluster, store: &Store) {
         let groups = self
             .generations
             .keys()
             .filter(|group| self.leader_of(cluster, **group).is_none());
         let since = |group: &Group| self.claims.leaderless.get(group).copied().unwrap_or(cluster.now());
         self.claims.leaderless = groups.map(|group| (*group, since(group))).collect();
+        self.known_closed.clear();
+        if !self.claims.leaderless.is_empty() {
+            self.known_closed.extend(self.closed(cluster, store).into_keys());
+        }
     }
 
     pub(super) fn note_unused(&mut self, catalog: &Catalog) {
@@ -42,7 +46,12 @@ impl Groups {
         since.is_some_and(|since| *since + WITHOUT_LEADER <= cluster.now()) && self.leader_of(cluster, group).is_none()
     }
 
-    /// One of these for the keys with this prefix.
+    /// Whether a request need not wait for an election.
+    pub(crate) fn is_hopeless(&self, cluster: &Cluster, group: Group) -> bool {
+        self.is_orphaned(cluster, group) && (!cluster.reaches_most_owners(group) || self.known_closed.contains(&group))
+    }
+
+    /// An [orphaned](Self::is_orphaned) group that may have keys with this prefix.
     pub(crate) fn orphan_of(
         &self,
         cluster: &Cluster,

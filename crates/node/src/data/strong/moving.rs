@@ -1,6 +1,6 @@
 //! Groups follow the ring.
 //!
-//! **The rule.** The owners that reads ask vote, and the other holders learn. So the voters move when reads move, and move back if the change is
+//! **The rule.** The voters are the owners that the ring names for reads. The other holders are learners. So the voters move when reads move, and move back if the change is
 //! cancelled then. Such a stage ends only once each holder has durably applied the configuration of its epoch.
 
 use annulus_consensus::log::Wanted;

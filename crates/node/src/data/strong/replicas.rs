@@ -52,7 +52,7 @@ impl Groups {
     /// Loads the replicas.
     pub(crate) fn open(&mut self, cx: &mut Context<'_>) -> Result<(), OpenError> {
         self.incarnations = records::incarnations(cx.store)?;
-        // They were followed in the batch that has stored the topology. A replica that is missing now was lost, and is not founded again.
+        // The replicas of these groups were created in the batch that has stored the topology. One that is missing now was lost, and is not founded again.
         let founded = cx.cluster.topology().into_iter().flat_map(|topology| topology.groups());
         self.generations = founded.map(|(group, founding)| (*group, founding.generation)).collect();
         if !self.generations.is_empty() {
@@ -100,7 +100,7 @@ impl Groups {
                 "The log of group {group} is damaged. This node votes there again once it has caught up with the leader, which happens automatically."
             );
             cx.outbox.warn_once("group", text);
-            self.rename(cx.store, cx.rng, group);
+            self.give_up_vote(cx.store, cx.rng, group);
         }
     }
 
@@ -118,11 +118,12 @@ impl Groups {
                         caught up. If most copies of some keys are old or lost, these answer 503 until `annulus ring recover --accept-loss`.";
             cx.outbox.log(Severity::Warn, text.into());
         }
-        old.into_iter().for_each(|group| self.rename(cx.store, cx.rng, group));
+        old.into_iter()
+            .for_each(|group| self.give_up_vote(cx.store, cx.rng, group));
     }
 
     /// Gives a replica a new ID. It keeps its log, which may be the last one with some acknowledged writes.
-    fn rename(&mut self, store: &mut Store, rng: &mut StdRng, group: Group) {
+    fn give_up_vote(&mut self, store: &mut Store, rng: &mut StdRng, group: Group) {
         self.end_leading(group);
         self.end_writers(group);
         let Some(held) = self.held.get_mut(&group) else { return };
@@ -160,6 +161,7 @@ impl Groups {
         for (&group, founding) in topology.groups() {
             if self.generations.insert(group, founding.generation) != Some(founding.generation) {
                 self.begin_generation(cx, group, founding);
+                self.claims.leaderless.remove(&group);
             }
             if cluster.holds_group(group) {
                 let empty = || Held::starting(group, State::empty(new_id(cx.rng)), founding.generation, true);

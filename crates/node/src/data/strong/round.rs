@@ -87,7 +87,9 @@ impl Groups {
             let Some(held) = self.held.get_mut(&group).filter(|held| held.generation == generation) else {
                 continue;
             };
-            if !cluster.holds_group(group) || (held.gets_no_values(cluster, cluster.me()) && has_values(&envelope)) {
+            if !cluster.holds_group(group)
+                || (held.is_skipped_while_full(cluster, cluster.me()) && has_values(&envelope))
+            {
                 continue;
             }
             if matches!(envelope.step, Step::Offer) {
@@ -228,9 +230,9 @@ impl Groups {
 }
 
 impl Held {
-    /// A full disk takes no values, unless the group has no majority without it. Then the leader soon refuses them itself, and deletes must get past
-    /// those that it has proposed already.
-    pub(super) fn gets_no_values(&self, cluster: &Cluster, node: NodeId) -> bool {
+    /// Whether entries with values skip this node, because its disk is full. They do not if the group has no majority without it: deletes, which free
+    /// space, must get past the values that were proposed before the leader began to refuse them.
+    pub(super) fn is_skipped_while_full(&self, cluster: &Cluster, node: NodeId) -> bool {
         let votes = || {
             self.replica
                 .config()
@@ -244,7 +246,7 @@ impl Held {
     fn withholds(&self, cluster: &Cluster, to: NodeId, envelope: &Envelope) -> bool {
         let is_probe = || matches!(envelope.step, Step::Heartbeat { .. }) && self.replica.is_probing(to.0);
         (entry_bytes(envelope) > 0 && cluster.is_connection_full(to))
-            || (self.gets_no_values(cluster, to) && (has_values(envelope) || is_probe()))
+            || (self.is_skipped_while_full(cluster, to) && (has_values(envelope) || is_probe()))
     }
 
     /// A snapshot has no keys. If this replica took it without them, it would count as a copy of writes that it lacks, and might drop their entries.

@@ -287,11 +287,11 @@ impl Serving<'_> {
             });
         }
         let is_modest = bytes <= SMALL_ANSWER_BYTES && idempotency.lifetime <= SHORT_LIFETIME;
-        let reserved = if is_modest { 0 } else { RESERVED_BYTES };
-        if self.tip.remembered_bytes + bytes + reserved > MAX_REMEMBERED_BYTES {
+        let limit = MAX_REMEMBERED_BYTES - if is_modest { 0 } else { RESERVED_BYTES };
+        if self.tip.remembered_bytes + bytes > limit {
             return Err(Failure::Overloaded {
                 detail: format!(
-                    "the answers that are remembered for Idempotency-Keys would exceed {MAX_REMEMBERED_BYTES} bytes in the group of this tag; \
+                    "the answers that are remembered for Idempotency-Keys would exceed {limit} bytes in the group of this tag; \
                      send a shorter Idempotency-TTL, or wait until earlier ones have expired"
                 ),
             });
@@ -374,10 +374,10 @@ impl Groups {
             .held
             .get_mut(&group)
             .ok_or_else(|| later("the key has moved to other nodes; try again"))?;
+        cx.catalog
+            .check_not_held(cluster, &transaction.bucket, config.placement)
+            .map_err(|failure| later(&failure))?;
         if transaction.writes() {
-            cx.catalog
-                .check_not_held(cluster, &transaction.bucket, config.placement)
-                .map_err(|failure| later(&failure))?;
             cluster.check_time().map_err(failed)?;
         }
         if let Some(idempotency) = &mut transaction.idempotency {

@@ -82,7 +82,7 @@ impl Groups {
         }
         let cluster = cx.cluster;
         self.refresh_claims(cluster);
-        self.note_leaderless(cluster);
+        self.note_leaderless(cluster, cx.store);
         self.log_bytes = self.held.values().map(|held| held.replica.log_bytes()).sum();
         for (group, held) in &mut self.held {
             held.writers.retain(|writer| cluster.now() < writer.deadline);
@@ -176,7 +176,7 @@ impl Groups {
         let patience = HANDOVER + 3 * held.round_trip(cluster);
         let members = held.replica.config().members().map(|member| member.node);
         let full: Vec<u64> = members
-            .filter(|node| held.gets_no_values(cluster, NodeId(*node)))
+            .filter(|node| held.is_skipped_while_full(cluster, NodeId(*node)))
             .collect();
         let Held {
             replica,
