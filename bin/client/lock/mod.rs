@@ -6,12 +6,13 @@ use std::{
     ffi::OsString,
     io::{self, IsTerminal as _},
     os::unix::process::{CommandExt as _, ExitStatusExt as _},
+    pin::pin,
     process::{Child, Command, ExitStatus, Stdio},
     task::Poll,
     time::Duration,
 };
 
-use annulus_client::{Cause, Lock as Held};
+use annulus_client::{Cause, Client, Lock as Held};
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 pub(crate) use watchdog::Watch;
@@ -34,6 +35,11 @@ const FORWARDED: [Signal; 6] = [
 
 /// With less, there is no time to renew the lock, and to stop the command if that fails.
 const SHORTEST_TTL: Duration = Duration::from_secs(1);
+
+/// After this time, a user at a terminal is told that the command waits.
+const SILENCE: Duration = Duration::from_secs(1);
+/// How long an attempt to take the lock may go on after a signal.
+const LAST_ATTEMPT: Duration = Duration::from_millis(500);
 
 /// Run a command while holding a lock in a strong bucket
 ///
@@ -71,11 +77,9 @@ impl Lock {
         let watchdog = Watchdog::start(self.ttl);
         let watchdog =
             watchdog.map_err(|error| Failure::new(format!("cannot start the watchdog of the command: {error}")))?;
-        let locked = client
-            .lock(&self.place.bucket, self.place.key(), self.ttl, self.wait)
-            .await;
-        let mut lock = locked.map_err(|error| Failure::from(error).and("the command was not run"))?;
-        let ended = self.supervise(&mut lock, watchdog).await;
+        let mut signals = Signals::listen(&FORWARDED).map_err(cannot_supervise)?;
+        let mut lock = self.acquire(&client, &mut signals).await?;
+        let ended = self.supervise(&mut lock, watchdog, signals).await;
         match lock.release().await {
             Err(error) if ended.is_ok() && matches!(error.cause(), Cause::LockLost) => {
                 return Err(Failure::new(format!("{error}; the command has run to its end")));
@@ -91,10 +95,35 @@ impl Lock {
         }
     }
 
+    /// Waits for the lock. After a signal, it first releases what an attempt in progress gets, or the lock would stay for its whole `ttl`.
+    async fn acquire(&self, client: &Client, signals: &mut Signals) -> Result<Held, Failure> {
+        let mut locking = pin!(client.lock(&self.place.bucket, self.place.key(), self.ttl, self.wait));
+        let mut is_silent = io::stderr().is_terminal();
+        let signal = loop {
+            tokio::select! {
+                biased;
+                signal = signals.next() => break signal,
+                locked = &mut locking => return locked.map_err(|error| Failure::from(error).and("the command was not run")),
+                () = tokio::time::sleep(SILENCE), if is_silent => {
+                    eprintln!("waiting for the lock {}", self.place.shown());
+                    is_silent = false;
+                }
+            }
+        };
+        if let Ok(Ok(lock)) = tokio::time::timeout(LAST_ATTEMPT, locking).await {
+            // If this fails, the lock ends with its `ttl`.
+            let _ = lock.release().await;
+        }
+        Err(Failure::Status(128 + signal.as_raw() as u8))
+    }
+
     /// Returns when the command and its children have ended.
-    async fn supervise(&self, lock: &mut Held, mut watchdog: Watchdog) -> Result<ExitStatus, Failure> {
-        let failed = |error: io::Error| Failure::new(format!("cannot supervise the command: {error}"));
-        let mut signals = Signals::listen(&FORWARDED).map_err(failed)?;
+    async fn supervise(
+        &self,
+        lock: &mut Held,
+        mut watchdog: Watchdog,
+        mut signals: Signals,
+    ) -> Result<ExitStatus, Failure> {
         let lost = |consequence| {
             Failure::new(format!(
                 "the lock {} was lost, or could not be renewed in time; {consequence}",
@@ -102,7 +131,7 @@ impl Lock {
             ))
         };
         let until = lock.held_until().ok_or_else(|| lost("the command was not run"))?;
-        watchdog.allow(until).map_err(failed)?;
+        watchdog.allow(until).map_err(cannot_supervise)?;
         let mut child = self.start(lock.token(), &watchdog)?;
         let mut ended = tokio::task::spawn_blocking(move || child.wait());
         let mut is_held = true;
@@ -122,7 +151,7 @@ impl Lock {
         if watchdog.finish() || !is_held {
             return Err(lost("the command was stopped"));
         }
-        status.map_err(io::Error::other).flatten().map_err(failed)
+        status.map_err(io::Error::other).flatten().map_err(cannot_supervise)
     }
 
     fn start(&self, token: u64, watchdog: &Watchdog) -> Result<Child, Failure> {
@@ -146,6 +175,10 @@ impl Lock {
             })
         })
     }
+}
+
+fn cannot_supervise(error: io::Error) -> Failure {
+    Failure::new(format!("cannot supervise the command: {error}"))
 }
 
 /// Signals that no longer end this process.
