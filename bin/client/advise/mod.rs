@@ -8,7 +8,14 @@ use annulus_client::{Bucket, Client, Error, Liveness, Member, Page, Region, Ring
 use serde::Serialize;
 
 use self::placement::{Copies, Demand, Regions, Usage};
-use super::{absent, bucket::shown, failure::Failure, output, ring_change, table::Table, target::Target};
+use super::{
+    absent,
+    bucket::{is_strong, shown},
+    failure::Failure,
+    output, ring_change,
+    table::Table,
+    target::Target,
+};
 
 const DAY: f64 = 24.0 * 3600.0;
 /// A node that has counted for less time is not extrapolated further.
@@ -221,12 +228,19 @@ impl Survey {
     }
 
     async fn advise(&self, client: &Client, bucket: Bucket) -> Result<Advice, Failure> {
+        let is_strong = is_strong(Some(&bucket));
         let mut advice = Advice {
             requests: self.buckets.get(&bucket.name).map_or(0, |asked| asked.counted),
             bucket: bucket.name,
             regions: bucket.regions,
             ..Advice::default()
         };
+        if is_strong {
+            advice
+                .notes
+                .push("no advice for a strong bucket: each request needs a majority of all its copies".to_owned());
+            return Ok(advice);
+        }
         let asked = self.buckets.get(&advice.bucket);
         let Some(asked) = asked.filter(|asked| asked.counted >= FEW_REQUESTS) else {
             let note = format!("too little traffic for advice: fewer than {FEW_REQUESTS} requests");

@@ -178,7 +178,7 @@ impl Archived<'_> {
                     name(is),
                     name(was)
                 ),
-                advice: Some("Use another bucket."),
+                advice: Some("Declare the bucket with the same `conflicts`, or use another one."),
             });
         }
         let Some(Needs {

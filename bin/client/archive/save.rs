@@ -27,6 +27,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 const ABSENT: &str =
     "Start the nodes that are down, or add --sloppy true. The archive may then lack the latest writes.";
 
+const NEEDS_MAJORITY: &str = "a strong bucket needs a majority, also with --sloppy true; export the others with --bucket, or read stopped nodes with --data-dir";
+
 pub(crate) struct Save<'t> {
     pub(crate) target: &'t Target,
     pub(crate) client: Client,
@@ -80,7 +82,16 @@ impl Save<'_> {
                 let page = match keys.next_page().await {
                     Ok(Some(page)) => page,
                     Ok(None) => break,
-                    Err(error) => return Err(self.explain(error.into()).await),
+                    Err(error) => {
+                        let failure = Failure::from(error);
+                        return Err(self
+                            .explain(if is_strong && self.bucket.is_none() {
+                                failure.and(NEEDS_MAJORITY)
+                            } else {
+                                failure
+                            })
+                            .await);
+                    }
                 };
                 let read = |key: Vec<u8>| {
                     let (client, shared, bucket) = (self.client.clone(), Arc::clone(&shared), bucket.clone());
