@@ -25,6 +25,11 @@ fn every_command_of_the_tour_does_what_it_shows() {
 }
 
 #[test]
+fn every_command_about_strong_buckets_does_what_it_shows() {
+    run_document("docs/strong.md", 5);
+}
+
+#[test]
 fn every_command_of_the_http_reference_does_what_it_shows() {
     run_document("docs/http-api.md", 20);
 }
@@ -231,7 +236,7 @@ const FOLDERS: [&str; 11] = [
 ];
 
 /// The commands whose options the documents may name. `config check` has the same options as `serve`.
-const COMMANDS: [&str; 24] = [
+const COMMANDS: [&str; 26] = [
     "bucket set",
     "ring add",
     "account add",
@@ -250,6 +255,8 @@ const COMMANDS: [&str; 24] = [
     "status",
     "ring",
     "ring remove",
+    "ring recover",
+    "lock",
     "ring set",
     "ring grow",
     "ring advise",
