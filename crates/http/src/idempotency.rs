@@ -42,9 +42,19 @@ impl Keyed {
         })
     }
 
-    /// Adds the rest of the request. An atomic batch has an empty `key`. Returns `None` if an eventual bucket ignores invalid headers.
+    /// For one line of a batch that is not atomic. Each line is a request of its own, so it gets its own key.
+    pub(crate) fn of_line(&self, number: u64) -> Keyed {
+        // No client can send this key, because it has a blank.
+        let numbered = |(key, lifetime)| (format!("{key} {number}"), lifetime);
+        Keyed {
+            given: self.given.clone().map(numbered),
+            head: self.head,
+        }
+    }
+
+    /// Adds the rest of the request. A batch has an empty `key`. Returns `None` if an eventual bucket ignores invalid headers.
     pub(crate) async fn complete<S: Service>(
-        self: Box<Self>,
+        self,
         connection: &Rc<Connection<S>>,
         (bucket, key): (&Bucket, &[u8]),
         body: &[u8],

@@ -234,7 +234,7 @@ pub(super) const ANNULUS_SESSION: Parameter =
     header("Annulus-Session", "`new`, or the token of an earlier response", TEXT);
 pub(super) const IDEMPOTENCY_KEY: Parameter = header(
     "Idempotency-Key",
-    "1 to 255 visible ASCII characters. In a strong bucket, a retry with the same key gets the first answer, and is never done twice. Eventual buckets, and batches that are not atomic, ignore it",
+    "1 to 255 visible ASCII characters. In a strong bucket, a retry with the same key gets the first answer, and is never done twice. In a batch that is not atomic, that holds for each line. Eventual buckets ignore it",
     TEXT,
 );
 pub(super) const IDEMPOTENCY_TTL: Parameter = header(

@@ -15,8 +15,8 @@ use std::{
     task::{Context, Poll},
 };
 
-use annulus_causality::revision_of;
-use annulus_coordinator::Answer;
+use annulus_causality::{Count, revision_of};
+use annulus_coordinator::{Answer, KeyRequest, LineResult, Operation};
 use annulus_ring::{Bucket, Key};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderValue, StatusCode, header, request::Parts};
@@ -24,12 +24,13 @@ use http_body::Frame;
 use serde::Serialize;
 
 use self::lines::Lines;
-use super::{buckets, kv, unexpected};
+use super::{buckets, kv, strong, unexpected};
 use crate::{
     activity::Phase,
     body::{RequestBody, no_room},
     gate::{Entered, Held},
     headers::{self, Session},
+    idempotency::Keyed,
     limits::{BATCH_LINE_OVERHEAD, BATCH_WINDOW},
     parameters::{self, invalid},
     problem::{Handled, Problem},
@@ -62,6 +63,7 @@ pub(crate) async fn run<S: Service>(
         ));
     }
     headers::refuse_session(&head.headers)?;
+    let keyed = Keyed::of(&head);
     drop(head);
     let max_value_bytes = connection.server.limits.max_value_bytes;
     let mut lines = Lines::new(body, max_value_bytes.div_ceil(3) * 4 + BATCH_LINE_OVERHEAD);
@@ -70,13 +72,19 @@ pub(crate) async fn run<S: Service>(
     // Read the first line before the response begins. After that, hyper no longer sends `100 Continue`, and a client that
     // waits for it would never send its batch.
     let first = std::future::poll_fn(|cx| lines.poll_next(cx)).await;
-    let batch = Batch {
+    let mut batch = Batch {
         connection: Rc::clone(connection),
         ended: first.is_none(),
         lines,
-        window: first.into_iter().map(|line| start(connection, line)).collect(),
+        started: 0,
+        keyed,
+        window: VecDeque::new(),
         _entered: entered,
     };
+    if let Some(line) = first {
+        let slot = batch.start(line);
+        batch.window.push_back(slot);
+    }
     Ok(respond(Body::Stream(Box::pin(batch))))
 }
 
@@ -93,6 +101,9 @@ struct Batch<S> {
     connection: Rc<Connection<S>>,
     lines: Lines,
     ended: bool,
+    /// How many lines have been started.
+    started: u64,
+    keyed: Option<Box<Keyed>>,
     window: VecDeque<Slot>,
     /// The whole batch counts as one request in progress.
     _entered: Entered,
@@ -154,11 +165,25 @@ impl<S: Service> Batch<S> {
                 Poll::Pending => return,
                 Poll::Ready(None) => self.ended = true,
                 Poll::Ready(Some(line)) => {
-                    let mut slot = start(&self.connection, line);
+                    let mut slot = self.start(line);
                     slot.poll(cx);
                     self.window.push_back(slot);
                 }
             }
+        }
+    }
+
+    /// Starts the operation in a line, if there is enough memory for it.
+    fn start(&mut self, line: Result<Bytes, Problem>) -> Slot {
+        self.started += 1;
+        let gate = &self.connection.server.gate;
+        let held = |line: Bytes| gate.hold(line.len()).map(|held| (line, held)).ok_or_else(no_room);
+        match line.and_then(held) {
+            Ok((line, held)) => {
+                let keyed = self.keyed.as_ref().map(|keyed| keyed.of_line(self.started));
+                Slot::Running(Box::pin(work(Rc::clone(&self.connection), line, keyed, held)))
+            }
+            Err(problem) => Slot::Done(refusal(&problem)),
         }
     }
 
@@ -178,31 +203,42 @@ impl<S: Service> Batch<S> {
     }
 }
 
-/// Starts the operation in a line, if there is enough memory for it.
-fn start<S: Service>(connection: &Rc<Connection<S>>, line: Result<Bytes, Problem>) -> Slot {
-    let held = |line: Bytes| {
-        connection
-            .server
-            .gate
-            .hold(line.len())
-            .map(|held| (line, held))
-            .ok_or_else(no_room)
-    };
-    match line.and_then(held) {
-        Ok((line, held)) => Slot::Running(Box::pin(work(Rc::clone(connection), line, held))),
-        Err(problem) => Slot::Done(refusal(&problem)),
-    }
-}
-
-async fn work<S: Service>(connection: Rc<Connection<S>>, line: Bytes, _held: Held) -> Bytes {
-    let request = match operation::parse(&line, connection.server.limits.max_value_bytes) {
-        Ok(request) => request,
+/// Runs the operation in a line.
+async fn work<S: Service>(connection: Rc<Connection<S>>, line: Bytes, keyed: Option<Keyed>, _held: Held) -> Bytes {
+    let (mut request, late) = match operation::parse(&line, connection.server.limits.max_value_bytes) {
+        Ok(parsed) => parsed,
         Err(problem) => return refusal(&problem),
     };
+    if let Some(keyed) = keyed.filter(|_| !matches!(request.operation, Operation::Get)) {
+        match Box::pin(keyed.complete(&connection, (&request.bucket, b""), &line)).await {
+            Ok(idempotency) => request.idempotency = idempotency,
+            Err(problem) => return refusal(&problem),
+        }
+    }
     drop(line);
+    if let Some(late) = late {
+        return Box::pin(refuse_unless_done(&connection, request, late)).await;
+    }
     let address = (request.bucket.clone(), request.key.clone());
     let answer = kv::ask(&connection, Session::No, request).await;
     result(answer, &address)
+}
+
+/// Refuses a line whose time of expiry has passed, unless it is the retry of a line that was done.
+async fn refuse_unless_done<S: Service>(connection: &Rc<Connection<S>>, request: KeyRequest, late: Problem) -> Bytes {
+    let Some(transaction) = strong::transaction_of(request) else {
+        return refusal(&late);
+    };
+    match strong::first_answer(connection, transaction, late).await {
+        Ok(transacted) => {
+            let count = match &transacted.results[..] {
+                [LineResult::Counted(count)] => Some(*count),
+                _ => None,
+            };
+            written(None, transacted.revision, count)
+        }
+        Err(problem) => refusal(&problem),
+    }
 }
 
 /// One result. Members that do not apply are left out.
@@ -261,17 +297,24 @@ fn refusal(problem: &Problem) -> Bytes {
     .to_bytes()
 }
 
+fn written(context: Option<&str>, revision: Option<u64>, count: Option<Count>) -> Bytes {
+    ResultLine {
+        status: 204,
+        context,
+        revised: revision.map(Revised::at),
+        count: count.map(|count| count.value),
+        expires: count.and_then(|count| count.expires).map(response::time),
+        ..ResultLine::default()
+    }
+    .to_bytes()
+}
+
 fn result(answer: Result<Answer, Problem>, (bucket, key): &(Bucket, Key)) -> Bytes {
     match answer {
-        Ok(Answer::Written(written)) => ResultLine {
-            status: 204,
-            context: written.revision.is_none().then_some(&written.token),
-            revised: written.revision.map(Revised::at),
-            count: written.count.map(|count| count.value),
-            expires: written.count.and_then(|count| count.expires).map(response::time),
-            ..ResultLine::default()
+        Ok(Answer::Written(answer)) => {
+            let context = answer.revision.is_none().then_some(answer.token.as_str());
+            written(context, answer.revision, answer.count)
         }
-        .to_bytes(),
         Ok(Answer::Found(found)) => {
             let revised = revision_of(found.etag).map(Revised::at);
             let context = revised.is_none().then_some(found.token.as_str());

@@ -32,44 +32,54 @@ pub(super) async fn write<S: Service>(
     Err(kv::about(problem, &bucket, &key))
 }
 
-/// Refuses a write because of the time, or of what the key holds now. But if it is a retry, the first attempt may have been done. So the node
-/// gets it with a condition that never holds, and answers from its memory if it can.
+/// Refuses a write because of the time, or of what the key holds now, unless it is the retry of a write that was done.
 pub(super) async fn refuse_unless_done<S: Service>(
     connection: &Rc<Connection<S>>,
     request: KeyRequest,
     session: Session,
     refusal: Problem,
 ) -> Handled {
-    let (bucket, timeout) = (request.bucket.clone(), request.options.timeout);
-    let idempotency = request.idempotency.as_deref().copied();
-    match Line::of(request) {
-        Ok(line) => {
-            let transaction = Transaction {
-                bucket,
-                lines: vec![line],
-                timeout,
-                idempotency,
-            };
-            refuse_line_unless_done(connection, transaction, session, refusal).await
-        }
-        Err(_) => Err(refusal),
+    match transaction_of(request) {
+        Some(transaction) => refuse_line_unless_done(connection, transaction, session, refusal).await,
+        None => Err(refusal),
     }
 }
 
 /// Like [`refuse_unless_done`], for a transaction with one line.
 pub(super) async fn refuse_line_unless_done<S: Service>(
     connection: &Rc<Connection<S>>,
-    mut transaction: Transaction,
+    transaction: Transaction,
     session: Session,
     refusal: Problem,
 ) -> Handled {
+    let (bucket, key) = (transaction.bucket.clone(), transaction.lines[0].key.clone());
+    let transacted = first_answer(connection, transaction, refusal).await?;
+    respond(&transacted, (&bucket, &key), session)
+}
+
+/// `None` if a strong bucket would refuse the request.
+pub(super) fn transaction_of(request: KeyRequest) -> Option<Transaction> {
+    Some(Transaction {
+        bucket: request.bucket.clone(),
+        timeout: request.options.timeout,
+        idempotency: request.idempotency.as_deref().copied(),
+        lines: vec![Line::of(request).ok()?],
+    })
+}
+
+/// The answer that the node remembers for a transaction with one line, or else `refusal`. The line gets a condition that never holds,
+/// so nothing is written.
+pub(super) async fn first_answer<S: Service>(
+    connection: &Rc<Connection<S>>,
+    mut transaction: Transaction,
+    refusal: Problem,
+) -> Result<Transacted, Problem> {
     if transaction.idempotency.is_none() {
         return Err(refusal);
     }
     transaction.lines[0].condition = Some(Condition::Match(Vec::new()));
-    let (bucket, key) = (transaction.bucket.clone(), transaction.lines[0].key.clone());
     match connection.ask(Request::Transaction(Box::new(transaction))).await {
-        Ok(Answer::Transacted(transacted)) => respond(&transacted, (&bucket, &key), session),
+        Ok(Answer::Transacted(transacted)) => Ok(*transacted),
         Ok(_) => Err(unexpected()),
         Err(Failure::LineFailed { revision, .. }) if refusal.status() == StatusCode::PRECONDITION_FAILED => {
             Err(problem::condition_failed(revision.map(u128::from)))

@@ -6,12 +6,21 @@ use annulus_coordinator::{IDEMPOTENCY_LIFETIME, Idempotency};
 
 use crate::{
     strong::{KEY, assert_revision, declare},
-    support::{Server, test},
+    support::{Response, Server, test},
 };
 
 async fn sent(server: &Server, head: &str, body: &[u8]) -> Idempotency {
     server.ask(head, body).await;
     *server.node.last().idempotency.expect("it has the header")
+}
+
+/// Of each line of a batch.
+fn statuses_and_revisions(response: &Response) -> Vec<String> {
+    let show = |line: &str| {
+        let result: serde_json::Value = serde_json::from_str(line).unwrap();
+        format!("{} {}", result["status"], result["revision"])
+    };
+    response.text().lines().map(show).collect()
 }
 
 #[test]
@@ -39,6 +48,25 @@ fn retry_gets_the_first_answer() {
             let other = format!("PUT {KEY}\nidempotency-key: {revision}");
             server.ask(&other, b"y").await.problem(422, "idempotency-key-reused");
         }
+    });
+}
+
+#[test]
+fn each_line_of_an_ordinary_batch_is_done_once() {
+    test(async |server| {
+        declare(server).await;
+        let line = |by| format!("{{\"op\":\"increment\",\"bucket\":\"s\",\"key\":\"n\",\"by\":{by}}}\n");
+        let send = async |key: &str, steps: &[u8]| {
+            let head = format!("POST /v1/batch\nidempotency-key: {key}");
+            let body: String = steps.iter().copied().map(line).collect();
+            statuses_and_revisions(&server.ask(&head, body.as_bytes()).await)
+        };
+        // The first attempt was cut off after two lines.
+        assert_eq!(send("a", &[1, 1]).await, ["204 1", "204 2"]);
+        assert_eq!(send("a", &[1, 1, 1]).await, ["204 1", "204 2", "204 3"]);
+        assert_eq!(send("a", &[1, 2]).await, ["204 1", "422 null"]);
+        assert_eq!(send("a 1", &[1]).await, ["400 null"]);
+        assert_eq!(send("b", &[1]).await, ["204 4"]);
     });
 }
 
@@ -141,7 +169,11 @@ fn retry_is_answered_although_its_expiry_has_passed() {
         for (key, request) in (1..).zip(&requests) {
             send(request, key).await;
         }
+        let ordinary = ("POST /v1/batch".to_owned(), requests[3].1.clone());
+        send(&ordinary, 5).await;
         tokio::time::sleep(expires.duration_since(SystemTime::now()).unwrap_or_default()).await;
+        assert_eq!(statuses_and_revisions(&send(&ordinary, 5).await), ["204 5"]);
+        assert_eq!(statuses_and_revisions(&send(&ordinary, 6).await), ["400 null"]);
         for (key, request) in (1..).zip(&requests) {
             assert_eq!(
                 send(request, key).await.header("annulus-revision"),

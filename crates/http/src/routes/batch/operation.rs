@@ -103,13 +103,11 @@ fn present<'de: 'l, 'l, D: Deserializer<'de>>(deserializer: D) -> Result<Option<
     <&RawValue>::deserialize(deserializer).map(Some)
 }
 
-/// Parses a line into a request to the node.
-pub(super) fn parse(line: &[u8], max_value_bytes: usize) -> Result<KeyRequest, Problem> {
+/// Parses a line into a request to the node. Also returns its refusal, if its time of expiry has passed.
+pub(super) fn parse(line: &[u8], max_value_bytes: usize) -> Result<(KeyRequest, Option<Problem>), Problem> {
     let line = Line::parse(line)?;
-    if let Some(refusal) = line.late()? {
-        return Err(refusal);
-    }
-    request(line, max_value_bytes)
+    let late = line.late()?;
+    Ok((request(line, max_value_bytes)?, late))
 }
 
 /// Parses a line of an atomic batch. Also returns its refusal, if its time of expiry has passed.
