@@ -289,9 +289,12 @@ impl Held {
             .filter(|voter| self.is_live(cluster, **voter));
         let ranks: Vec<usize> = voters.map(|voter| rank(cluster, group, NodeId(voter.node))).collect();
         let own = rank(cluster, group, cluster.me());
-        let place = ranks.iter().filter(|other| **other < own || !is_fit).count() as u32;
+        let after_the_fit = if is_fit { 0 } else { ranks.len() };
+        let place = (after_the_fit + ranks.iter().filter(|other| **other < own).count()) as u32;
         let turn = TURN + 3 * self.round_trip(cluster);
         let turns = |count: u32, attempts: u32| cluster.now() + turn * count * attempts.clamp(1, LONGEST_TURNS);
+        // Voters that take the same place would otherwise split the vote again and again.
+        let mut again = |count: u32, attempts: u32| turns(count, attempts) + turn.mul_f64(cx.rng.random());
         self.election = Some(match self.election {
             // After a handover, the claim of the successor is on its way.
             None => Election {
@@ -305,12 +308,12 @@ impl Held {
                 ..
             }) if planned < term => Election {
                 term,
-                at: turns(place + 1, attempts),
+                at: again(place + 1, attempts),
                 attempts,
             },
             Some(Election { at, attempts, .. }) if at <= cluster.now() => {
                 self.replica.campaign();
-                let at = turns(ranks.len() as u32, attempts + 1) + TURN.mul_f64(cx.rng.random());
+                let at = again(ranks.len() as u32, attempts + 1);
                 Election {
                     term,
                     at,
