@@ -6,9 +6,12 @@
 use std::collections::BTreeMap;
 
 use annulus_causality::{CausalContext, Dot, TokenKey};
+use annulus_coordinator::Operation;
+use annulus_protocol::Message;
 use annulus_ring::{Address, MAX_HALVINGS, PartitionId, Partitions, Topology};
 use annulus_storage::Replica;
 
+use crate::clients::read_value;
 use crate::disk::Disk;
 
 /// The dots of writes, by the smallest partitions that halving can lead to. Nodes halve theirs at different times.
@@ -34,6 +37,8 @@ pub(crate) struct Losses {
     everywhere: Dots,
     /// Those of them whose last copy was on a node that was declared lost. Such a node keeps its disk.
     abandoned: Dots,
+    /// The dots of forwarded writes, by their numbers.
+    forwarded: BTreeMap<u64, Dot>,
 }
 
 /// The dots that one disk holds durably.
@@ -44,6 +49,16 @@ struct Held {
 }
 
 impl Losses {
+    /// Notes the dot of a forwarded write. It is allocated early, so later dots of its actor can be in its token.
+    pub(crate) fn note_message(&mut self, message: &Message) {
+        if let Message::Forward(forward) = message
+            && let Some(identity) = &forward.identity
+            && let Operation::Write { value: Some(new), .. } = &forward.request.operation
+        {
+            self.forwarded.insert(read_value(&new.value), identity.dot);
+        }
+    }
+
     /// Changes a disk, and records the writes that no disk holds afterwards.
     pub(crate) fn change<'a>(
         &mut self,
@@ -106,21 +121,31 @@ impl Losses {
         dots.is_subset(&abandoned)
     }
 
-    /// Where the write that returned this token has survived.
-    pub(crate) fn left(&self, address: &Address, partitions: Partitions, key: &TokenKey, token: &str) -> Left {
+    /// Where the write with this number and this token has survived.
+    pub(crate) fn left(
+        &self,
+        address: &Address,
+        partitions: Partitions,
+        key: &TokenKey,
+        (number, token): (u64, &str),
+    ) -> Left {
         let partition = smallest(partitions).at(address.partition.placement, address.position);
         let (owners, everywhere) = (self.owners.get(&partition), self.everywhere.get(&partition));
         // Without a readable token the write cannot be identified, so the checks expect nothing of it.
         let Ok(seen) = key.open(&address.scope(), token) else {
             return Left::Nowhere;
         };
-        // The token also names the dots that the write has seen. The write's own dot is the newest of its actor.
+        // The token also names the dots that the write has seen. Unless it was forwarded, its own dot is the newest of its actor.
         let newest = || {
             let mut newest = BTreeMap::new();
             for (actor, counters) in seen.open_ranges() {
                 newest.insert(actor, *counters.end());
             }
-            newest.into_iter().map(|(actor, counter)| Dot { actor, counter })
+            let forwarded = self.forwarded.get(&number).copied().filter(|dot| seen.contains(*dot));
+            newest
+                .into_iter()
+                .map(|(actor, counter)| Dot { actor, counter })
+                .chain(forwarded)
         };
         let has = |lost: Option<&CausalContext>| lost.is_some_and(|lost| newest().any(|dot| lost.contains(dot)));
         match (has(owners), has(everywhere)) {

@@ -192,6 +192,7 @@ impl World {
     pub(crate) fn send(&mut self, from: usize, to: usize, message: Message) {
         self.counts.messages += 1;
         self.watch.message(&message);
+        self.losses.note_message(&message);
         if let Some(state) = &self.processes[from].node
             && let Err(detail) = hints::sent(&message, || state.usage())
         {

@@ -80,7 +80,7 @@ impl Run<'_> {
                 number,
                 self.world
                     .losses
-                    .left(&address, self.world.partitions(), &token_key, token),
+                    .left(&address, self.world.partitions(), &token_key, (number, token)),
             ))
         });
         left.collect()

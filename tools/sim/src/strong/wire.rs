@@ -156,6 +156,8 @@ pub(super) fn outcome(tag: &str, asked: &judged::Request, reply: Option<&Reply>)
         None => Ok(Outcome::Unknown),
         Some(Ok(Answer::Found(found))) => match (&found.versions[..], revision_of(found.etag)) {
             ([], Some(0)) => done(None, Seen::Absent),
+            // The disk of this node may be older than the declaration. A stale read may show that time too.
+            ([], None) if matches!(asked, judged::Request::Stale { .. }) => done(None, Seen::Absent),
             ([version], Some(revision)) if version.revision.is_some_and(|own| own.get() == revision) => {
                 done(None, seen(version).ok_or_else(wrong)?)
             }
