@@ -269,7 +269,8 @@ const COMMANDS: [&str; 26] = [
 const OTHER_OPTIONS: [&str; 5] = ["--changed", "--help", "--now", "--test", "--workspace"];
 
 /// The files that declare the options of the other tools in this repository.
-const TOOLS: [&str; 3] = [
+const TOOLS: [&str; 4] = [
+    "tools/harness/src/bin/annulus-compare/main.rs",
     "tools/sim/src/main.rs",
     "tools/harness/src/bin/annulus-faults/arguments.rs",
     "xtask/src/main.rs",
