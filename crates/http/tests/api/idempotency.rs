@@ -17,7 +17,7 @@ async fn sent(server: &Server, head: &str, body: &[u8]) -> Idempotency {
 /// Of each line of a batch.
 fn statuses_and_revisions(response: &Response) -> Vec<String> {
     let show = |line: &str| {
-        let result: serde_json::Value = serde_json::from_str(line).unwrap();
+        let result: serde_json::Value = serde_json::from_str(line).expect("a result is JSON");
         format!("{} {}", result["status"], result["revision"])
     };
     response.text().lines().map(show).collect()
