@@ -175,6 +175,9 @@ pub struct BucketRecord {
     pub placed: u64,
 }
 
+/// The first protocol version in which a hold names the [`Rank`] of its declaration, and does not end by time.
+pub const RANKS_SINCE: u16 = 11;
+
 /// The order of a bucket's declarations. The fields are those of [`BucketRecord`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {

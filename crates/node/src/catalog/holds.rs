@@ -22,10 +22,10 @@ use crate::cluster::Cluster;
 use crate::stored::{Lookup, OpenError, Records, encoded_all, read_all};
 
 const HOLDS: &str = "holds";
+const RELEASED: &str = "released-holds";
 /// How long a write from before the promise may still be on its way.
 const IN_FLIGHT: Duration = Duration::from_secs(60);
-/// A declarer of protocol 10 announces no rank, so its hold ends by time.
-const UNRANKED: Duration = Duration::from_secs(10);
+
 /// So many releases are remembered for peers that have missed them.
 const RELEASES: usize = 256;
 
@@ -40,7 +40,7 @@ pub(crate) struct Holds {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Hold {
     pub(crate) rank: Rank,
-    /// Whether the declarer has named the rank. If not, it is the least possible one.
+    /// Whether the declarer has named the rank, which one of protocol 10 does not. Then it is the least possible one.
     pub(crate) is_ranked: bool,
     /// The bucket's placement when the hold began.
     placement: Placement,
@@ -52,6 +52,7 @@ impl Holds {
     pub(super) fn load(get: Lookup<'_>) -> Result<Holds, OpenError> {
         let mut holds = Holds {
             stored: get(HOLDS)?.unwrap_or_default().into(),
+            released: read_all(get, RELEASED, decode_rank)?.into(),
             ..Holds::default()
         };
         for (bucket, hold) in read_all(get, HOLDS, decode)? {
@@ -67,27 +68,35 @@ impl Hold {
             .map_or(Duration::MAX, |since| cluster.now().saturating_duration_since(since))
     }
 
-    fn is_pending(&self, cluster: &Cluster, known: Option<&BucketRecord>) -> bool {
-        known.is_none_or(|known| known.rank() < self.rank) && (self.is_ranked || self.age(cluster) < UNRANKED)
+    fn is_pending(&self, known: Option<&BucketRecord>) -> bool {
+        known.is_none_or(|known| known.rank() < self.rank)
     }
 }
 
 fn encode((bucket, hold): (&Bucket, &Hold), out: &mut Vec<u8>) {
     put_bytes(out, bucket.as_str().as_bytes());
     out.push(hold.placement.number());
-    for number in [hold.rank.placed, hold.rank.version, hold.rank.by.0] {
+    encode_rank(&hold.rank, out);
+}
+
+fn encode_rank(rank: &Rank, out: &mut Vec<u8>) {
+    for number in [rank.placed, rank.version, rank.by.0] {
         put_varint(out, number);
     }
+}
+
+fn decode_rank(reader: &mut Reader) -> Result<Rank, DecodeError> {
+    Ok(Rank {
+        placed: reader.varint(HOLDS)?,
+        version: reader.varint(HOLDS)?,
+        by: NodeId(reader.varint(HOLDS)?),
+    })
 }
 
 fn decode(reader: &mut Reader) -> Result<(Bucket, Hold), DecodeError> {
     let bucket = decode_bucket(reader)?;
     let placement = Placement::numbered(reader.u8(HOLDS)?).ok_or_else(|| reader.malformed(HOLDS))?;
-    let rank = Rank {
-        placed: reader.varint(HOLDS)?,
-        version: reader.varint(HOLDS)?,
-        by: NodeId(reader.varint(HOLDS)?),
-    };
+    let rank = decode_rank(reader)?;
     Ok((
         bucket,
         Hold {
@@ -128,14 +137,21 @@ impl Catalog {
     }
 
     /// A declaration will never be stored. Without a rank, that holds for all those of the node `from`.
-    pub(crate) fn release_writes(&mut self, cluster: &Cluster, bucket: &Bucket, from: NodeId, rank: Option<Rank>) {
+    pub(crate) fn release_writes(
+        &mut self,
+        records: &mut impl Records,
+        bucket: &Bucket,
+        from: NodeId,
+        rank: Option<Rank>,
+    ) {
         let (known, holds) = (self.buckets.get(bucket), &mut self.holds);
         let is_released = |hold: &Hold| rank.map_or(!hold.is_ranked && hold.rank.by == from, |rank| hold.rank == rank);
         if let Some(all) = holds.all.get_mut(bucket) {
-            all.retain(|hold| !(is_released(hold) && hold.is_pending(cluster, known)));
+            all.retain(|hold| !(is_released(hold) && hold.is_pending(known)));
         }
         holds.released.extend(rank);
         holds.released.drain(..holds.released.len().saturating_sub(RELEASES));
+        records.put(RELEASED, &encoded_all(holds.released.iter(), encode_rank));
     }
 
     pub(crate) fn was_released(&self, rank: Rank) -> bool {
@@ -145,13 +161,13 @@ impl Catalog {
     /// Stores the holds that are pending, and forgets those that have ended.
     pub(crate) fn store_holds(&mut self, cluster: &Cluster, records: &mut impl Records) {
         self.holds.all.retain(|bucket, holds| {
-            holds.retain(|hold| hold.is_pending(cluster, self.buckets.get(bucket)) || hold.age(cluster) < IN_FLIGHT);
+            holds.retain(|hold| hold.is_pending(self.buckets.get(bucket)) || hold.age(cluster) < IN_FLIGHT);
             !holds.is_empty()
         });
         let pending = self
             .held_buckets()
-            .flat_map(|bucket| self.pending_holds(cluster, bucket).map(move |hold| (bucket, hold)));
-        let record = encoded_all(pending.filter(|(_, hold)| hold.is_ranked), encode);
+            .flat_map(|bucket| self.pending_holds(bucket).map(move |hold| (bucket, hold)));
+        let record = encoded_all(pending, encode);
         if record != self.holds.stored {
             records.put(HOLDS, &record);
             self.holds.stored = record;
@@ -164,9 +180,9 @@ impl Catalog {
     }
 
     /// The holds whose declarations could still win.
-    pub(crate) fn pending_holds(&self, cluster: &Cluster, bucket: &Bucket) -> impl Iterator<Item = &Hold> {
+    pub(crate) fn pending_holds(&self, bucket: &Bucket) -> impl Iterator<Item = &Hold> {
         let holds = self.holds.all.get(bucket).into_iter().flatten();
-        holds.filter(move |hold| hold.is_pending(cluster, self.buckets().get(bucket)))
+        holds.filter(move |hold| hold.is_pending(self.buckets().get(bucket)))
     }
 
     /// Whether a write under this placement would be lost from view.
@@ -175,7 +191,7 @@ impl Catalog {
             return false;
         };
         let is_late = |hold: &Hold| hold.placement == placement && hold.age(cluster) < IN_FLIGHT;
-        self.is_held(cluster, bucket)
+        self.is_held(bucket)
             || (self.bucket_config(cluster, bucket).placement != placement && holds.iter().any(is_late))
     }
 
@@ -196,18 +212,17 @@ impl Catalog {
 
     /// Whether an answer from the eventual copies of a bucket could lack writes of a strong one: it is strong, or may have become so.
     pub(crate) fn may_be_strong(&self, cluster: &Cluster, bucket: &Bucket) -> bool {
-        cluster.has_groups()
-            && (self.bucket_config(cluster, bucket).placement.is_strong() || self.is_held(cluster, bucket))
+        cluster.has_groups() && (self.bucket_config(cluster, bucket).placement.is_strong() || self.is_held(bucket))
     }
 
-    pub(crate) fn is_held(&self, cluster: &Cluster, bucket: &Bucket) -> bool {
-        self.pending_holds(cluster, bucket).next().is_some()
+    pub(crate) fn is_held(&self, bucket: &Bucket) -> bool {
+        self.pending_holds(bucket).next().is_some()
     }
 
     /// # Errors
     /// [`Failure::NotReady`] if a read could miss the writes of a strong placement that this node does not know yet.
     pub(crate) fn check_may_read(&self, cluster: &Cluster, bucket: &Bucket) -> Result<(), Failure> {
-        if self.is_held(cluster, bucket) && cluster.has_groups() {
+        if self.is_held(bucket) && cluster.has_groups() {
             Err(self.why_held(cluster, bucket))
         } else {
             Ok(())
@@ -217,7 +232,7 @@ impl Catalog {
     pub(crate) fn why_held(&self, cluster: &Cluster, bucket: &Bucket) -> Failure {
         let members = cluster.topology().map(Topology::members).unwrap_or_default();
         let away: Vec<&NodeId> = members.iter().filter(|node| !cluster.is_reachable(**node)).collect();
-        let reason = if away.is_empty() || !self.is_held(cluster, bucket) {
+        let reason = if away.is_empty() || !self.is_held(bucket) {
             format!("bucket {bucket} is just being declared or deleted; try again")
         } else {
             format!(

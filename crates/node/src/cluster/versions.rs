@@ -1,10 +1,9 @@
 //! What the peers can do while the members run different versions.
 
-use annulus_protocol::GROUPS_SINCE;
 use std::collections::BTreeSet;
 
 use annulus_coordinator::Failure;
-use annulus_protocol::{CHECKS_SINCE, LINKS_SINCE, PINS_SINCE};
+use annulus_protocol::{CHECKS_SINCE, GROUPS_SINCE, LINKS_SINCE, PINS_SINCE, RANKS_SINCE};
 use annulus_ring::NodeId;
 
 use crate::cluster::Cluster;
@@ -49,13 +48,7 @@ impl Cluster {
 
     /// Whether no node would merge a key without the [caution](annulus_causality::Caution) that a link asks for.
     pub(crate) fn all_nodes_support_checks(&self) -> bool {
-        let is_older = |node| {
-            self.membership
-                .protocol_of(node)
-                .is_some_and(|protocol| protocol < CHECKS_SINCE)
-        };
-        let mut nodes = self.shown_members().map(|(state, _)| state.record.id());
-        self.settings.newest_protocol >= CHECKS_SINCE && !nodes.any(is_older)
+        self.settings.newest_protocol >= CHECKS_SINCE && self.nodes_before(CHECKS_SINCE).is_empty()
     }
 
     /// False if the version of a node is unknown or too old. Such a node would show the values that an expired winner hides.
@@ -75,21 +68,39 @@ impl Cluster {
 
     /// Fails while any node, also one outside the ring, may not know strong buckets.
     pub(crate) fn check_all_know_groups(&self) -> Result<(), Failure> {
+        let mut older = self.nodes_before(GROUPS_SINCE);
+        older.extend((self.settings.newest_protocol < GROUPS_SINCE).then_some(self.me));
+        self.check_upgraded(&older, "strong buckets need this version on all nodes")
+    }
+
+    /// Fails while any node would end a [hold](crate::catalog::Hold) after some seconds, and take writes that a late declaration hides.
+    pub(crate) fn check_all_keep_holds(&self) -> Result<(), Failure> {
+        // Such a node stands in for an earlier version, which does not check.
+        if self.settings.newest_protocol < RANKS_SINCE {
+            return Ok(());
+        }
+        self.check_upgraded(
+            &self.nodes_before(RANKS_SINCE),
+            "a bucket's `n` or `regions` can change only when all nodes run this version, because older ones could lose writes if the change is interrupted",
+        )
+    }
+
+    /// The peers, also those outside the ring, that are known to speak an earlier protocol.
+    fn nodes_before(&self, protocol: u16) -> Vec<NodeId> {
         let nodes = self.shown_members().map(|(state, _)| state.record.id());
         let is_older = |node: &NodeId| {
             self.membership
                 .protocol_of(*node)
-                .is_some_and(|spoken| spoken < GROUPS_SINCE)
+                .is_some_and(|spoken| spoken < protocol)
         };
-        let mut older: Vec<NodeId> = nodes.filter(is_older).collect();
-        older.extend((self.settings.newest_protocol < GROUPS_SINCE).then_some(self.me));
+        nodes.filter(is_older).collect()
+    }
+
+    fn check_upgraded(&self, older: &[NodeId], why: &str) -> Result<(), Failure> {
         if older.is_empty() {
             return Ok(());
         }
-        let reason = format!(
-            "strong buckets need this version on all nodes; upgrade {} first",
-            self.names_of(&older)
-        );
+        let reason = format!("{why}; upgrade {} first", self.names_of(older));
         Err(Failure::NotReady { reason })
     }
 

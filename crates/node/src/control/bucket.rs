@@ -225,11 +225,13 @@ pub(super) fn on_checked(control: &mut Control<'_>, id: TaskId, reply: Reply) {
 fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
     let work = &mut task.work;
     let bucket = &work.record.bucket;
-    // Of declarations that run at the same time, only the one that would win goes on.
+    let is_moved = changes_placement(control.cluster, control.catalog, bucket, work.record.config.as_ref());
+    // Of declarations that run at the same time, only the one that would win goes on. One that keeps the placement holds back no writes, so it
+    // must not undo any other.
     let is_beaten = control
         .catalog
-        .pending_holds(control.cluster, bucket)
-        .any(|hold| hold.rank > work.record.rank());
+        .pending_holds(bucket)
+        .any(|hold| !is_moved || hold.rank > work.record.rank());
     let is_overtaken = is_beaten || work.base != control.catalog.declared_version(bucket);
     let starts_over =
         |declaring: &mut Declaring| is_overtaken || declaring.is_trial() || declaring.is_outdated(control.catalog);
@@ -242,14 +244,7 @@ fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
             work.record.bucket
         );
         refuse_declaration(control, &task, Failure::NotReady { reason });
-    } else if !work.is_held
-        && changes_placement(
-            control.cluster,
-            control.catalog,
-            &work.record.bucket,
-            work.record.config.as_ref(),
-        )
-    {
+    } else if is_moved && !work.is_held {
         ask_to_hold_writes(control, task);
     } else {
         let check = task.work;
@@ -264,7 +259,9 @@ fn ask_to_hold_writes(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>
     if control.cluster.members_if_all_reachable().is_none() {
         return refuse_without_all_nodes(control, &task);
     }
-
+    if let Err(failure) = control.cluster.check_all_keep_holds() {
+        return refuse_declaration(control, &task, failure);
+    }
     let (request, work) = (task.id, &mut task.work);
     (work.is_held, work.owners) = (true, Level::All);
     work.waiting = ask_to_hold(control, request, &work.record);

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use annulus_protocol::{BucketRecord, Message, Rank};
+use annulus_protocol::{BucketRecord, Message, RANKS_SINCE, Rank};
 use annulus_ring::{Bucket, NodeId};
 
 use crate::catalog::{Hold, Record};
@@ -17,9 +17,8 @@ use crate::data::store::durable::Completion;
 use crate::requester::{Requester, TaskId};
 use crate::task::Task;
 
-/// The first protocol with holds, and the first with their ranks.
+/// The first protocol with holds.
 const HOLDS_SINCE: u16 = 10;
-const RANKS_SINCE: u16 = 11;
 /// A node that has held back writes for this long asks the others what has become of the declaration.
 const ASK_AFTER: Duration = Duration::from_secs(1);
 
@@ -69,11 +68,13 @@ pub(super) fn ask_to_hold(control: &mut Control<'_>, request: TaskId, record: &B
 /// This record will never be stored.
 pub(super) fn release(control: &mut Control<'_>, record: &BucketRecord) {
     let (cluster, bucket, rank) = (&*control.cluster, &record.bucket, Some(record.rank()));
-    control.catalog.release_writes(cluster, bucket, cluster.me(), rank);
+    control
+        .catalog
+        .release_writes(control.store, bucket, cluster.me(), rank);
     // Without ranks, a peer would release the writes for all declarations of this node.
     let has_another = control
         .catalog
-        .pending_holds(cluster, bucket)
+        .pending_holds(bucket)
         .any(|hold| hold.rank.by == cluster.me());
     for peer in cluster.peers_that_speak(if has_another { RANKS_SINCE } else { HOLDS_SINCE }) {
         control.outbox.send(
@@ -123,7 +124,7 @@ pub(crate) fn on_still_held(control: &mut Control<'_>, peer: NodeId, bucket: Buc
 pub(crate) fn follow_up_holds(control: &mut Control<'_>) {
     for bucket in control.catalog.held_buckets().cloned().collect::<Vec<_>>() {
         let cluster = &*control.cluster;
-        let holds: Vec<Hold> = control.catalog.pending_holds(cluster, &bucket).copied().collect();
+        let holds: Vec<Hold> = control.catalog.pending_holds(&bucket).copied().collect();
         for hold in holds
             .iter()
             .filter(|hold| hold.is_ranked && hold.age(cluster) > ASK_AFTER)
@@ -150,7 +151,7 @@ pub(crate) fn follow_up_holds(control: &mut Control<'_>) {
 
 /// Whether the request has ended long ago.
 fn is_abandoned(cluster: &Cluster, hold: &Hold) -> bool {
-    hold.is_ranked && hold.age(cluster) > cluster.settings().timeout + ASK_AFTER
+    hold.age(cluster) > cluster.settings().timeout + ASK_AFTER
 }
 
 fn renew(control: &mut Control<'_>, bucket: Bucket, beaten: Rank) {

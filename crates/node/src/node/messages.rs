@@ -173,7 +173,7 @@ impl Node {
             Message::Declared { request } => on_declared(&mut self.control(), request, from),
             Message::Hold { request, bucket, rank } => on_hold(&mut self.control(), from, request, bucket, rank),
             Message::StillHeld { bucket, rank } => on_still_held(&mut self.control(), from, bucket, rank),
-            Message::Release { bucket, rank } => self.catalog.release_writes(&self.cluster, &bucket, from, rank),
+            Message::Release { bucket, rank } => self.catalog.release_writes(&mut self.store, &bucket, from, rank),
 
             // Operators' questions.
             Message::ListBuckets { request, after } => {

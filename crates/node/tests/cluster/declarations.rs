@@ -479,3 +479,75 @@ fn a_bucket_whose_only_key_is_a_hint_keeps_its_placement() {
     world.advance(30 * SECOND);
     assert_eq!(values(&world.get(owners[0], "k", strict()).unwrap()), ["v"]);
 }
+
+/// The deletion keeps the placement that its node knows, and has the later version.
+#[test]
+fn a_deletion_does_not_undo_a_concurrent_change_of_n() {
+    let (mut world, declarer, deleter) = (World::formed(3), id("n1"), id("n2"));
+    world.ask(declarer, Request::DeclareBucket(bucket(), lww())).unwrap();
+    world.watch.deaf = vec![(deleter, "Declare"), (deleter, "Buckets")];
+    world.send(declarer, Request::DeclareBucket(bucket(), one_copy()));
+    world.advance(SECOND / 10);
+    let deleted = world.ask(deleter, Request::DropBucket(bucket()));
+    assert!(matches!(deleted, Err(Failure::NotReady { .. })), "{deleted:?}");
+}
+
+#[test]
+fn a_refused_declaration_stays_refused_after_restarts() {
+    let (mut world, [declarer, away, slow]) = (World::formed(3), ["n1", "n2", "n3"].map(id));
+    world.watch.deaf = vec![(declarer, "Declared")];
+    let declaration = world.send(declarer, Request::DeclareBucket(bucket(), one_copy()));
+    world.advance(SECOND / 10);
+    world.kill(slow);
+    world.watch.deaf.clear();
+    world.advance(10 * SECOND);
+    world.reply(declaration).unwrap().unwrap_err();
+    world.put(declarer, "k", "v", None, Options::default()).unwrap();
+    world.kill(away);
+    world.kill(declarer);
+    world.start(declarer);
+    world.start(slow);
+    world.advance(15 * SECOND);
+    world.put(slow, "k", "w", None, Options::default()).unwrap();
+}
+
+/// Only the nodes with these names have been upgraded.
+fn mixed(upgraded: &[&str]) -> World {
+    World::with(3, |settings| {
+        if !upgraded.contains(&settings.name.as_str()) {
+            settings.newest_protocol = 10;
+        }
+    })
+}
+
+#[test]
+fn n_does_not_change_while_a_node_would_end_its_hold_by_time() {
+    let mut world = mixed(&["n1", "n2"]);
+    let refused = world.ask(id("n1"), Request::DeclareBucket(bucket(), one_copy()));
+    assert!(
+        matches!(&refused, Err(Failure::NotReady { reason }) if reason.ends_with("upgrade n3 first")),
+        "{refused:?}"
+    );
+    world
+        .ask(id("n1"), Request::DeclareBucket(bucket(), counters()))
+        .unwrap();
+}
+
+#[test]
+fn a_hold_without_a_rank_lasts_until_its_declarer_is_back() {
+    let (mut world, old) = (mixed(&["n1", "n2"]), id("n3"));
+    for node in [id("n1"), id("n2")] {
+        let hold = Message::Hold {
+            request: 1,
+            bucket: bucket(),
+            rank: None,
+        };
+        world.inject(old, node, hold);
+    }
+    world.kill(old);
+    world.advance(30 * SECOND);
+    world.put(id("n1"), "k", "v", None, Options::default()).unwrap_err();
+    world.start(old);
+    world.advance(15 * SECOND);
+    world.put(id("n1"), "k", "v", None, Options::default()).unwrap();
+}

@@ -76,9 +76,7 @@ Needs::Catalogs => Failure::NotReady { reason: "the groups that the bucket would
 
     /// Goes on with declarations that have waited for another one of their bucket.
     pub(super) fn place_released(&mut self, control: &mut Control<'_>) {
-        let is_due = |declaring: &mut Declaring| {
-            declaring.is_held_up && !control.catalog.is_held(control.cluster, &declaring.bucket)
-        };
+        let is_due = |declaring: &mut Declaring| declaring.is_held_up && !control.catalog.is_held(&declaring.bucket);
         for declaring in self.placing.extract_if(.., is_due).collect::<Vec<_>>() {
             self.place(control, declaring);
         }
@@ -96,7 +94,7 @@ Needs::Catalogs => Failure::NotReady { reason: "the groups that the bucket would
 fn needs_of(control: &Control<'_>, bucket: &Bucket, spec: &BucketSpec) -> Result<(Option<Placement>, Needs), Failure> {
     let cluster = &*control.cluster;
     // This declaration could replace the one that is to come, after writes were acknowledged under that.
-    if control.catalog.is_held(cluster, bucket) {
+    if control.catalog.is_held(bucket) {
         return Ok((None, Needs::Turn));
     }
     let is_strong = spec.consistency == Some(Consistency::Strong);

@@ -111,7 +111,8 @@ fn the_change_waits_for_the_upgrade_of_an_owner_that_would_not_catch_up() {
             settings.newest_protocol = 10;
         }
     });
-    declare(&mut world, "carts", regions(&[("default", 3)], None)).unwrap();
+    let carts = Request::DeclareBucket(Bucket::parse("carts").unwrap(), regions(&[("default", 3)], None));
+    world.ask(id("n3"), carts).unwrap();
     world.advance(5 * SECOND);
     change_to(&mut world, &[("default", 1)], |world| {
         let waiting = latest(world).waiting_for;
