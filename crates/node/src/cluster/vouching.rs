@@ -99,6 +99,7 @@ impl Cluster {
         if self.settings.is_restored {
             // The operator has chosen this disk.
             self.set_kept_out(records, false);
+            self.forget_votes(records);
         }
         let text = "The data directory was restored from a backup. The node serves once it has reached a member that has kept running, or all \
                     members.";
@@ -109,6 +110,11 @@ impl Cluster {
     fn restored_ring(&self) -> Option<&Topology> {
         let is_waiting = self.vouches.restore.is_some() && !self.is_incarnation_safe();
         self.topology().filter(|_| is_waiting)
+    }
+
+    /// Whether this node was restored and does not serve yet. It may have missed any declaration, so it must not answer its peers either.
+    pub(crate) fn waits_after_restore(&self) -> bool {
+        self.vouches.restore.is_some()
     }
 
     /// Why a restored node does not serve yet. `None` if it waits for nothing.

@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::lost_nodes::{lose, recover};
 use crate::recovery::{copy, from_one, put_back};
-use crate::ring_changes::{add, change, join};
+use crate::ring_changes::{add, begin, change, join};
 use crate::testbed::{SECOND, World, YEAR_MILLIS, address, id, strict, values};
 
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "k2"];
@@ -89,14 +89,16 @@ fn a_restored_node_does_not_wait_if_a_member_has_kept_running() {
 
 #[test]
 fn restored_nodes_serve_once_the_missing_members_are_declared_lost() {
-    for (restored, spec) in [(&["n1", "n2"][..], lose(&["n3"])), (&["n1"], recover(&["n2", "n3"]))] {
+    for (restored, missing) in [(&["n1", "n2"][..], &["n3"][..]), (&["n1"], &["n2", "n3"])] {
         let mut world = World::formed(3);
         world.put(id("n1"), "k", "old", None, strict()).unwrap();
         let restored: Vec<NodeId> = restored.iter().map(|name| id(name)).collect();
         put_back_after(&mut world, &restored, |_| {});
         start_restored(&mut world, &restored);
         world.advance(20 * SECOND);
-        change(&mut world, &spec);
+        // They may have agreed on another ring with the missing members since the backup.
+        begin(&mut world, &lose(missing)).unwrap_err();
+        change(&mut world, &recover(missing));
         world.advance(5 * SECOND);
         assert_eq!(values(&world.get(id("n1"), "k", strict()).unwrap()), ["old"]);
         world.put(id("n1"), "k", "new", None, strict()).unwrap();

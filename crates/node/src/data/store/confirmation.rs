@@ -10,7 +10,7 @@
 //! caught up with `r` others, and `r + (w - 1) > n - 1`. So it has caught up with an owner that has the write.
 //!
 //! If only the owners in one region count, the rule and its proof hold for these owners: the others in the region are enough. A recovering
-//! node needs one among them that is not recovering itself. If the region has lost all its copies, only other regions have its writes.
+//! or restored node needs one among them that is not recovering itself. If the region has lost all its copies, only other regions have its writes.
 //!
 //! Until then:
 //!
@@ -193,7 +193,8 @@ impl Store {
         if counted != Counted::All && partition.placement.is_regional() {
             let near = cluster.near_owners(partition);
             let caught = near.iter().filter(|owner| state.caught.contains(owner)).count();
-            return state.counts || caught >= near.len().min(usize::from(owners));
+            let is_witnessed = state.has_intact_neighbour || !cluster.settings().is_restored;
+            return state.counts || (is_witnessed && caught >= near.len().min(usize::from(owners)));
         }
         let list = topology.preference_list(partition);
         let caught = state.caught.iter().filter(|owner| list.is_owner(**owner)).count();

@@ -139,12 +139,11 @@ impl Store {
         })
     }
 
-    /// Whether a peer's request arrived before its deadline. Otherwise the caller refuses it. Also notes that clients are
-    /// active.
-    pub(crate) fn in_time(&mut self, cluster: &Cluster, outbox: &mut Outbox, deadline: Instant) -> bool {
+    /// Whether this node may answer a peer's request with this deadline. Otherwise the caller refuses it. Also notes that clients are active.
+    pub(crate) fn answers_peer(&mut self, cluster: &Cluster, outbox: &mut Outbox, deadline: Instant) -> bool {
         self.note_client_work(cluster);
         let in_time = cluster.now() <= deadline;
         outbox.counters.expired += u64::from(!in_time);
-        in_time
+        in_time && !cluster.waits_after_restore()
     }
 }
