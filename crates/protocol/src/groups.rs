@@ -67,7 +67,7 @@ pub struct Orphan {
     pub last: Point,
     /// Its configuration.
     pub config: Config,
-    /// Whether it leads, and has lost writes that no other node has.
+    /// Whether the group cannot go on although it has a leader: that has lost writes that no other node has, or the copies have different histories.
     pub is_ruined: bool,
 }
 

@@ -109,7 +109,11 @@ impl Config {
         if !is_same(&learners, &self.learners) {
             return Some(Config { learners, ..unchanged });
         }
-        let voters = self.voters_for(wanted, &has_caught_up);
+        let mut voters = self.voters_for(wanted, &has_caught_up);
+        if !is_majority(&voters, &has_caught_up) {
+            // Lost nodes never catch up.
+            voters.retain(|voter| wanted.holders.contains(&voter.node));
+        }
         if !is_same(&voters, &self.voters) && is_majority(&voters, &has_caught_up) {
             let learners = learners.into_iter().filter(|member| !voters.contains(member)).collect();
             return Some(Config {

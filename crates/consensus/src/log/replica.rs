@@ -38,6 +38,7 @@ pub struct Replica {
     pub(super) released: u64,
     /// Whether the state has changed outside of a ready.
     pub(super) has_changed: bool,
+    has_diverged: bool,
 }
 
 struct Unsynced {
@@ -111,6 +112,7 @@ impl Replica {
             durable_term,
             released: 0,
             has_changed: false,
+            has_diverged: false,
         })
     }
 
@@ -205,6 +207,10 @@ impl Replica {
         let (last, is_current) = (self.raw.raft.raft_log.last_index(), envelope.term >= self.term());
         match &envelope.step {
             Step::Heartbeat { commit, .. } if is_current && *commit > last => return Err(OldCopy),
+            Step::Append { after, .. } if is_current && self.has_committed_another(*after) => {
+                self.has_diverged = true;
+                return Ok(());
+            }
             Step::Appended(index) if envelope.term == self.term() && *index > last => return Ok(()),
             Step::Appended(index) if envelope.term == self.term() => self.before_appended(envelope.from, *index),
             Step::Committed { commit, released } => self.on_committed(
@@ -231,6 +237,17 @@ impl Replica {
             let _ = self.raw.step(message);
         }
         Ok(())
+    }
+
+    fn has_committed_another(&self, entry: Point) -> bool {
+        let log = &self.raw.raft.raft_log;
+        // `raft` gives the term 0 to entries that were dropped.
+        entry.index <= log.committed && log.term(entry.index).is_ok_and(|term| term != 0 && term != entry.term)
+    }
+
+    /// Whether a leader lacks an entry that this replica has committed. A voter must have forgotten that entry, and this replica can never follow.
+    pub fn has_diverged(&self) -> bool {
+        self.has_diverged
     }
 
     /// A leader has committed this entry. If this replica has it too, it has all entries before.

@@ -51,9 +51,13 @@ impl Store {
     /// Whether it has these, and no later ones.
     pub(crate) fn is_exact(&self, group: Group) -> bool {
         self.frontier(group).is_some_and(|frontier| {
-            let is_ahead = self.clock_of(group).max_counter(frontier.actor(group)) > frontier.last_dot;
-            !frontier.is_inheriting && !is_ahead && self.has_reached(group, frontier)
+            !frontier.is_inheriting && !self.is_ahead(group, frontier) && self.has_reached(group, frontier)
         })
+    }
+
+    /// Whether the copy has writes after this frontier.
+    pub(crate) fn is_ahead(&self, group: Group, frontier: &Frontier) -> bool {
+        self.clock_of(group).max_counter(frontier.actor(group)) > frontier.last_dot
     }
 
     /// Applies the writes of an entry. If a record is damaged, the copy is incomplete until it has caught up.

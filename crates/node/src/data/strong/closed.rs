@@ -1,7 +1,7 @@
 //! Finds the groups that cannot serve again by themselves, and says how the groups are.
 //!
-//! A group is *closed* if most of its voters are gone for good: their nodes were declared lost, or have other replicas now. Acknowledged writes may be
-//! gone with them. So it stays closed until the operator accepts that, and the ring founds it again at the copy with the most recent log.
+//! A group is *closed* if most of its voters are gone for good: their nodes were declared lost, or have other replicas now. It is also closed if
+//! a voter has forgotten entries, and nobody has noticed that in time. Acknowledged writes may be gone. So it stays closed until the operator accepts that, and the ring founds it again at the copy with the most recent log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,13 +11,39 @@ use annulus_consensus::log::Member;
 use annulus_protocol::Orphan;
 use annulus_ring::{Bucket, Group, NodeId, Placement, Topology};
 
-use super::Groups;
+use super::{Groups, Held};
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::data::store::Store;
 
 /// No election takes this long.
 const WITHOUT_LEADER: Duration = Duration::from_secs(2);
+
+impl Held {
+    /// Catching up may bring a leader writes that its log lacks. Then it asks whether it still leads, because a later leader would explain them.
+    pub(super) fn check_history(&mut self, store: &Store) {
+        let Some(lead) = &mut self.lead else { return };
+        let is_ahead = self.replica.is_established()
+            && self.replica.state().applied == self.replica.last().index
+            && store
+                .frontier(self.group)
+                .is_some_and(|frontier| store.is_ahead(self.group, frontier));
+        lead.doubt = is_ahead.then(|| lead.doubt.unwrap_or(self.replica.next_round()));
+        if lead.doubt.is_some_and(|round| self.replica.confirmed_round() < round) {
+            self.replica.begin_round();
+        }
+    }
+
+    /// See [`Orphan::is_ruined`].
+    fn is_ruined(&self, cluster: &Cluster, store: &Store) -> bool {
+        let has_lost_writes = self.replica.is_established()
+            && !store.is_complete(self.group)
+            && store.has_caught_up_in(cluster, self.group);
+        let doubt = self.lead.as_ref().and_then(|lead| lead.doubt);
+        let has_lost_entries = doubt.is_some_and(|round| round <= self.replica.confirmed_round());
+        has_lost_writes || has_lost_entries || self.replica.has_diverged()
+    }
+}
 
 impl Groups {
     pub(super) fn note_leaderless(&mut self, cluster: &Cluster, store: &Store) {
@@ -68,8 +94,7 @@ impl Groups {
 
     pub(super) fn own_orphans(&self, cluster: &Cluster, store: &Store) -> Vec<Orphan> {
         let orphans = self.held.iter().filter_map(|(&group, held)| {
-            let is_ruined =
-                held.replica.is_established() && !store.is_complete(group) && store.has_caught_up_in(cluster, group);
+            let is_ruined = held.is_ruined(cluster, store);
             (is_ruined || self.is_orphaned(cluster, group)).then(|| Orphan {
                 group,
                 generation: held.generation,
@@ -159,7 +184,7 @@ impl Groups {
     /// a leader is left out, and so is one that a change of the ring brings here or takes away.
     pub(crate) fn catching_up(&self, cluster: &Cluster, store: &Store) -> usize {
         let Some(topology) = cluster.topology() else { return 0 };
-        let is_behind = |held: &&super::Held| {
+        let is_behind = |held: &&Held| {
             let (group, replica) = (held.group, &held.replica);
             let partition = group.partition(topology.ring().partitions());
             let mut rings = [topology.ring()].into_iter().chain(topology.other_ring());

@@ -28,6 +28,8 @@ const TURN: Duration = Duration::from_millis(200);
 const LONGEST_TURNS: u32 = 4;
 /// How long a leader waits for its successor, beyond the round trips. It takes no requests meanwhile.
 const HANDOVER: Duration = Duration::from_secs(1);
+/// How long busy peers may need to hear of a handover, beyond the round trips.
+const NEWS: Duration = Duration::from_millis(250);
 
 /// A voter's plan to campaign.
 #[derive(Clone, Copy, Debug)]
@@ -95,6 +97,12 @@ impl Groups {
             if let Some((leader, _)) = self.claims.of(*group).filter(|_| !is_member) {
                 held.replica.offer_to(leader.0);
             }
+            // Followers do not talk to each other, so one may take another for its former replica, and see no majority.
+            if self.claims.leaderless.contains_key(group) {
+                let owners = cluster.owners_of_group(*group).iter();
+                let peers = owners.filter(|owner| **owner != cluster.me() && cluster.is_reachable(**owner));
+                peers.for_each(|peer| held.replica.offer_to(peer.0));
+            }
             if held.lead.is_some() && held.replica.log_bytes() > 0 {
                 self.announcing.add(*group, cluster.now());
             }
@@ -119,12 +127,13 @@ impl Groups {
             .for_each(|group| self.tending.add(*group, cluster.now()));
     }
 
-    /// Whether a stop now would fail requests: some wait here, or this node leads a group that could go on without it.
+    /// Whether a stop now would fail requests: some wait here or are on their way, or this node leads a group that could go on without it.
     pub(crate) fn is_needed(&self, cluster: &Cluster) -> bool {
-        self.held.values().any(|held| {
-            let is_other = |member: Member| member.node != cluster.me().0 && held.is_live(cluster, member);
-            (held.lead.is_some() || !held.writers.is_empty()) && held.replica.config().has_majority(is_other)
-        })
+        self.asked_until.is_some_and(|until| cluster.now() < until)
+            || self.held.values().any(|held| {
+                let is_other = |member: Member| member.node != cluster.me().0 && held.is_live(cluster, member);
+                (held.lead.is_some() || !held.writers.is_empty()) && held.replica.config().has_majority(is_other)
+            })
     }
 
     /// Notes that a replica has begun or ceased to lead.
@@ -133,6 +142,10 @@ impl Groups {
         let term = held.replica.is_leader().then(|| held.replica.term());
         if term == held.lead.as_ref().map(|lead| lead.term) {
             return;
+        }
+        if held.lead.is_some() {
+            let until = cx.cluster.now() + NEWS + held.round_trip(cx.cluster);
+            self.asked_until = self.asked_until.max(Some(until));
         }
         self.end_leading(group);
         if let Some((term, held)) = term.zip(self.held.get_mut(&group)) {
@@ -173,6 +186,7 @@ impl Groups {
             return true;
         }
         held.start_timer(cx, group);
+        held.check_history(store);
         let patience = HANDOVER + 3 * held.round_trip(cluster);
         let members = held.replica.config().members().map(|member| member.node);
         let full: Vec<u64> = members

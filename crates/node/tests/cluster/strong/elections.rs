@@ -25,8 +25,12 @@ fn node_hands_over_before_it_stops() {
     let (leader, others) = world.roles();
     world.leave(leader);
     world.advance(SECOND / 5);
-    assert!(!world.node(leader).works_for_peers());
     assert_eq!(world.groups(leader).led, 0);
+    // A write that a peer has sent before it heard of that would have an unknown outcome.
+    assert!(world.node(leader).works_for_peers());
+    world.advance(SECOND / 2);
+    assert!(!world.node(leader).works_for_peers());
+
     world.kill(leader);
     let since = world.now();
     world.write_all(others[0], "1");
