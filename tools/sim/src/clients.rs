@@ -290,6 +290,14 @@ impl Clients {
                 operation.counted = counted(options.w, written.region.as_deref());
                 if !self.copies_move {
                     check_region(number, options.w, written.region.as_deref())?;
+                } else if let Some(region) = written
+                    .region
+                    .as_deref()
+                    .filter(|_| written.answered == 1 && written.n > 1)
+                    && operation.counted == Counted::All
+                {
+                    // A later read may count another region's owners, which this ring does not have.
+                    operation.counted = Counted::Region(region.to_owned());
                 }
                 let (anywhere, in_region) = self.fewest_copies;
                 let fewest = if written.region.is_some() { in_region } else { anywhere };

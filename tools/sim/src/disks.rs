@@ -31,7 +31,12 @@ impl World {
             return;
         }
         let others = disks_in_use(&self.processes, disk.owner());
-        self.losses.change(&disk, others, self.partitions, change);
+        let topologies = self
+            .processes
+            .iter()
+            .filter_map(|process| process.node.as_ref()?.topology());
+        let topology = topologies.max_by_key(|topology| topology.epoch());
+        self.losses.change(&disk, others, (self.partitions, topology), change);
         self.harm.nodes.insert(disk.owner());
     }
 
@@ -49,8 +54,9 @@ impl World {
         if let Some((_, backup)) = backup.filter(|(at, _)| at + WITNESSED_WITHIN <= now) {
             self.kill(node, Death::Killed);
             self.lose(node, |disk| disk.become_copy_of(&backup));
-            self.note_old_disk(node);
+            self.watch.noted_hints.retain(|(keeper, _), _| *keeper != node);
             self.start(node);
+            self.note_old_disk(node);
         }
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use annulus_causality::{CausalContext, Dot, TokenKey};
 use annulus_coordinator::Operation;
 use annulus_protocol::Message;
-use annulus_ring::{Address, MAX_HALVINGS, PartitionId, Partitions, Topology};
+use annulus_ring::{Address, MAX_HALVINGS, NodeId, PartitionId, Partitions, Topology};
 use annulus_storage::Replica;
 
 use crate::clients::read_value;
@@ -22,7 +22,7 @@ type Dots = BTreeMap<PartitionId, CausalContext>;
 pub(crate) enum Left {
     /// At least one owner has always had it.
     AtAnOwner,
-    /// Only fallbacks have it, as hints. The owners miss it until the hints are delivered.
+    /// Only nodes that reads do not ask have it: fallbacks, new owners that still copy, or owners in other regions. Reads miss it until it is passed on.
     AsHints,
     /// At some time no disk had it.
     Nowhere,
@@ -64,13 +64,20 @@ impl Losses {
         &mut self,
         disk: &Disk,
         others: impl Iterator<Item = &'a Disk>,
-        partitions: Partitions,
+        (partitions, topology): (Partitions, Option<&Topology>),
         change: impl FnOnce(&Disk),
     ) {
         let before = Held::on(disk.copy(), partitions, Damage::Ignored);
         change(disk);
-        let left = others.map(Disk::after_power_loss).chain([disk.copy()]);
-        let left: Vec<Held> = left.map(|disk| Held::on(disk, partitions, Damage::Excluded)).collect();
+        let of_other = |other: &Disk| {
+            let mut held = Held::on(other.after_power_loss(), partitions, Damage::Excluded);
+            if let Some(topology) = topology {
+                held.stand_in(topology, other.owner(), disk.owner());
+            }
+            held
+        };
+        let mut left: Vec<Held> = others.map(of_other).collect();
+        left.push(Held::on(disk.copy(), partitions, Damage::Excluded));
         self.count += 1;
         self.record(&before, &left);
     }
@@ -199,6 +206,32 @@ impl Held {
         held.owned
             .retain(|part, _| topology.is_holder(disk.owner(), layout.containing(*part)));
         held
+    }
+
+    /// Counts the copies of `node` as hints where a read that would have asked `lost` need not ask `node`.
+    fn stand_in(&mut self, topology: &Topology, node: NodeId, lost: NodeId) {
+        let region = |node| topology.member(node).map(|member| &member.region);
+        // A new owner may have given its copies back before the loss, and deletes them then.
+        let gives_back = topology.gives_back();
+        for (part, dots) in std::mem::take(&mut self.owned) {
+            let partition = topology.ring().partitions().containing(part);
+            let owners = topology.preference_list(partition).owners;
+            // The only owner in a region is not excused: it must notice its loss.
+            let has_neighbour = || {
+                owners
+                    .iter()
+                    .any(|owner| *owner != lost && region(*owner) == region(lost))
+            };
+            let is_far = part.placement.is_regional()
+                && owners.contains(&lost)
+                && region(node) != region(lost)
+                && has_neighbour();
+            if owners.contains(&node) && !is_far {
+                self.owned.insert(part, dots);
+            } else if is_far || !gives_back {
+                self.hinted.entry(part).or_default().union(&dots);
+            }
+        }
     }
 
     fn all(&self) -> impl Iterator<Item = (&PartitionId, &CausalContext)> {

@@ -92,9 +92,9 @@ impl World {
         }
     }
 
-    /// Notes that a node has got an old disk. Unless it is told, only its peers can notice that.
+    /// Notes that a node has got an old disk. Unless it is told, only its peers can notice that. One that cannot start now may never be told.
     pub(crate) fn note_old_disk(&mut self, node: usize) {
-        if !self.processes[node].is_restored() {
+        if !self.processes[node].is_restored() || !self.processes[node].is_running() {
             self.harm.old.push((node, self.now, self.now));
         }
     }
