@@ -229,7 +229,8 @@ impl Topology {
 
     /// Whether a node stores a partition: it is an owner in the old or the new ring.
     pub fn is_holder(&self, node: NodeId, partition: PartitionId) -> bool {
-        self.rings().any(|ring| ring.preference_list(partition).is_owner(node))
+        let owns = |ring: &Ring| ring.preference_list(partition).is_owner(node);
+        owns(&self.ring) || self.rings().skip(1).any(owns)
     }
 
     /// The nodes that store a partition, without lost ones.

@@ -54,8 +54,6 @@ struct Reader {
     begun_again: u64,
     /// All faults have ended, and the reader reads to the end as fast as it can.
     is_hurrying: bool,
-    /// Whether the last request was sent before it began to hurry.
-    is_answer_old: bool,
 }
 
 /// All readers of a run.
@@ -82,7 +80,6 @@ impl Readers {
                 is_at_end: false,
                 begun_again: 0,
                 is_hurrying: false,
-                is_answer_old: false,
             })
         };
         Readers {
@@ -132,7 +129,7 @@ impl Readers {
     /// Lets all readers read to the end as fast as they can.
     pub(crate) fn hurry(&mut self) {
         for reader in &mut self.readers {
-            (reader.is_at_end, reader.is_hurrying, reader.is_answer_old) = (false, true, true);
+            (reader.is_at_end, reader.is_hurrying) = (false, true);
         }
     }
 
@@ -202,7 +199,6 @@ impl Reader {
         };
         let node = self.rng.random_range(0..world.count());
         self.last_request += 1;
-        self.is_answer_old = false;
         self.asked = Asked::now(&request, world);
         self.waits = world.ask(self.last_request, node, Request::Changes(request));
         if !self.waits {
@@ -220,7 +216,7 @@ impl Reader {
         self.next_at = now + pause;
         match reply {
             Some(Ok(Answer::Changes(page))) => {
-                self.is_at_end = page.events.is_empty() && !page.has_more && !self.is_answer_old;
+                self.is_at_end = page.events.is_empty() && !page.has_more;
                 self.take(&page)
             }
             Some(Err(Failure::FeedTokenTooOld { .. })) => {

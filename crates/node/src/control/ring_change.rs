@@ -370,6 +370,11 @@ impl RingChanges {
 
     /// Goes on with proposals and declarations that no longer wait. Called after each input.
     pub(super) fn resume(&mut self, control: &mut Control<'_>) {
+        // This runs after each input.
+        if self.attempt.is_none() && self.cancelling.is_empty() && self.placing.is_empty() && control.resumed.is_empty()
+        {
+            return;
+        }
         self.end_if_decided(control);
         self.answer_cancellations(control);
         self.place_released(control);
@@ -379,9 +384,6 @@ impl RingChanges {
     }
 
     fn answer_cancellations(&mut self, control: &mut Control<'_>) {
-        if self.cancelling.is_empty() {
-            return;
-        }
         let topology = control.cluster.topology().filter(|topology| topology.gives_back());
         let awaited = topology.and_then(Topology::change).map(|change| change.id);
         let now = control.cluster.now();
