@@ -136,12 +136,22 @@ fn end_declare(control: &mut Control<'_>, task: Task<DeclareWork>) {
 fn declare_reply(control: &Control<'_>, work: &DeclareWork) -> Reply {
     let cluster = &*control.cluster;
     let stored = &work.stored;
-    let count = match work.declaration {
-        Declaration::Bucket(_) | Declaration::Consumer(_) => stored.len(),
-        Declaration::Access(_) | Declaration::Link(_) => cluster.count_members(|member| stored.contains(&member)),
+    let members = cluster.count_members(|member| stored.contains(&member));
+    let (count, required) = match &work.declaration {
+        // It must survive whatever the bucket's writes survive, so dark regions count.
+        Declaration::Bucket(record)
+            if record
+                .config
+                .as_ref()
+                .is_some_and(|config| config.placement.is_strong()) =>
+        {
+            (members, work.required.max(cluster.majority()))
+        }
+        Declaration::Bucket(_) | Declaration::Consumer(_) => (stored.len(), work.required),
+        Declaration::Access(_) | Declaration::Link(_) => (members, work.required),
     };
-    if count < work.required {
-        return Err(cluster.too_few_members(work.required, count, Outcome::Unknown));
+    if count < required {
+        return Err(cluster.too_few_members(required, count, Outcome::Unknown));
     }
     let view = match &work.declaration {
         Declaration::Bucket(record) => {

@@ -171,3 +171,19 @@ fn node_that_learns_of_the_declaration_during_a_retry_keeps_its_idempotency_key(
     world.ask(spare, write()).unwrap();
     assert_eq!(world.read(id("n1"), &key("a")), Ok(Some("2".into())));
 }
+
+#[test]
+fn declaration_needs_most_members_also_while_regions_are_dark() {
+    let mut world = World::with(3, |settings| {
+        settings.strong_groups = GROUPS;
+        settings.region = settings.name.as_str().to_owned();
+    });
+    let (node, declare) = (id("n1"), || Request::DeclareBucket(bucket(), spec()));
+    world.ask(node, declare()).unwrap();
+    world.kill(id("n2"));
+    world.advance(15 * SECOND);
+    world.ask(node, declare()).unwrap();
+    world.kill(id("n3"));
+    world.advance(15 * SECOND);
+    world.ask(node, declare()).unwrap_err();
+}
