@@ -211,7 +211,11 @@ impl Replica {
                 self.has_diverged = true;
                 return Ok(());
             }
-            Step::Appended(index) if envelope.term == self.term() && *index > last => return Ok(()),
+            Step::Appended(index) if envelope.term == self.term() && *index > last => {
+                // A follower answers with the last entry that it has committed.
+                self.has_diverged |= self.is_leader();
+                return Ok(());
+            }
             Step::Appended(index) if envelope.term == self.term() => self.before_appended(envelope.from, *index),
             Step::Committed { commit, released } => self.on_committed(
                 Point {
@@ -245,7 +249,7 @@ impl Replica {
         entry.index <= log.committed && log.term(entry.index).is_ok_and(|term| term != 0 && term != entry.term)
     }
 
-    /// Whether a leader lacks an entry that this replica has committed. A voter must have forgotten that entry, and this replica can never follow.
+    /// Whether it has seen that a leader lacks an entry that a follower has committed. A voter must have forgotten that entry, and the two never agree.
     pub fn has_diverged(&self) -> bool {
         self.has_diverged
     }
