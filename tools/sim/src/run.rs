@@ -21,7 +21,7 @@ use crate::readers::{self, Readers};
 use crate::strong::Strong;
 use crate::trace::Trace;
 use crate::workloads::{self, Ask, Call, Manner, Seen};
-use crate::world::{Counts, Outside, World};
+use crate::world::{Counts, EXPIRY_MARGIN, Outside, World};
 
 /// The result of a run.
 #[derive(Clone, Debug, Default)]
@@ -140,7 +140,10 @@ impl Run<'_> {
             faults::add_lost_regions(&mut run.world)
         })?;
         self.wait_until(SERVES_WITHIN, "nodes serve after their start", |run| {
-            run.world.all_nodes(|usage| usage.serves)
+            // Lost nodes serve only after the change, which may wait until the operator opens closed groups.
+            let may_wait = run.world.harm.may_close_any();
+            run.world
+                .all_nodes(|usage| usage.serves || (may_wait && usage.ring_change.is_some()))
         })?;
         self.wait_until(CONVERGES_WITHIN, "ring changes end", |run| {
             run.world
@@ -434,6 +437,10 @@ impl Run<'_> {
 
     /// Lets the readers of change feeds read everything, and compares what they know with what the owners have.
     fn check_readers(&mut self) -> Stage {
+        if self.plan.readers > 0 {
+            // The final reads hide expired values. Feeds show that only once they are deleted.
+            self.advance(EXPIRY_MARGIN.as_nanos() as Nanos + SECOND);
+        }
         self.readers.hurry();
         self.wait_until(CONVERGES_WITHIN, "readers reach the end of their feeds", |run| {
             run.readers.are_at_end()
