@@ -53,7 +53,7 @@ pub(crate) struct ChangesWork {
     /// In a strong bucket: what its groups had committed after the request arrived, if that was asked.
     pub(super) committed: Option<CausalContext>,
     /// Whether the request was not to wait for a change.
-    does_not_wait: bool,
+    pub(super) does_not_wait: bool,
     /// Why the leaders of a strong bucket could not be asked.
     failure: Option<Failure>,
     /// Whether a node that cannot serve this page has said that its log once reached the client's place.
@@ -198,7 +198,7 @@ impl DataPath {
             }
             Err(failure) => return self.end_page(cx, *task, Err(failure)),
         }
-        if work.committed.is_none() && work.needs_present(work.does_not_wait) {
+        if work.committed.is_none() && work.needs_present(cx.cluster) {
             return self.ask_leaders(cx, task);
         }
         work.answers.clear();

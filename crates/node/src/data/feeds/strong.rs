@@ -1,6 +1,6 @@
 //! What change feeds do differently for a strong bucket. Any copy can be a source, and it may be behind its leader.
 //!
-//! **Revisions never fall.** A source goes only forward. Before another one takes over, it must have applied all that the leaders have committed.
+//! **Revisions never fall.** A running source goes only forward. Before another one takes over, or a restarted one goes on, it must have applied all that the leaders have committed.
 //!
 //! **Transactions are whole at the end of the log.** A source shows a group only while its copy is exact. If an event shows a write that is not in the
 //! log yet, the other such writes of its group come with it.
@@ -9,14 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_causality::{ConflictPolicy, Object, Version};
-use annulus_coordinator::{Event, KeyEvent, Since, Values};
+use annulus_coordinator::{Event, KeyEvent, Place, Since, Values};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Pull, Pulled, Refusal};
-use annulus_ring::{Address, Group};
+use annulus_ring::{Address, Group, NodeId};
 use annulus_storage::Frontier;
 
 use super::page::ChangesWork;
 use super::read::{event_of, read_for_feed, serves_pull};
+use crate::cluster::Cluster;
 use crate::data::Context;
 
 /// A source that is behind its leaders looks again after this time.
@@ -26,14 +27,26 @@ pub(super) const PATIENCE: Duration = Duration::from_millis(500);
 
 impl ChangesWork {
     /// Whether the sources must have all that is committed now.
-    pub(super) fn needs_present(&self, does_not_wait: bool) -> bool {
+    pub(super) fn needs_present(&self, cluster: &Cluster) -> bool {
+        if !self.placement.is_strong() {
+            return false;
+        }
         let request = &self.request;
         // A read that waits for a change begins like this, and reads its key again afterwards.
         let is_for_wait = request.since == Since::Now && request.values == Values::LeftOut;
-        let may_be_behind =
-            (!self.sources.is_continued || !self.sources.gaps_end.is_empty()) && !planted(Mutant::FeedSourceBehind);
-        let wants_present = (does_not_wait && !planted(Mutant::FeedSourceBehind)) || request.values.needs_all_owners();
-        self.placement.is_strong() && !is_for_wait && (may_be_behind || wants_present)
+        let has_restarted = |(node, place): (&NodeId, &Place)| {
+            cluster
+                .membership()
+                .record(*node)
+                .is_none_or(|record| record.incarnation != place.incarnation)
+        };
+        let goes_on = self.sources.is_continued
+            && self.sources.gaps_end.is_empty()
+            && !self.sources.places.iter().any(has_restarted);
+        let may_be_behind = !goes_on && !planted(Mutant::FeedSourceBehind);
+        let wants_present =
+            (self.does_not_wait && !planted(Mutant::FeedSourceBehind)) || request.values.needs_all_owners();
+        !is_for_wait && (may_be_behind || wants_present)
     }
 }
 

@@ -187,3 +187,29 @@ fn declaration_needs_most_members_also_while_regions_are_dark() {
     world.advance(15 * SECOND);
     world.ask(node, declare()).unwrap_err();
 }
+
+#[test]
+fn restored_node_does_not_answer_for_a_bucket_that_it_takes_for_eventual() {
+    let (mut world, old, spare) = (
+        World::with(3, |settings| settings.strong_groups = GROUPS),
+        id("n3"),
+        id("n4"),
+    );
+    join(&mut world, &["n4"]);
+    world.kill(spare);
+    world.advance(5 * SECOND);
+    let backup = copy(&world, old);
+    world.ask(id("n1"), Request::DeclareBucket(bucket(), spec())).unwrap();
+    world.write_all(id("n1"), "1");
+    ["n1", "n2", "n3"].into_iter().for_each(|node| world.kill(id(node)));
+    put_back(&world, old, backup);
+    world.settings(old).is_restored = true;
+    [old, spare].into_iter().for_each(|node| world.start(node));
+    world.advance(15 * SECOND);
+    let one = Options {
+        r: Some(annulus_coordinator::Level::One),
+        ..Options::default()
+    };
+    world.get(spare, &key("a"), one).unwrap_err();
+    world.list(spare, "", 10).unwrap_err();
+}
