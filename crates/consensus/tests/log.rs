@@ -272,6 +272,52 @@ fn old_copy_is_noticed_and_returns_under_a_new_id() {
 }
 
 #[test]
+fn voters_move_to_those_that_are_not_lost() {
+    let mut log = Log::led_by_first();
+    let wanted = Wanted {
+        epoch: 1,
+        voters: vec![0, 2],
+        holders: vec![0, 1],
+        needs_epoch: true,
+    };
+    for _ in 0..3 {
+        log.act(0, |replica| replica.reconfigure(&wanted, |node| node != 2));
+        log.settle();
+    }
+    assert!(log.nodes[0].replica.config().has_reached(&wanted));
+}
+
+#[test]
+fn both_sides_notice_that_a_leader_lacks_a_committed_entry() {
+    let mut log = Log::led_by_first();
+    log.act(0, |replica| replica.propose(Bytes::from_static(b"x")));
+    log.settle();
+    let (term, last) = (log.nodes[0].replica.term(), log.nodes[0].replica.last());
+    let after = Point { term: term + 1, ..last };
+    let append = Envelope {
+        from: 12,
+        to: 11,
+        term: term + 1,
+        step: Step::Append {
+            after,
+            entries: Vec::new(),
+            commit: 0,
+        },
+    };
+    let appended = Envelope {
+        from: 11,
+        to: 10,
+        term,
+        step: Step::Appended(last.index + 1),
+    };
+    for (from, to, envelope) in [(2, 1, append), (1, 0, appended)] {
+        assert!(!log.nodes[to].replica.has_diverged());
+        log.deliver((from, to, envelope));
+        assert!(log.nodes[to].replica.has_diverged());
+    }
+}
+
+#[test]
 fn second_change_waits_for_the_first() {
     let mut log = Log::led_by_first();
     log.reconfigure(0, &[0, 1, 3]);
