@@ -207,10 +207,14 @@ fn put_description(out: &mut Vec<u8>, content_type: Option<&str>, meta: &[(Strin
     }
 }
 
+/// Room for a hash and a content type.
+const USUAL_HASHED_BYTES: usize = 64;
+
 /// Hashes the value first and then its hash together with the description. The hash has a fixed length, so the boundary
 /// between value and description is unambiguous, and a large value is never copied.
 fn hash_content(value: &[u8], content_type: Option<&str>, meta: &[(String, String)]) -> u128 {
-    let mut encoding = xxh3_128(value).to_be_bytes().to_vec();
+    let mut encoding = Vec::with_capacity(USUAL_HASHED_BYTES);
+    encoding.extend_from_slice(&xxh3_128(value).to_be_bytes());
     put_description(&mut encoding, content_type, meta);
     xxh3_128(&encoding)
 }

@@ -130,18 +130,16 @@ impl LogWriter {
     /// Encodes the entries and the added clocks.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let mut actors = Vec::new();
-        let indexes = self.entries.iter().map(|entry| {
-            let known = actors.iter().position(|known| *known == entry.actor);
-            known.unwrap_or_else(|| {
+        for entry in &self.entries {
+            if !actors.contains(&entry.actor) {
                 actors.push(entry.actor);
-                actors.len() - 1
-            })
-        });
-        let indexes: Vec<usize> = indexes.collect();
+            }
+        }
         put_varint(out, actors.len() as u64);
         actors.iter().for_each(|actor| actor.encode(out));
         put_varint(out, self.entries.len() as u64);
-        for (entry, index) in self.entries.iter().zip(indexes) {
+        for entry in &self.entries {
+            let index = actors.iter().take_while(|actor| **actor != entry.actor).count();
             put_partition(out, entry.partition);
             put_varint(out, index as u64);
             put_varint(out, *entry.counters.start());

@@ -93,12 +93,11 @@ impl Cluster {
 
     /// Whether a node can take part in a request that stores this, as far as its disk is concerned.
     pub(crate) fn has_disk_space(&self, node: NodeId, stores: Stores) -> bool {
-        let is_full = if node == self.me {
-            self.is_full()
-        } else {
-            self.disk_space.full_peers.contains(&node)
-        };
-        stores == Stores::Nothing || !is_full
+        match stores {
+            Stores::Nothing => true,
+            Stores::Values if node == self.me => !self.is_full(),
+            Stores::Values => !self.disk_space.full_peers.contains(&node),
+        }
     }
 
     /// Explains why too few of these owners can store a value. `None` if their disks are not the reason.
