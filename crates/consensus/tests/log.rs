@@ -293,8 +293,8 @@ fn both_sides_notice_that_a_leader_lacks_a_committed_entry() {
     log.act(0, |replica| replica.propose(Bytes::from_static(b"x")));
     log.settle();
     let (term, last) = (log.nodes[0].replica.term(), log.nodes[0].replica.last());
-        log.act(1, |replica| replica.on_committed(last, 0));
-let after = Point { term: term + 1, ..last };
+    log.act(1, |replica| replica.on_committed(last, 0));
+    let after = Point { term: term + 1, ..last };
     let append = Envelope {
         from: 12,
         to: 11,

@@ -37,11 +37,16 @@ impl Store {
             return Err(Failure::StorageUnavailable { detail });
         }
         cluster.check_joined()?;
-        if self.durable.has_synced(self.incarnation_batch) {
+        if self.has_synced_start() {
             return Ok(());
         }
         let reason = "it has just started and is waiting for its disk".into();
         Err(Failure::NotReady { reason })
+    }
+
+    /// Until then, a power loss could take the incarnation, and what an earlier process has written without a sync.
+    pub(crate) fn has_synced_start(&self) -> bool {
+        self.durable.has_synced(self.incarnation_batch)
     }
 
     /// Whether clients should use this node rather than another one. It still tries their requests.

@@ -73,6 +73,10 @@ impl Groups {
         if !cluster.is_reachable(from) || cluster.is_lost(from) || cluster.is_lost(cluster.me()) {
             return;
         }
+        // A replica takes the entries and the vote that it has loaded for durable, and would acknowledge them.
+        if !cx.store.has_synced_start() {
+            return;
+        }
         for GroupMessage {
             group,
             generation,
