@@ -66,7 +66,7 @@ fn a_write_that_is_forwarded() {
 #[test]
 fn a_read() {
     let get = on_key("b", "k", Operation::Get, Options::default());
-    costs(1, &get, &[("Read", 1), ("ReadDone", 1)], 0, 29);
+    costs(1, &get, &[("Read", 1), ("ReadDone", 1)], 0, 27);
 }
 
 #[test]
