@@ -125,7 +125,7 @@ impl Cluster {
         let what = if !missing.is_empty() {
             format!(
                 "for {}; start the missing members; if some will never return, run `annulus ring remove NODE --lost`, or `annulus ring recover` \
-                 if they are half of the members or more",
+                 if that command says so",
                 self.names_of(&missing)
             )
         } else if self.awaits_later_members() {

@@ -195,6 +195,7 @@ impl RingChanges {
         let now = control.cluster.now();
         let topology = founding::without_abandoned_groups(control, topology.clone());
         let encoded = Bytes::from(stored::encoded(|out| topology.encode(out)));
+        let timeout = control.cluster.settings().timeout;
         self.attempt = Some(Attempt {
             wish,
             epoch: control.cluster.epoch() + 1,
@@ -202,8 +203,8 @@ impl RingChanges {
             topology: encoded,
             forgetful: BTreeSet::new(),
             retry_at: now,
-            // A little earlier than the client gives up, so that it learns the reason.
-            deadline: now + control.cluster.settings().timeout.mul_f64(0.9),
+            // It is looked at once a second, and the client must learn the reason before it gives up.
+            deadline: now + timeout.saturating_sub(Duration::from_millis(1100)).max(timeout / 2),
         });
         self.begin_ballot(control);
     }
@@ -370,7 +371,6 @@ impl RingChanges {
 
     /// Goes on with proposals and declarations that no longer wait. Called after each input.
     pub(super) fn resume(&mut self, control: &mut Control<'_>) {
-        // This runs after each input.
         if self.attempt.is_none() && self.cancelling.is_empty() && self.placing.is_empty() && control.resumed.is_empty()
         {
             return;
@@ -555,7 +555,7 @@ fn undecided(cluster: &Cluster, forgetful: &BTreeSet<NodeId>) -> Failure {
     let able = present.iter().filter(|voter| !forgetful.contains(voter)).count();
     if !forgetful.is_empty() && able <= voters.len() / 2 && !absent.is_empty() {
         return busy(&format!(
-            "{} lost their votes with their data, and can vote again only when {} can be reached; start {1}; only if that will never be \
+            "the votes of {} were lost with a disk or given up by `--restored`, and come back only when {} can be reached; start {1}; only if that will never be \
              possible, use `annulus ring recover`",
             cluster.names_of(forgetful),
             cluster.names_of(&absent),

@@ -207,11 +207,15 @@ impl Store {
     pub(crate) fn may_coordinate(&self, cluster: &Cluster, partition: PartitionId, mode: Mode) -> bool {
         let knows_enough = || self.has_caught_up_with(cluster, partition, 1, Counted::Region);
         let reaches_none = |owners: Vec<NodeId>| !owners.iter().any(|owner| cluster.is_reachable(*owner));
+        let neighbours = || {
+            let mut near = cluster.near_owners(partition);
+            near.retain(|owner| cluster.region_of(*owner) == cluster.region_of(cluster.me()));
+            near
+        };
         let is_alone = || {
             !cluster.is_epoch_confirmed()
                 || reaches_none(cluster.other_owners(partition))
-                || (self.has_caught_up_with(cluster, partition, 1, Counted::All)
-                    && reaches_none(cluster.near_owners(partition)))
+                || (self.has_caught_up_with(cluster, partition, 1, Counted::All) && reaches_none(neighbours()))
         };
         !self.is_recovering(partition) && (knows_enough() || (mode == Mode::Sloppy && is_alone()))
     }
