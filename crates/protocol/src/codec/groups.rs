@@ -71,7 +71,8 @@ wire_struct!(Orphan {
     id,
     last,
     config,
-    is_ruined
+    is_ruined,
+    has_diverged
 });
 
 wire_enum!(Successor {

@@ -204,3 +204,46 @@ fn full_follower_is_not_sent_the_same_entries_again_and_again() {
     world.kill(others[1]);
     world.write_all(leader, "2");
 }
+
+/// The old disk is not announced, and reaches only the node that has missed its writes.
+#[test]
+fn copies_that_have_diverged_keep_their_keys_and_go_on_with_one_history() {
+    let mut world = World::strong(3);
+    let (first, others) = world.roles();
+    let (old, behind) = (others[0], others[1]);
+    let keys: Vec<String> = (0..20).map(|number| format!("{}{number}", key("a"))).collect();
+    let write = |world: &mut World, node, keys: &[String], value| {
+        keys.iter()
+            .for_each(|key| _ = world.write(node, put(key, value)).unwrap());
+    };
+    write(&mut world, first, &keys, "1");
+    world.advance(3 * SECOND);
+    world.kill(behind);
+    let backup = copy(&world, old);
+    write(&mut world, first, &keys[..5], "2");
+    [first, old].into_iter().for_each(|node| world.kill(node));
+    put_back(&world, old, backup);
+    [old, behind].into_iter().for_each(|node| world.start(node));
+    world.advance(10 * SECOND);
+    write(&mut world, behind, &keys[5..], "3");
+    world.start(first);
+    world.advance(15 * SECOND);
+    assert!(world.groups(behind).closed > 0);
+    let accept = api::RingChange {
+        accept_loss: true,
+        ..api::RingChange::default()
+    };
+    world.ask(behind, Request::ChangeRing(accept)).unwrap();
+    world.advance(15 * SECOND);
+    let values = |world: &mut World, node| -> Vec<_> {
+        keys.iter().map(|key| world.read(node, key).unwrap().unwrap()).collect()
+    };
+    let kept = values(&mut world, behind);
+    for (away, asked) in [(first, old), (old, behind), (behind, first)] {
+        world.kill(away);
+        world.advance(5 * SECOND);
+        assert_eq!(values(&mut world, asked), kept);
+        world.start(away);
+        world.advance(10 * SECOND);
+    }
+}
