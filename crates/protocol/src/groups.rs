@@ -67,10 +67,8 @@ pub struct Orphan {
     pub last: Point,
     /// Its configuration.
     pub config: Config,
-    /// Whether it leads, and has lost writes that no other node has.
+    /// Whether the group cannot go on although it has a leader: that has lost writes that no other node has, or the copies have different histories.
     pub is_ruined: bool,
-    /// Whether it has seen that the copies have different histories.
-    pub has_diverged: bool,
 }
 
 /// Asks the leader of some groups, on behalf of a client. The answer is [`Message::Told`](crate::Message::Told).

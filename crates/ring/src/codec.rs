@@ -14,9 +14,10 @@
 //!
 //! A topology has another format number. It contains rings, each with its length `u32`.
 
+use crate::group::Group;
+use crate::topology::{Founder, Founding};
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::group::Group;
 use crate::key::Bucket;
 use crate::member::{Capacity, Member, NodeId, NodeName};
 use crate::pin::{NO_PIN, Pin};
@@ -25,7 +26,7 @@ use crate::position::{Partitions, PartitionsError};
 use crate::regional::Regional;
 use crate::regions::Regions;
 use crate::ring::{Parts, Ring, RingError, check_members, copies};
-use crate::topology::{Founder, Founding, Heritage, Moves, PastChange, RingChange, Stage, Topology};
+use crate::topology::{Moves, PastChange, RingChange, Stage, Topology};
 
 /// The format that this version writes and reads.
 pub(crate) const FORMAT: u8 = 3;
@@ -138,7 +139,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Parts, RingError> {
 fn put_groups(groups: &BTreeMap<Group, Founding>, out: &mut Vec<u8>) {
     out.extend((groups.len() as u16).to_le_bytes());
     for (group, founding) in groups {
-        out.extend([group.placement.number(), group.index, founding.heritage as u8]);
+        out.extend([group.placement.number(), group.index, u8::from(founding.is_repeated)]);
         out.extend(founding.generation.to_le_bytes());
         out.push(founding.founders.len() as u8);
         for founder in &founding.founders {
@@ -323,13 +324,7 @@ impl<'a> Reader<'a> {
             let [placement, index] = self.array()?;
             let placement = Placement::numbered(placement).filter(|placement| placement.is_strong());
             let placement = placement.ok_or(RingError::Groups)?;
-            let heritage = match self.array()? {
-                [0] => Heritage::Nothing,
-                [1] => Heritage::AllCopies,
-                [2] => Heritage::OneCopy,
-                _ => return Err(RingError::Groups),
-            };
-            let (generation, [count]) = (self.u64()?, self.array()?);
+            let (is_repeated, generation, [count]) = (self.flag()?, self.u64()?, self.array()?);
             let mut founders: Vec<Founder> = Vec::new();
             for _ in 0..count {
                 let (node, incarnation) = (NodeId(self.u64()?), self.u64()?);
@@ -346,7 +341,7 @@ impl<'a> Reader<'a> {
                 group,
                 Founding {
                     generation,
-                    heritage,
+                    is_repeated,
                     founders,
                 },
             );

@@ -60,6 +60,4 @@ pub use position::{MAX_HALVINGS, MAX_PARTITIONS, PartitionId, Partitions, Partit
 pub use preference::PreferenceList;
 pub use regions::{Regions, RegionsError};
 pub use ring::{MAX_REPLICAS, Ring, RingError};
-pub use topology::{
-    Founder, Founding, Halving, Heritage, Moves, PastChange, RingChange, Stage, Topology, generation_of,
-};
+pub use topology::{Founder, Founding, Halving, Moves, PastChange, RingChange, Stage, Topology, generation_of};

@@ -39,7 +39,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-pub use self::founding::{Founder, Founding, Heritage};
+pub use self::founding::{Founder, Founding};
 pub use self::generation::generation_of;
 use crate::member::{Member, NodeId};
 use crate::placement::Placement;
@@ -230,7 +230,6 @@ impl Topology {
     /// Whether a node stores a partition: it is an owner in the old or the new ring.
     pub fn is_holder(&self, node: NodeId, partition: PartitionId) -> bool {
         let owns = |ring: &Ring| ring.preference_list(partition).is_owner(node);
-        // Each write asks this, and the first ring is cheaper to get alone.
         owns(&self.ring) || self.rings().skip(1).any(owns)
     }
 

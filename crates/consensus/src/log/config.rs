@@ -111,7 +111,7 @@ impl Config {
         }
         let mut voters = self.voters_for(wanted, &has_caught_up);
         if !is_majority(&voters, &has_caught_up) {
-            // A voter that is no holder any more may be lost, and would never catch up.
+            // Lost nodes never catch up.
             voters.retain(|voter| wanted.holders.contains(&voter.node));
         }
         if !is_same(&voters, &self.voters) && is_majority(&voters, &has_caught_up) {

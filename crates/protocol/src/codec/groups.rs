@@ -71,8 +71,7 @@ wire_struct!(Orphan {
     id,
     last,
     config,
-    is_ruined,
-    has_diverged
+    is_ruined
 });
 
 wire_enum!(Successor {

@@ -181,7 +181,6 @@ pub(crate) fn samples() -> [Message; 4] {
         last: LAST,
         config: joint_config(),
         is_ruined: true,
-        has_diverged: false,
     };
     [
         Message::Groups(every_step().into_iter().map(sent).collect()),
@@ -353,15 +352,14 @@ fn leads() -> impl Strategy<Value = Leads> {
             successor,
         },
     );
-    let orphan = (group(), number(), number(), point(), config(), any::<(bool, bool)>()).prop_map(
-        |(group, generation, id, last, config, (is_ruined, has_diverged))| Orphan {
+    let orphan = (group(), number(), number(), point(), config(), any::<bool>()).prop_map(
+        |(group, generation, id, last, config, is_ruined)| Orphan {
             group,
             generation,
             id,
             last,
             config,
             is_ruined,
-            has_diverged,
         },
     );
     (vec(claim, 0..3), vec(orphan, 0..3)).prop_map(|(claims, orphans)| Leads { claims, orphans })

@@ -12,21 +12,10 @@ use crate::placement::Placement;
 pub struct Founding {
     /// Tells this history from earlier ones. It rises whenever the group is founded again.
     pub generation: u64,
-    /// What it has kept of an earlier history. If there was one, it has only one founder.
-    pub heritage: Heritage,
+    /// Whether an earlier history was given up, because most of its voters were lost. The only founder then goes on from its copy.
+    pub is_repeated: bool,
     /// The first voters. There is at least one.
     pub founders: Vec<Founder>,
-}
-
-/// The writes with which a history begins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heritage {
-    /// It is the first history.
-    Nothing = 0,
-    /// Those of all copies that remain, because most voters were lost.
-    AllCopies = 1,
-    /// Only those of the founder's copy, because the copies have contradicted each other.
-    OneCopy = 2,
 }
 
 /// A first voter of a group.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use annulus_causality::{CausalContext, DecodeError, Reader, put_u8, put_varint};
-use annulus_ring::{Address, Group, PartitionId, Partitions};
+use annulus_ring::{Address, PartitionId, Partitions};
 use bytes::Bytes;
 
 use super::catch_up::read_object;
@@ -16,7 +16,6 @@ use crate::fingerprint::{self, SUB_RANGES, sub_range_of, sub_ranges};
 use crate::index::{self, Liveness};
 use crate::known_ranges::KnownRange;
 use crate::record::{self, put_partition, read_partition};
-use crate::transaction::Frontier;
 
 const RECOVERING: &[u8] = b"doubts";
 
@@ -278,31 +277,6 @@ impl<E: Engine> Replica<E> {
             }
             Err(_) => scan.damaged.push(key),
         }
-    }
-
-    /// Removes a group's objects and dots, at once. Other groups in its partition keep theirs.
-    pub fn erase_group(&mut self, group: Group) -> Result<(), EngineError> {
-        self.check()?;
-        let (partition, placement) = (group.partition(self.partitions), group.placement.number());
-        // A key's position begins with its group's index and a zero.
-        let [from, until] = [0, 1].map(|byte| Bytes::copy_from_slice(&[placement, group.index, byte]));
-        let mut erased = Scan::default();
-        let (frames, _) = self.frames(&from, &until, usize::MAX)?;
-        frames
-            .into_iter()
-            .for_each(|(key, frame)| self.scan_record(key, frame, &mut erased));
-        self.discard_range(&from, &until, usize::MAX)?;
-        self.known_ranges.forget(partition, &from, &until);
-        self.stage_known_ranges(partition);
-        self.add_gap(partition);
-        let (clock, sums) = (self.clocks.get(partition), self.fingerprints(partition));
-        let left = Scan {
-            dots: clock.difference(&clock.before(Frontier::node_of(group), u64::MAX)),
-            sums: std::array::from_fn(|index| sums[index].wrapping_sub(erased.sums[index])),
-            damaged: Vec::new(),
-        };
-        self.reset_to(partition, left);
-        Ok(())
     }
 
     /// Reduces a partition's state to what was proved, and drops its log.

@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_api as api;
 use annulus_coordinator::{Failure, Outcome};
-use annulus_ring::{Founder, Founding, Group, Heritage, NodeId, Placement, Topology};
+use annulus_ring::{Founder, Founding, Group, NodeId, Placement, Topology};
 
 use super::plan::{describe_plan, plan_change};
 use crate::cluster::Cluster;
 use crate::control::Control;
-use crate::data::strong::closed::Heir;
 
 /// The topology in which a strong placement has its groups. `None` while a change of the ring is in progress.
 pub(super) fn plan_founding(cluster: &Cluster, placement: Placement) -> Result<Option<Topology>, Failure> {
@@ -33,7 +32,7 @@ pub(super) fn plan_founding(cluster: &Cluster, placement: Placement) -> Result<O
             group,
             Founding {
                 generation: cluster.wall_millis(),
-                heritage: Heritage::Nothing,
+                is_repeated: false,
                 founders,
             },
         )
@@ -78,7 +77,7 @@ pub(super) fn plan_accepting_loss(
     }
     if !closed.is_empty() {
         view.warnings.push(format!(
-            "{} of the {} groups of strong buckets have no majority of their copies left, or copies that contradict each other; they go on with what the remaining ones have, so acknowledged writes \
+            "{} of the {} groups of strong buckets have no majority of their copies left; they go on with what the remaining ones have, so acknowledged writes \
              may be missing, deleted keys may return, and locks may be held twice",
             closed.len(),
             next.groups().len()
@@ -130,12 +129,12 @@ pub(super) fn is_unused(control: &Control<'_>, placement: Placement) -> bool {
 }
 
 /// Each of these groups goes on from its copy at the given node.
-fn founded_again(cluster: &Cluster, next: Topology, closed: BTreeMap<Group, Heir>) -> Topology {
-    let again = |(group, Heir { node, heritage })| {
+fn founded_again(cluster: &Cluster, next: Topology, closed: BTreeMap<Group, NodeId>) -> Topology {
+    let again = |(group, node): (Group, NodeId)| {
         let before = next.groups().get(&group).map_or(0, |founding| founding.generation);
         let founding = Founding {
             generation: cluster.wall_millis().max(before + 1),
-            heritage,
+            is_repeated: true,
             founders: vec![founder(cluster, node)],
         };
         (group, founding)

@@ -1,7 +1,6 @@
 //! What change feeds do differently for a strong bucket. Any copy can be a source, and it may be behind its leader.
 //!
-//! **Revisions never fall.** A running source goes only forward. Before another one takes over, or a restarted one goes on, it must
-//! have applied all that the leaders have committed.
+//! **Revisions never fall.** A running source goes only forward. Before another one takes over, or a restarted one goes on, it must have applied all that the leaders have committed.
 //!
 //! **Transactions are whole at the end of the log.** A source shows a group only while its copy is exact. If an event shows a write that is not in the
 //! log yet, the other such writes of its group come with it.
@@ -44,8 +43,10 @@ impl ChangesWork {
         let goes_on = self.sources.is_continued
             && self.sources.gaps_end.is_empty()
             && !self.sources.places.iter().any(has_restarted);
-        let must_not_lag = (!goes_on || self.does_not_wait) && !planted(Mutant::FeedSourceBehind);
-        !is_for_wait && (must_not_lag || request.values.needs_all_owners())
+        let may_be_behind = !goes_on && !planted(Mutant::FeedSourceBehind);
+        let wants_present =
+            (self.does_not_wait && !planted(Mutant::FeedSourceBehind)) || request.values.needs_all_owners();
+        !is_for_wait && (may_be_behind || wants_present)
     }
 }
 

@@ -1,15 +1,14 @@
 //! Whether this node's copy of a group has the writes that its log says, and no others.
 //!
-//! Catching up repairs damage and fills new copies, as in all partitions, and brings only what some owner has applied. But it may bring a part of a
-//! transaction, and before the log does.
+//! Catching up treats strong partitions like all others. It repairs damage and fills new copies, and brings only what some owner has applied. But it may
+//! bring a part of a transaction, and before the log does.
 //!
-//! **The rules.** A leader serves, and a change feed shows a group, only while the copy is [exact](Store::is_exact). A copy that can follow its log
-//! [takes nothing else](Store::follows_log).
+//! **The rule.** A leader serves, and a change feed shows a group, only while the copy is [exact](Store::is_exact).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use annulus_causality::CausalContext;
-use annulus_ring::{Group, PartitionId};
+use annulus_ring::Group;
 use annulus_storage::{Frontier, Writes};
 
 use super::Store;
@@ -20,8 +19,6 @@ use crate::outbox::Outbox;
 pub(crate) struct Frontiers {
     /// Each group as of its last applied entry. A new replica has none before its first snapshot.
     pub(crate) applied: BTreeMap<Group, Frontier>,
-    /// The groups whose replicas have a snapshot, and wait for its writes.
-    awaited: BTreeSet<Group>,
     /// An epoch, and how many groups its change of the ring must wait for at this node.
     pub(crate) unmoved: (u64, u64),
 }
@@ -68,44 +65,6 @@ impl Store {
         self.frontiers.applied.insert(group, writes.after.clone());
         if let Err(error) = self.replica.apply_writes(group, writes) {
             self.on_damaged_record(cluster, outbox, group.partition(self.replica.layout()), &error);
-        }
-    }
-
-    /// The writes that the copy has of the histories before this one.
-    pub(crate) fn earlier_dots(&self, group: Group, generation: u64) -> CausalContext {
-        self.clock_of(group).before(Frontier::node_of(group), generation)
-    }
-
-    /// Whether a partition has groups, and their logs will bring all that it lacks. Then it must not catch up: if two copies have diverged, they use
-    /// the same dots for different writes, and each would take the other's for deleted.
-    pub(crate) fn follows_log(&self, cluster: &Cluster, partition: PartitionId) -> bool {
-        let placement = partition.placement;
-        let Some(topology) = cluster.topology().filter(|_| placement.is_strong()) else {
-            return false;
-        };
-        let (first, last) = self.replica.layout().range(partition.index);
-        let groups = topology
-            .groups()
-            .range(Group::at(placement, first)..=Group::at(placement, last));
-        groups.map(|(group, _)| *group).all(|group| {
-            let is_complete = |frontier: &Frontier| !frontier.is_inheriting && self.has_reached(group, frontier);
-            !self.frontiers.awaited.contains(&group) && self.frontier(group).is_some_and(is_complete)
-        })
-    }
-
-    pub(crate) fn note_snapshot(&mut self, group: Group, is_awaited: bool) {
-        if is_awaited {
-            self.frontiers.awaited.insert(group);
-        } else {
-            self.frontiers.awaited.remove(&group);
-        }
-    }
-
-    /// Deletes this node's copy of a group, and gets another one.
-    pub(crate) fn start_group_over(&mut self, cluster: &Cluster, outbox: &mut Outbox, group: Group) {
-        match self.replica.erase_group(group) {
-            Ok(()) => self.unconfirm_group(cluster, group),
-            Err(error) => self.on_unreadable(outbox, "erase", &error),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Follows the ring: which partitions this node stores, and which of them it must copy first.
 
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::{Heritage, NodeId, PartitionId, Stage, Topology};
+use annulus_ring::{NodeId, PartitionId, Stage, Topology};
 use annulus_storage::LayoutError;
 
 use crate::cluster::{Cluster, records};
@@ -102,10 +102,7 @@ impl Store {
 
     /// A node that returns with old data may have writes that a group has given up when it was founded again. They must not come back.
     fn drop_given_up_writes(&mut self, topology: &Topology, outbox: &mut Outbox, partition: PartitionId) {
-        let mut groups = topology
-            .groups()
-            .iter()
-            .filter(|(_, founding)| founding.heritage != Heritage::Nothing);
+        let mut groups = topology.groups().iter().filter(|(_, founding)| founding.is_repeated);
         let has_given_up = groups.any(|(group, _)| group.partition(topology.ring().partitions()) == partition);
         if has_given_up && let Err(error) = self.replica.erase(partition) {
             self.on_unreadable(outbox, "erase", &error);

@@ -1,8 +1,7 @@
 //! Finds the groups that cannot serve again by themselves, and says how the groups are.
 //!
-//! A group is *closed* if most of its voters are gone for good: their nodes were declared lost, or have other replicas now. It is also closed if its
-//! copies have diverged, because a voter with an old disk was not noticed in time. Acknowledged writes may be gone. So it stays closed until the
-//! operator accepts that, and the ring founds it again.
+//! A group is *closed* if most of its voters are gone for good: their nodes were declared lost, or have other replicas now. It is also closed if
+//! a voter has forgotten entries, and nobody has noticed that in time. Acknowledged writes may be gone. So it stays closed until the operator accepts that, and the ring founds it again at the copy with the most recent log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +9,7 @@ use std::time::Duration;
 use annulus_api as api;
 use annulus_consensus::log::Member;
 use annulus_protocol::Orphan;
-use annulus_ring::{Bucket, Group, Heritage, NodeId, Placement, Topology};
+use annulus_ring::{Bucket, Group, NodeId, Placement, Topology};
 
 use super::{Groups, Held};
 use crate::catalog::Catalog;
@@ -19,13 +18,6 @@ use crate::data::store::Store;
 
 /// No election takes this long.
 const WITHOUT_LEADER: Duration = Duration::from_secs(2);
-
-/// The node at which a closed group could be founded again.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Heir {
-    pub(crate) node: NodeId,
-    pub(crate) heritage: Heritage,
-}
 
 impl Held {
     /// Catching up may bring a leader writes that its log lacks. Then it asks whether it still leads, because a later leader would explain them.
@@ -36,18 +28,20 @@ impl Held {
             && store
                 .frontier(self.group)
                 .is_some_and(|frontier| store.is_ahead(self.group, frontier));
-        lead.confirming_round = is_ahead.then(|| lead.confirming_round.unwrap_or(self.replica.next_round()));
-        if lead
-            .confirming_round
-            .is_some_and(|round| self.replica.confirmed_round() < round)
-        {
+        lead.doubt = is_ahead.then(|| lead.doubt.unwrap_or(self.replica.next_round()));
+        if lead.doubt.is_some_and(|round| self.replica.confirmed_round() < round) {
             self.replica.begin_round();
         }
     }
 
-    fn has_diverged(&self) -> bool {
-        let round = self.lead.as_ref().and_then(|lead| lead.confirming_round);
-        self.replica.has_diverged() || round.is_some_and(|round| round <= self.replica.confirmed_round())
+    /// See [`Orphan::is_ruined`].
+    fn is_ruined(&self, cluster: &Cluster, store: &Store) -> bool {
+        let has_lost_writes = self.replica.is_established()
+            && !store.is_complete(self.group)
+            && store.has_caught_up_in(cluster, self.group);
+        let doubt = self.lead.as_ref().and_then(|lead| lead.doubt);
+        let has_lost_entries = doubt.is_some_and(|round| round <= self.replica.confirmed_round());
+        has_lost_writes || has_lost_entries || self.replica.has_diverged()
     }
 }
 
@@ -100,32 +94,29 @@ impl Groups {
 
     pub(super) fn own_orphans(&self, cluster: &Cluster, store: &Store) -> Vec<Orphan> {
         let orphans = self.held.iter().filter_map(|(&group, held)| {
-            let is_ruined =
-                held.replica.is_established() && !store.is_complete(group) && store.has_caught_up_in(cluster, group);
-            let has_diverged = held.has_diverged();
-            (is_ruined || has_diverged || self.is_orphaned(cluster, group)).then(|| Orphan {
+            let is_ruined = held.is_ruined(cluster, store);
+            (is_ruined || self.is_orphaned(cluster, group)).then(|| Orphan {
                 group,
                 generation: held.generation,
                 id: held.replica.id(),
                 last: held.replica.last(),
                 config: held.replica.config().clone(),
                 is_ruined,
-                has_diverged,
             })
         });
         orphans.collect()
     }
 
-    pub(super) fn closed(&self, cluster: &Cluster, store: &Store) -> BTreeMap<Group, Heir> {
+    pub(super) fn closed(&self, cluster: &Cluster, store: &Store) -> BTreeMap<Group, NodeId> {
         let topology = cluster.topology();
         topology
             .map(|topology| self.closed_in(cluster, store, topology))
             .unwrap_or_default()
     }
 
-    /// The groups that are closed in this topology. One without a leader goes on from the most recent log, so all other holders must have said that
-    /// they have no leader.
-    pub(crate) fn closed_in(&self, cluster: &Cluster, store: &Store, topology: &Topology) -> BTreeMap<Group, Heir> {
+    /// The groups that are closed in this topology, each with the node from which it could go on. All other holders must have said that they have no
+    /// leader, so none of them has a more recent log.
+    pub(crate) fn closed_in(&self, cluster: &Cluster, store: &Store, topology: &Topology) -> BTreeMap<Group, NodeId> {
         let own = self.own_orphans(cluster, store);
         let all = self
             .claims
@@ -165,27 +156,9 @@ impl Groups {
             };
             (!best.config.has_majority(remains)).then_some(*founder)
         };
-        let heir = |group: Group| {
-            let mut reporters = reports.get(&group).into_iter().flatten();
-            Some(
-                match reporters.find(|(node, orphan)| orphan.has_diverged && !topology.is_lost(**node)) {
-                    Some((reporter, _)) => Heir {
-                        node: self
-                            .leader_of(cluster, group)
-                            .filter(|leader| !topology.is_lost(*leader))
-                            .unwrap_or(*reporter),
-                        heritage: Heritage::OneCopy,
-                    },
-                    None => Heir {
-                        node: founder(group)?,
-                        heritage: Heritage::AllCopies,
-                    },
-                },
-            )
-        };
         let groups = self.generations.keys();
         let silent = groups.filter(|group| reports.contains_key(group) || self.is_orphaned(cluster, **group));
-        silent.filter_map(|group| Some((*group, heir(*group)?))).collect()
+        silent.filter_map(|group| Some((*group, founder(*group)?))).collect()
     }
 
     /// Why a group has no leader, for a client.

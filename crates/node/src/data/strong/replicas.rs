@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use annulus_consensus::log::{Member, Replica, State};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Told;
-use annulus_ring::{Founder, Founding, Group, Heritage};
+use annulus_ring::{Founder, Founding, Group};
 use annulus_storage::{Frontier, StoredGroup, Writes};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -181,7 +181,7 @@ impl Groups {
         let unapplied = self
             .held
             .get(&group)
-            .filter(|_| founder.is_some() && founding.heritage != Heritage::Nothing);
+            .filter(|_| founder.is_some() && founding.is_repeated);
         for data in unapplied.into_iter().flat_map(|held| held.replica.unapplied()) {
             if let Ok(writes) = Writes::from_bytes(data.clone()) {
                 cx.store.apply_writes(cx.cluster, cx.outbox, group, writes);
@@ -189,25 +189,18 @@ impl Groups {
         }
         let before = cx.store.frontier(group).cloned().unwrap_or_default();
         self.remove(cx.store, group);
-        let Some(founder) = founder else {
-            if founding.heritage == Heritage::OneCopy && cx.cluster.holds_group(group) {
-                cx.store.start_group_over(cx.cluster, cx.outbox, group);
-            }
-            return;
-        };
-        let mut frontier = Frontier {
+        let Some(founder) = founder else { return };
+        let frontier = Frontier {
             generation: founding.generation,
             revision: before.revision,
             remembered_bytes: before.remembered_bytes,
-            is_inheriting: founding.heritage == Heritage::AllCopies,
+            is_inheriting: founding.is_repeated,
             ..Frontier::default()
         };
-        match founding.heritage {
-            Heritage::Nothing => {}
-            Heritage::AllCopies => cx.store.unconfirm_group(cx.cluster, group),
-            Heritage::OneCopy => frontier.inherited = cx.store.earlier_dots(group, founding.generation),
-        }
         cx.store.frontiers.applied.insert(group, frontier);
+        if founding.is_repeated {
+            cx.store.unconfirm_group(cx.cluster, group);
+        }
         let state = State::founding(member_of(founder).id, founding.founders.iter().map(member_of).collect());
         let held = Held::starting(
             group,

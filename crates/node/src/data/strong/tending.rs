@@ -29,7 +29,7 @@ const LONGEST_TURNS: u32 = 4;
 /// How long a leader waits for its successor, beyond the round trips. It takes no requests meanwhile.
 const HANDOVER: Duration = Duration::from_secs(1);
 /// How long busy peers may need to hear of a handover, beyond the round trips.
-const HANDOVER_NOTICE: Duration = Duration::from_millis(250);
+const NEWS: Duration = Duration::from_millis(250);
 
 /// A voter's plan to campaign.
 #[derive(Clone, Copy, Debug)]
@@ -97,7 +97,7 @@ impl Groups {
             if let Some((leader, _)) = self.claims.of(*group).filter(|_| !is_member) {
                 held.replica.offer_to(leader.0);
             }
-            // Followers do not talk to each other, so one may still know a peer by its former ID, and see no majority.
+            // Followers do not talk to each other, so one may take another for its former replica, and see no majority.
             if self.claims.leaderless.contains_key(group) {
                 let owners = cluster.owners_of_group(*group).iter();
                 let peers = owners.filter(|owner| **owner != cluster.me() && cluster.is_reachable(**owner));
@@ -129,7 +129,7 @@ impl Groups {
 
     /// Whether a stop now would fail requests: some wait here or are on their way, or this node leads a group that could go on without it.
     pub(crate) fn is_needed(&self, cluster: &Cluster) -> bool {
-        self.expects_writes_until.is_some_and(|until| cluster.now() < until)
+        self.asked_until.is_some_and(|until| cluster.now() < until)
             || self.held.values().any(|held| {
                 let is_other = |member: Member| member.node != cluster.me().0 && held.is_live(cluster, member);
                 (held.lead.is_some() || !held.writers.is_empty()) && held.replica.config().has_majority(is_other)
@@ -144,8 +144,8 @@ impl Groups {
             return;
         }
         if held.lead.is_some() {
-            let until = cx.cluster.now() + HANDOVER_NOTICE + held.round_trip(cx.cluster);
-            self.expects_writes_until = self.expects_writes_until.max(Some(until));
+            let until = cx.cluster.now() + NEWS + held.round_trip(cx.cluster);
+            self.asked_until = self.asked_until.max(Some(until));
         }
         self.end_leading(group);
         if let Some((term, held)) = term.zip(self.held.get_mut(&group)) {
@@ -158,7 +158,6 @@ impl Groups {
 
     pub(super) fn tend(&mut self, cx: &mut Context<'_>, group: Group) {
         let Some(held) = self.held.get_mut(&group) else { return };
-        cx.store.note_snapshot(group, held.snapshot.is_some());
         let waits = if held.replica.is_leader() {
             self.tend_leader(cx, group)
         } else {
@@ -225,7 +224,9 @@ impl Groups {
                 if replica.is_established() && lead.tip.is_none() && store.has_caught_up_in(cluster, group) =>
             {
                 // The group goes on with all that the remaining copies have.
-                let inherited = store.earlier_dots(group, frontier.generation);
+                let inherited = store
+                    .clock_of(group)
+                    .before(Frontier::node_of(group), frontier.generation);
                 let after = Frontier {
                     inherited,
                     is_inheriting: false,

@@ -118,22 +118,11 @@ impl CatchUp {
         let (mut selected, mut writes) = (Vec::new(), 0_u64);
         let is_far = cluster.distance_to(peer) == Distance::OtherRegion;
         let gives_back = cluster.topology().is_some_and(Topology::gives_back);
-        let knows_epoch = cluster
-            .membership()
-            .advertised_by(peer)
-            .is_some_and(|known| known.epoch >= cluster.epoch());
         for partition in due {
             let clock = store.replica.clock(partition);
             let wanted = self.wanted(peer, partition);
-            let follows_log = store.follows_log(cluster, partition) && !self.streams.contains_key(&partition);
-            if follows_log || !wanted.is_some_and(|wanted| wanted.streamed || !wanted.clock.is_subset(clock)) {
-                if let Some(co_owner) = self.peers.get_mut(&peer).filter(|_| follows_log) {
-                    co_owner.diverged_since.remove(&partition);
-                }
+            if !wanted.is_some_and(|wanted| wanted.streamed || !wanted.clock.is_subset(clock)) {
                 self.on_fetched(cluster, store, peer, partition);
-            } else if partition.placement.is_strong() && !knows_epoch {
-                // It may not have given up a history that has diverged yet.
-                self.reschedule(peer, partition, now + RETRY);
             } else if gives_back && cluster.gains(partition) {
                 // The change was cancelled. Copying more would only delay its end.
                 self.reschedule(peer, partition, now + RETRY);
