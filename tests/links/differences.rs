@@ -330,7 +330,7 @@ fn verifying_equal_keys_sends_few_bytes_for_each() {
             200
         );
     }
-        let verify = |_| {
+    let verify = |_| {
         let before = bytes.load(Ordering::Relaxed);
         assert_eq!(
             standby.command("link verify dr"),
