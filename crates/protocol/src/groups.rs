@@ -67,7 +67,7 @@ pub struct Orphan {
     pub last: Point,
     /// Its configuration.
     pub config: Config,
-    /// Whether the group cannot go on although it has a leader: that has lost writes that no other node has, or the copies have different histories.
+    /// Whether the group has a leader but cannot go on: the leader has lost writes that no other node has, or the copies' histories differ.
     pub is_ruined: bool,
 }
 

@@ -40,7 +40,7 @@ pub(crate) struct Holds {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Hold {
     pub(crate) rank: Rank,
-    /// Whether the declarer has named the rank, which one of protocol 10 does not. Then it is the least possible one.
+    /// False for a declarer of protocol 10, which names no rank. `rank` is then the least possible one.
     pub(crate) is_ranked: bool,
     /// The bucket's placement when the hold began.
     placement: Placement,

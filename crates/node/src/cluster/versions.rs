@@ -75,7 +75,7 @@ impl Cluster {
 
     /// Fails while any node would end a [hold](crate::catalog::Hold) after some seconds, and take writes that a late declaration hides.
     pub(crate) fn check_all_keep_holds(&self) -> Result<(), Failure> {
-        // Such a node stands in for an earlier version, which does not check.
+        // A node that is limited to an earlier protocol behaves like that release, which has no such check.
         if self.settings.newest_protocol < RANKS_SINCE {
             return Ok(());
         }

@@ -226,8 +226,8 @@ fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
     let work = &mut task.work;
     let bucket = &work.record.bucket;
     let is_moved = changes_placement(control.cluster, control.catalog, bucket, work.record.config.as_ref());
-    // Of declarations that run at the same time, only the one that would win goes on. One that keeps the placement holds back no writes, so it
-    // must not undo any other.
+    // Of declarations that run at the same time, only the one that would win goes on. One that keeps the placement asks for no holds, so it
+    // yields to every pending hold.
     let is_beaten = control
         .catalog
         .pending_holds(bucket)

@@ -1,6 +1,7 @@
 //! What change feeds do differently for a strong bucket. Any copy can be a source, and it may be behind its leader.
 //!
-//! **Revisions never fall.** A running source goes only forward. Before another one takes over, or a restarted one goes on, it must have applied all that the leaders have committed.
+//! **Revisions never fall.** A running source goes only forward. Before another one takes over, or a restarted one goes on, it must
+//! have applied all that the leaders have committed.
 //!
 //! **Transactions are whole at the end of the log.** A source shows a group only while its copy is exact. If an event shows a write that is not in the
 //! log yet, the other such writes of its group come with it.

@@ -1,7 +1,8 @@
 //! Finds the groups that cannot serve again by themselves, and says how the groups are.
 //!
 //! A group is *closed* if most of its voters are gone for good: their nodes were declared lost, or have other replicas now. It is also closed if
-//! a voter has forgotten entries, and nobody has noticed that in time. Acknowledged writes may be gone. So it stays closed until the operator accepts that, and the ring founds it again at the copy with the most recent log.
+//! a voter has forgotten entries, and nobody has noticed that in time. Acknowledged writes may be gone.
+//! So it stays closed until the operator accepts that, and the ring founds it again at the copy with the most recent log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

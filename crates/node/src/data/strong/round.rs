@@ -73,7 +73,7 @@ impl Groups {
         if !cluster.is_reachable(from) || cluster.is_lost(from) || cluster.is_lost(cluster.me()) {
             return;
         }
-        // A replica takes the entries and the vote that it has loaded for durable, and would acknowledge them.
+        // The entries and votes that were loaded may not be synced yet, so acknowledge nothing before the first sync.
         if !cx.store.has_synced_start() {
             return;
         }

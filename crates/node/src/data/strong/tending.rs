@@ -97,7 +97,7 @@ impl Groups {
             if let Some((leader, _)) = self.claims.of(*group).filter(|_| !is_member) {
                 held.replica.offer_to(leader.0);
             }
-            // Followers do not talk to each other, so one may take another for its former replica, and see no majority.
+            // Followers do not talk to each other, so one may still know a peer by its former ID, and see no majority.
             if self.claims.leaderless.contains_key(group) {
                 let owners = cluster.owners_of_group(*group).iter();
                 let peers = owners.filter(|owner| **owner != cluster.me() && cluster.is_reachable(**owner));
