@@ -330,17 +330,13 @@ fn verifying_equal_keys_sends_few_bytes_for_each() {
             200
         );
     }
-    let verify = |_| {
-        let before = bytes.load(Ordering::Relaxed);
-        assert_eq!(
-            standby.command("link verify dr"),
-            format!("no key differs; compared: {keys}\n")
-        );
-        bytes.load(Ordering::Relaxed) - before
-    };
     standby.command("link verify dr");
-    // The proxy also counts what the link sends for other reasons, such as requests that it repeats on a busy machine.
-    let each = (0..3).map(verify).min().unwrap() as f64 / keys as f64;
+    let before = bytes.load(Ordering::Relaxed);
+    assert_eq!(
+        standby.command("link verify dr"),
+        format!("no key differs; compared: {keys}\n")
+    );
+    let each = (bytes.load(Ordering::Relaxed) - before) as f64 / keys as f64;
     println!("{each:.1} bytes for each of {keys} keys");
     assert!(each <= 64.0, "{each}");
 }
