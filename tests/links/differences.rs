@@ -4,6 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use serde_json::json;
 
@@ -313,6 +314,8 @@ fn counting_proxy(host: &str, to: String, bytes: Arc<AtomicUsize>) -> String {
 fn verifying_equal_keys_sends_few_bytes_for_each() {
     let keys: usize = std::env::var("ANNULUS_KEYS").map_or(5000, |keys| keys.parse().unwrap());
     let (source, standby, bytes) = (Cluster::start(1), Cluster::start(1), Arc::default());
+    // A source announces its start after a second, and its links then compare all keys unasked (ADR 37). Only the verification must count.
+    std::thread::sleep(Duration::from_secs(1));
     let proxy = counting_proxy(source.host(), source.http(0).to_owned(), Arc::clone(&bytes));
     standby.follow("dr", "b", &source, json!({"from": [proxy], "standby": true}));
     let value = "v".repeat(100);
