@@ -2,6 +2,9 @@
 //!
 //! Each write gets the next dot of the group's own actor, and replaces all earlier ones. So applying an entry is an ordinary join: it can be repeated,
 //! and catching up can bring the same writes in any order. A partition's clock then shows whether a copy has exactly the writes up to some entry.
+//!
+//! **A dot names one write**, even if a restored disk lets the group begin a second history. So each leader writes in a *reign* of its own: an
+//! incarnation of the actor, which is numbered by the revision of its first write.
 
 use annulus_causality::{
     Actor, CausalContext, DecodeError, Dot, MAX_REVISION, Reader, Version, put_bytes, put_u8, put_varint,
@@ -15,15 +18,17 @@ use crate::replica::MAX_COUNTER;
 /// How far a group has come.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Frontier {
-    /// The [generation](annulus_ring::Founding::generation) of the group.
-    pub generation: u64,
+    /// The reign of its last dot. 0 if it has written nothing since it was founded.
+    pub reign: u64,
+    /// Its first reign since then.
+    pub first_reign: u64,
     /// The counter of its last dot.
     pub last_dot: u64,
     /// The revision of its last write.
     pub revision: u64,
     /// The size of the answers that it remembers for retries.
     pub remembered_bytes: u64,
-    /// The dots that it has taken over from earlier generations.
+    /// The dots of earlier reigns, also from before it was founded again.
     pub inherited: CausalContext,
     /// Whether it was founded again, and `inherited` is not decided yet.
     pub is_inheriting: bool,
@@ -35,11 +40,16 @@ impl Frontier {
         xxh3_64(&[0, group.placement.number(), group.index])
     }
 
-    /// The actor of the group's dots.
+    /// The dots of a group in a clock.
+    pub fn dots_in(group: Group, clock: &CausalContext) -> CausalContext {
+        clock.before(Frontier::node_of(group), u64::MAX)
+    }
+
+    /// The actor of the present reign.
     pub fn actor(&self, group: Group) -> Actor {
         Actor {
             node: Frontier::node_of(group),
-            incarnation: self.generation,
+            incarnation: self.reign,
         }
     }
 
@@ -50,15 +60,49 @@ impl Frontier {
 
     pub(crate) fn dots_until(&self, group: Group, last: u64) -> CausalContext {
         let mut dots = self.inherited.clone();
-        if last > 0 {
-            dots.insert_range(self.actor(group), 1..=last);
-        }
+        dots.insert_range(self.actor(group), 1..=last);
         dots
+    }
+
+    /// The frontier from which a new leader writes. `revision` is that of its first write.
+    pub fn with_new_reign(&self, group: Group, revision: u64) -> Frontier {
+        Frontier {
+            reign: revision,
+            first_reign: if self.reign == 0 { revision } else { self.first_reign },
+            last_dot: 0,
+            inherited: self.dots(group),
+            ..*self
+        }
+    }
+
+    /// The frontier of a group that was founded again, and goes on with all writes that a copy has.
+    pub fn inheriting(&self, group: Group, clock: &CausalContext) -> Frontier {
+        let inherited = Frontier::dots_in(group, clock);
+        let last_reign = inherited.spans().last().map_or(0, |span| *span.incarnations.end());
+        Frontier {
+            // The next reign must be a new one.
+            revision: self.revision.max(last_reign),
+            inherited,
+            is_inheriting: false,
+            ..*self
+        }
+    }
+
+    /// All earlier reigns since the founding, as one closed span. Those before it stay open, because some of their writes may be lost.
+    pub fn earlier_reigns(&self, group: Group) -> CausalContext {
+        let below = |reign| CausalContext::closed_below(Frontier::node_of(group), reign);
+        below(self.reign).difference(&below(self.first_reign))
     }
 
     /// Appends the encoding.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        for number in [self.generation, self.last_dot, self.revision, self.remembered_bytes] {
+        for number in [
+            self.reign,
+            self.first_reign,
+            self.last_dot,
+            self.revision,
+            self.remembered_bytes,
+        ] {
             put_varint(out, number);
         }
         self.inherited.encode(out);
@@ -71,15 +115,16 @@ impl Frontier {
     /// Also if a number leaves no room for the next one.
     pub fn decode(reader: &mut Reader) -> Result<Frontier, DecodeError> {
         let frontier = Frontier {
-            generation: reader.varint("generation")?,
+            reign: reader.varint("reign")?,
+            first_reign: reader.varint("reign")?,
             last_dot: reader.varint("dot")?,
             revision: reader.varint("revision")?,
             remembered_bytes: reader.varint("size")?,
             inherited: CausalContext::decode(reader)?,
             is_inheriting: reader.u8("frontier")? != 0,
         };
-        let is_plausible =
-            frontier.last_dot.max(frontier.remembered_bytes) < MAX_COUNTER && frontier.revision <= MAX_REVISION;
+        let is_plausible = frontier.last_dot.max(frontier.remembered_bytes) < MAX_COUNTER
+            && [frontier.first_reign, frontier.reign, frontier.revision, MAX_REVISION].is_sorted();
         is_plausible
             .then_some(frontier)
             .ok_or_else(|| reader.malformed("frontier"))

@@ -58,7 +58,7 @@ pub(super) fn check_present(cx: &Context<'_>, pull: &Pull) -> Result<(), Refusal
     };
     let is_served = |group: &Group| serves_pull(cx.cluster, pull, group.partition(topology.ring().partitions()));
     let has_all = |group: Group| {
-        let needed = pull.at_least.before(Frontier::node_of(group), u64::MAX);
+        let needed = Frontier::dots_in(group, &pull.at_least);
         needed.is_empty() || (needed.is_subset(cx.store.clock_of(group)) && cx.store.is_exact(group))
     };
     let mut served = topology.groups_of(pull.placement).filter(is_served);

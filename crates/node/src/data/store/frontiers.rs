@@ -34,12 +34,7 @@ impl Store {
 
     /// Whether the copy has all writes up to this frontier.
     pub(crate) fn has_reached(&self, group: Group, frontier: &Frontier) -> bool {
-        let clock = self.clock_of(group);
-        let first = clock.ranges_of(frontier.actor(group)).next();
-        let without_gap = first
-            .filter(|range| *range.start() == 1)
-            .map_or(0, |range| *range.end());
-        without_gap >= frontier.last_dot && frontier.inherited.is_subset(clock)
+        frontier.dots(group).is_subset(self.clock_of(group))
     }
 
     /// Whether the copy has the writes of all applied entries.
@@ -48,20 +43,48 @@ impl Store {
             .is_some_and(|frontier| self.has_reached(group, frontier))
     }
 
-    /// Whether it has these, and no later ones.
+    /// Whether it has these, and no others.
     pub(crate) fn is_exact(&self, group: Group) -> bool {
         self.frontier(group).is_some_and(|frontier| {
-            !frontier.is_inheriting && !self.is_ahead(group, frontier) && self.has_reached(group, frontier)
+            !frontier.is_inheriting && Frontier::dots_in(group, self.clock_of(group)) == frontier.dots(group)
         })
     }
 
-    /// Whether the copy has writes after this frontier.
+    /// Whether the copy has writes that this frontier lacks: later ones, or those of another history.
     pub(crate) fn is_ahead(&self, group: Group, frontier: &Frontier) -> bool {
-        self.clock_of(group).max_counter(frontier.actor(group)) > frontier.last_dot
+        !frontier.is_inheriting && !Frontier::dots_in(group, self.clock_of(group)).is_subset(&frontier.dots(group))
+    }
+
+    /// The frontier with the earlier reigns closed, which keeps clocks small. `None` if they are closed already, or some holder may have other dots
+    /// of them than the log. Closing would make such a write look deleted.
+    pub(crate) fn with_reigns_closed(&self, cluster: &Cluster, group: Group, frontier: &Frontier) -> Option<Frontier> {
+        let closed = frontier.earlier_reigns(group);
+        if closed.is_subset(&frontier.inherited) {
+            return None;
+        }
+        let (partition, actor) = (group.partition(self.replica.layout()), frontier.actor(group));
+        // A dot of the present reign shows that the clock is not an old one.
+        let agrees = |clock: &CausalContext| {
+            clock.max_counter(actor) > 0 && clock.before(actor.node, actor.incarnation) == frontier.inherited
+        };
+        let mut holders = cluster.other_holders(partition).into_iter();
+        let all_agree =
+            agrees(self.clock_of(group)) && holders.all(|holder| self.heard.get(holder, partition).is_some_and(agrees));
+        all_agree.then(|| {
+            let mut after = frontier.clone();
+            after.inherited.union(&closed);
+            after
+        })
     }
 
     /// Applies the writes of an entry. If a record is damaged, the copy is incomplete until it has caught up.
     pub(crate) fn apply_writes(&mut self, cluster: &Cluster, outbox: &mut Outbox, group: Group, writes: Writes) {
+        if writes.writes.is_empty() && self.is_complete(group) {
+            let closed = writes.after.earlier_reigns(group);
+            if closed.is_subset(&writes.after.inherited) {
+                self.replica.close(group.partition(self.replica.layout()), &closed);
+            }
+        }
         self.frontiers.applied.insert(group, writes.after.clone());
         if let Err(error) = self.replica.apply_writes(group, writes) {
             self.on_damaged_record(cluster, outbox, group.partition(self.replica.layout()), &error);

@@ -191,7 +191,6 @@ impl Groups {
         self.remove(cx.store, group);
         let Some(founder) = founder else { return };
         let frontier = Frontier {
-            generation: founding.generation,
             revision: before.revision,
             remembered_bytes: before.remembered_bytes,
             is_inheriting: founding.is_repeated,

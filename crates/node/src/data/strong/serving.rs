@@ -92,6 +92,8 @@ pub(super) struct Lead {
     pub(super) doubt: Option<u64>,
     /// The frontier after the last entry that it has proposed, if any.
     pub(super) tip: Option<Frontier>,
+    /// Whether it has proposed a write, and so has a reign of its own.
+    has_written: bool,
     /// The last write of each key that is not applied yet, with the index of its entry.
     proposed: BTreeMap<(Key, Bucket), (u64, Option<Version>)>,
     proposed_bytes: usize,
@@ -108,6 +110,7 @@ impl Lead {
             needs_round: false,
             doubt: None,
             tip: None,
+            has_written: false,
             proposed: BTreeMap::new(),
             proposed_bytes: 0,
             readers: Vec::new(),
@@ -115,11 +118,18 @@ impl Lead {
         }
     }
 
-    pub(super) fn propose(&mut self, replica: &mut Replica, writes: Writes) -> Option<Point> {
+    /// Proposes an entry without writes.
+    pub(super) fn propose_frontier(&mut self, replica: &mut Replica, after: Frontier) {
+        let writes = Vec::new();
+        self.propose(replica, Writes { writes, after });
+    }
+
+    fn propose(&mut self, replica: &mut Replica, writes: Writes) -> Option<Point> {
         let data = writes.to_bytes();
         let bytes = data.len();
         let entry = replica.propose(data)?;
         self.proposed_bytes += bytes;
+        self.has_written |= !writes.writes.is_empty();
         for KeyWrite { bucket, key, version } in writes.writes {
             self.proposed.insert((key, bucket), (entry.index, version));
         }
@@ -224,11 +234,17 @@ impl Serving<'_> {
 
     /// `remembered` is how the size of the remembered answers changes.
     pub(super) fn propose(&mut self, cx: &Context<'_>, writes: Vec<KeyWrite>, remembered: i64) -> Option<Point> {
+        let revision = self.next_revision(cx);
+        let before = if self.lead.has_written {
+            self.tip.clone()
+        } else {
+            self.tip.with_new_reign(self.group, revision)
+        };
         let after = Frontier {
-            last_dot: self.tip.last_dot + writes.len() as u64,
-            revision: self.next_revision(cx),
-            remembered_bytes: self.tip.remembered_bytes.saturating_add_signed(remembered),
-            ..self.tip.clone()
+            last_dot: before.last_dot + writes.len() as u64,
+            revision,
+            remembered_bytes: before.remembered_bytes.saturating_add_signed(remembered),
+            ..before
         };
         self.lead.propose(self.replica, Writes { writes, after })
     }

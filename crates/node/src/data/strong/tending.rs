@@ -10,7 +10,6 @@ use annulus_causality::Instant;
 use annulus_consensus::log::Member;
 use annulus_protocol::Successor;
 use annulus_ring::{Group, NodeId};
-use annulus_storage::{Frontier, Writes};
 use rand::RngExt;
 
 use super::moving::wanted;
@@ -218,29 +217,19 @@ impl Groups {
         };
         self.claims.have_own_changed |= std::mem::replace(&mut lead.successor, successor) != successor;
         let is_reachable = |node| cluster.is_reachable(NodeId(node));
-        match store.frontier(group).filter(|frontier| frontier.is_inheriting) {
+        let applied = store.frontier(group);
+        match applied.filter(|frontier| frontier.is_inheriting) {
             None => replica.reconfigure(&wanted(cluster, group), is_reachable),
             Some(frontier)
                 if replica.is_established() && lead.tip.is_none() && store.has_caught_up_in(cluster, group) =>
             {
-                // The group goes on with all that the remaining copies have.
-                let inherited = store
-                    .clock_of(group)
-                    .before(Frontier::node_of(group), frontier.generation);
-                let after = Frontier {
-                    inherited,
-                    is_inheriting: false,
-                    ..frontier.clone()
-                };
-                lead.propose(
-                    replica,
-                    Writes {
-                        writes: Vec::new(),
-                        after,
-                    },
-                );
+                lead.propose_frontier(replica, frontier.inheriting(group, store.clock_of(group)));
             }
             Some(_) => return true,
+        }
+        let tip = lead.tip.as_ref().or(applied).filter(|_| replica.is_established());
+        if let Some(after) = tip.and_then(|tip| store.with_reigns_closed(cluster, group, tip)) {
+            lead.propose_frontier(replica, after);
         }
         let is_moving = !replica.config().learners.is_empty() || replica.config().is_joint();
         replica.ask_again(|node| is_reachable(node) && !full.contains(&node)) || replica.is_handing_over() || is_moving

@@ -204,3 +204,55 @@ fn full_follower_is_not_sent_the_same_entries_again_and_again() {
     world.kill(others[1]);
     world.write_all(leader, "2");
 }
+
+/// The old disk is not announced, and reaches only the node that has missed its writes.
+#[test]
+fn copies_with_two_histories_close_and_keep_the_writes_of_both() {
+    // If the leader is away first, both histories have the same term. A long one is dropped from the log before the other returns.
+    for (is_leader_away, length) in [(false, 1), (false, 10_000), (true, 1), (true, 10_000)] {
+        let mut world = World::strong(3);
+        let (leader, others) = world.roles();
+        let old = others[0];
+        let (behind, first) = if is_leader_away {
+            (leader, others[1])
+        } else {
+            (others[1], leader)
+        };
+        let keys: Vec<String> = (0..20).map(|number| format!("{}{number}", key("a"))).collect();
+        let write = |world: &mut World, node, keys: &[String], value: &str| {
+            keys.iter()
+                .for_each(|key| _ = world.write(node, put(key, value)).unwrap());
+        };
+        let later: &'static str = "3".repeat(length).leak();
+        write(&mut world, first, &keys, "1");
+        world.advance(3 * SECOND);
+        world.kill(behind);
+        let backup = copy(&world, old);
+        write(&mut world, first, &keys[..9], "2");
+        [first, old].into_iter().for_each(|node| world.kill(node));
+        put_back(&world, old, backup);
+        [old, behind].into_iter().for_each(|node| world.start(node));
+        world.advance(10 * SECOND);
+        write(&mut world, behind, &keys[6..15], later);
+        world.advance(5 * SECOND);
+        world.start(first);
+        world.advance(15 * SECOND);
+        assert_eq!(world.groups(behind).closed, 1);
+        assert_eq!(outcome(world.read(behind, &keys[0])), Outcome::None);
+
+        accept_loss(&mut world).unwrap();
+        world.advance(15 * SECOND);
+        let expected = [["2"; 6].as_slice(), &[later; 9], &["1"; 5]].concat();
+        for (away, asked) in [(first, old), (old, behind), (behind, first)] {
+            world.kill(away);
+            world.advance(5 * SECOND);
+            let values: Vec<_> = keys
+                .iter()
+                .map(|key| world.read(asked, key).unwrap().unwrap())
+                .collect();
+            assert!(values == expected, "{is_leader_away} {length}");
+            world.start(away);
+            world.advance(10 * SECOND);
+        }
+    }
+}

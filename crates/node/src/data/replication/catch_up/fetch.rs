@@ -214,7 +214,9 @@ impl CatchUp {
         if !cluster.holds(partition) {
             return;
         }
+        // The actors of groups are closed by their logs.
         if let CaughtPart::Streamed { clock, .. } = &part
+            && !partition.placement.is_strong()
             && closes_too_much(cluster, clock)
         {
             let name = cluster.name_of(from);
