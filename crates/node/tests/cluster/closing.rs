@@ -10,7 +10,7 @@ use annulus_storage::Replica;
 use crate::testbed::{SECOND, World, put};
 
 /// The non-empty clocks on a node's disk.
-fn clocks(world: &World, node: NodeId) -> Vec<CausalContext> {
+pub(crate) fn clocks(world: &World, node: NodeId) -> Vec<CausalContext> {
     let replica = Replica::open(world.engine(node), Partitions::new(64).unwrap()).unwrap();
     let clocks = replica.partitions().map(|partition| replica.clock(partition).clone());
     clocks.filter(|clock| !clock.is_empty()).collect()

@@ -7,6 +7,7 @@ use annulus_storage::engine::{Batch, Space};
 use bytes::Bytes;
 
 use super::*;
+use crate::closing::clocks;
 use crate::recovery::{copy, put_back};
 use crate::ring_changes::{await_state, begin, names};
 
@@ -255,4 +256,31 @@ fn copies_with_two_histories_close_and_keep_the_writes_of_both() {
             world.advance(10 * SECOND);
         }
     }
+}
+
+#[test]
+fn clocks_do_not_grow_with_the_number_of_leaders() {
+    let mut world = World::strong(3);
+    let (leader, others) = world.roles();
+    let write = |world: &mut World| _ = world.write(others[0], put(&key("a"), "1")).unwrap();
+    let spans = |world: &World, node| clocks(world, node)[0].spans().count();
+    for _ in 0..5 {
+        write(&mut world);
+        world.kill(leader);
+        write(&mut world);
+        world.start(leader);
+        world.advance(5 * SECOND);
+    }
+    write(&mut world);
+    world.replace(others[1], |_| {});
+    world.advance(10 * SECOND);
+    for node in world.nodes() {
+        assert_eq!(spans(&world, node), 2, "the earlier reigns, and the present one");
+    }
+
+    // A node that is away may have writes of another history.
+    world.kill(leader);
+    write(&mut world);
+    world.advance(10 * SECOND);
+    assert_eq!(spans(&world, others[0]), 3);
 }
