@@ -478,7 +478,7 @@ impl Run<'_> {
     }
 
     fn on_call(&mut self, index: usize) {
-        self.alone_with_wrong_clock |= self.world.is_time_wrong();
+        self.alone_with_wrong_clock |= self.world.is_time_wrong() || self.world.is_time_set_back();
         let planned = self.plan.calls[index];
         let mut rng = StdRng::seed_from_u64(planned.dice);
         let workload = workloads::ALL[planned.workload];
