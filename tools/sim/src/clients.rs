@@ -47,6 +47,8 @@ pub(crate) struct Clients {
     pub(crate) staleness: Staleness,
     /// The tokens of acknowledged writes, by request number.
     pub(crate) tokens: BTreeMap<u64, String>,
+    /// The session tokens that were sent, by request number.
+    pub(crate) session_tokens: BTreeMap<u64, String>,
     pub(crate) sights: BTreeMap<(&'static str, String), Vec<(u32, Sight)>>,
     /// Keys that a client has written or tried to write.
     pub(crate) keys: std::collections::BTreeSet<(&'static str, String)>,
@@ -192,6 +194,7 @@ impl Clients {
             action,
             outcome: Outcome::Unknown,
         };
+        self.session_tokens.extend(sent.clone().map(|token| (number, token)));
         let pending = Pending {
             bucket,
             operation,

@@ -36,3 +36,22 @@ pub(crate) fn forget_sessions(operations: &mut [Operation], left: &BTreeMap<u64,
         operation.session = None;
     }
 }
+
+/// A session that has forgotten a write relies on the owners to have it. After a lost disk, only other nodes may have it for a while. So
+/// the session checks skip a request for the key of such a write if `has_forgotten(request, write)`.
+pub(crate) fn forget_long_sessions(
+    operations: &mut [Operation],
+    left: &BTreeMap<u64, Left>,
+    has_forgotten: impl Fn(&Operation, &Operation) -> bool,
+) {
+    let is_away = |operation: &&Operation| left.get(&operation.number) == Some(&Left::AsHints);
+    let away: Vec<Operation> = operations.iter().filter(is_away).cloned().collect();
+    for operation in operations {
+        let mut earlier = away
+            .iter()
+            .filter(|write| write.key == operation.key && write.number < operation.number);
+        if earlier.any(|write| has_forgotten(operation, write)) {
+            operation.session = None;
+        }
+    }
+}

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use annulus_causality::ConflictPolicy;
+use annulus_causality::{ConflictPolicy, TokenKey};
 use annulus_checker::{Conflicts, History, Operation, Outcome, Promise, Promises, Record};
+use annulus_coordinator::Session;
 
 use super::Run;
-use crate::excused::{forget, forget_contexts, forget_sessions};
+use crate::excused::{forget, forget_contexts, forget_long_sessions, forget_sessions};
 use crate::faults::{CHANGING, Weakens};
 use crate::losses::Left;
 use crate::oracles::typed;
@@ -43,6 +44,11 @@ impl Run<'_> {
             let left = self.left(&history.operations);
             forget(&mut history.operations, &left, &[Left::Nowhere]);
             forget_sessions(&mut history.operations, &left);
+            if let Some(key) = self.world.token_key() {
+                forget_long_sessions(&mut history.operations, &left, |request, write| {
+                    self.has_forgotten(&key, request, write) == Some(true)
+                });
+            }
             violations = annulus_checker::check_with(&history, &promises.only(Promise::Lost));
             forget(&mut history.operations, &left, &[Left::Nowhere, Left::AsHints]);
             let others = promises.without(Promise::Lost).without(Promise::Together);
@@ -84,6 +90,17 @@ impl Run<'_> {
             ))
         });
         left.collect()
+    }
+
+    /// Whether the session token of a request was shortened, and does not cover a write. `None` if either has no token.
+    fn has_forgotten(&self, token_key: &TokenKey, request: &Operation, write: &Operation) -> Option<bool> {
+        let session = Session::open(token_key, self.clients.session_tokens.get(&request.number)?).ok()?;
+        let (bucket, key) = write.key.split_once('/')?;
+        let address = self.address(bucket, key.to_owned());
+        let token = self.clients.tokens.get(&write.number)?;
+        let written = token_key.open(&address.scope(), token).ok()?;
+        let seen = session.seen(session.partition_of(&address));
+        Some(session.forgotten().is_some() && !written.is_subset(&seen))
     }
 
     fn check_staleness(&mut self) {
