@@ -55,8 +55,8 @@ impl World {
             self.kill(node, Death::Killed);
             self.lose(node, |disk| disk.become_copy_of(&backup));
             self.watch.noted_hints.retain(|(keeper, _), _| *keeper != node);
-            self.start(node);
             self.note_old_disk(node);
+            self.start(node);
         }
     }
 

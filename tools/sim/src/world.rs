@@ -433,7 +433,10 @@ impl World {
                 Node::open(settings, replica, now, seed).map_err(|error| error.to_string())
             });
         match opened {
-            Ok(opened) => process.node = Some(opened),
+            Ok(opened) => {
+                process.node = Some(opened);
+                self.note_start(node);
+            }
             Err(error) => {
                 // A supervisor would restart the process.
                 let starts = process.starts;

@@ -26,6 +26,8 @@ pub(crate) struct Harm {
     generations: BTreeMap<Group, u64>,
     /// When an operator has accepted the loss of a group, by its index.
     founded_again: Vec<(u8, Nanos)>,
+    /// Nodes that have not started since they got an old disk, and when it was put back.
+    put_back: BTreeMap<usize, Nanos>,
     /// Nodes with an old disk that may not know it: when it was put back, and since when they reach all others.
     old: Vec<(usize, Nanos, Nanos)>,
     /// Groups in which an old disk may have voted, by index, and since when.
@@ -92,10 +94,17 @@ impl World {
         }
     }
 
-    /// Notes that a node has got an old disk. Unless it is told, only its peers can notice that. One that cannot start now may never be told.
+    /// Notes that a node has got an old disk.
     pub(crate) fn note_old_disk(&mut self, node: usize) {
-        if !self.processes[node].is_restored() || !self.processes[node].is_running() {
-            self.harm.old.push((node, self.now, self.now));
+        self.harm.put_back.entry(node).or_insert(self.now);
+    }
+
+    /// Notes that a node has started. Unless its first start on an old disk says so, only its peers can notice the restore.
+    pub(crate) fn note_start(&mut self, node: usize) {
+        if let Some(put_back) = self.harm.put_back.remove(&node)
+            && !self.processes[node].is_restored()
+        {
+            self.harm.old.push((node, put_back, self.now));
         }
     }
 
