@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_checker::{Action, Operation, Outcome, Replaces};
+use annulus_checker::{Action, Counted, Operation, Outcome, Replaces};
 
 use crate::losses::Left;
 
@@ -52,6 +52,15 @@ pub(crate) fn forget_long_sessions(
             .filter(|write| write.key == operation.key && write.number < operation.number);
         if earlier.any(|write| has_forgotten(operation, write)) {
             operation.session = None;
+        }
+    }
+}
+
+/// The checks no longer require reads that count regions to see any write.
+pub(crate) fn forget_regional_reads(operations: &mut [Operation]) {
+    for operation in operations.iter_mut().filter(|read| read.counted != Counted::All) {
+        if let Outcome::Read { answered, .. } = &mut operation.outcome {
+            *answered = 0;
         }
     }
 }

@@ -22,7 +22,9 @@ type Dots = BTreeMap<PartitionId, CausalContext>;
 pub(crate) enum Left {
     /// At least one owner has always had it.
     AtAnOwner,
-    /// Only nodes that reads do not ask have it: fallbacks, new owners that still copy, or owners in other regions. Reads miss it until it is passed on.
+    /// Only owners in other regions have it. Reads that count regions miss it until it is passed on.
+    InOtherRegions,
+    /// Only nodes that reads do not ask have it: fallbacks, or new owners that still copy. Reads miss it until it is passed on.
     AsHints,
     /// At some time no disk had it.
     Nowhere,
@@ -31,6 +33,8 @@ pub(crate) enum Left {
 #[derive(Debug, Default)]
 pub(crate) struct Losses {
     count: usize,
+    /// Dots that at some time only owners in other regions than a lost disk held, or no owners.
+    near: Dots,
     /// Dots that at some time no owner's disk held any more.
     owners: Dots,
     /// Dots that at some time no disk held any more, not even as a hint.
@@ -45,6 +49,8 @@ pub(crate) struct Losses {
 #[derive(Debug, Default)]
 struct Held {
     owned: Dots,
+    /// What the node owns in another region than the lost disk.
+    far: Dots,
     hinted: Dots,
 }
 
@@ -99,6 +105,10 @@ impl Losses {
             let mut owned = dots.clone();
             for held in left {
                 owned = without(&owned, held.owned.get(partition));
+            }
+            self.near.entry(*partition).or_default().union(&owned);
+            for held in left {
+                owned = without(&owned, held.far.get(partition));
             }
             let mut all = owned.clone();
             for held in left {
@@ -158,6 +168,7 @@ impl Losses {
         match (has(owners), has(everywhere)) {
             (_, true) => Left::Nowhere,
             (true, false) => Left::AsHints,
+            (false, false) if has(self.near.get(&partition)) => Left::InOtherRegions,
             (false, false) => Left::AtAnOwner,
         }
     }
@@ -208,7 +219,7 @@ impl Held {
         held
     }
 
-    /// Counts the copies of `node` as hints where a read that would have asked `lost` need not ask `node`.
+    /// Sets aside the copies of `node` that `lost` need not fetch before it answers reads again.
     fn stand_in(&mut self, topology: &Topology, node: NodeId, lost: NodeId) {
         let region = |node| topology.member(node).map(|member| &member.region);
         // A new owner may have given its copies back before the loss, and deletes them then.
@@ -226,7 +237,11 @@ impl Held {
                 && owners.contains(&lost)
                 && region(node) != region(lost)
                 && has_neighbour();
-            if owners.contains(&node) && !is_far {
+            // Once writes need the new owners, a recovery waits for the owners of both rings.
+            let is_source = topology.sources(partition).any(|source| source == node);
+            if is_source && is_far {
+                self.far.insert(part, dots);
+            } else if is_source {
                 self.owned.insert(part, dots);
             } else if is_far || !gives_back {
                 self.hinted.entry(part).or_default().union(&dots);

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use annulus_causality::{ConflictPolicy, TokenKey};
-use annulus_checker::{Conflicts, History, Operation, Outcome, Promise, Promises, Record};
+use annulus_checker::{Conflicts, History, Operation, Outcome, Promise, Promises, Record, Violation};
 use annulus_coordinator::Session;
 
 use super::Run;
-use crate::excused::{forget, forget_contexts, forget_long_sessions, forget_sessions};
+use crate::excused::{forget, forget_contexts, forget_long_sessions, forget_regional_reads, forget_sessions};
 use crate::faults::{CHANGING, Weakens};
 use crate::losses::Left;
 use crate::oracles::typed;
@@ -52,7 +52,12 @@ impl Run<'_> {
             violations = annulus_checker::check_with(&history, &promises.only(Promise::Lost));
             forget(&mut history.operations, &left, &[Left::Nowhere, Left::AsHints]);
             let others = promises.without(Promise::Lost).without(Promise::Together);
+            let across_regions = check_across_regions(&history, &left, &others);
+            forget(&mut history.operations, &left, &[Left::InOtherRegions]);
             violations.extend(annulus_checker::check_with(&history, &others));
+            if violations.is_empty() {
+                violations = across_regions;
+            }
             forget_contexts(&mut history.operations, &left);
             violations.extend(annulus_checker::check_with(&history, &promises.only(Promise::Together)));
             self.clients
@@ -147,4 +152,14 @@ impl Run<'_> {
         let alone = if self.alone_with_wrong_clock { u64::MAX } else { 0 };
         self.plan.skew_us().max(alone)
     }
+}
+
+/// Checks that final reads, and reads that count all owners, see the writes that have survived only in other regions.
+fn check_across_regions(history: &History, left: &BTreeMap<u64, Left>, promises: &Promises) -> Vec<Violation> {
+    if !left.values().any(|left| *left == Left::InOtherRegions) {
+        return Vec::new();
+    }
+    let mut history = history.clone();
+    forget_regional_reads(&mut history.operations);
+    annulus_checker::check_with(&history, promises)
 }
