@@ -207,7 +207,7 @@ impl Replica {
         let (last, is_current) = (self.raw.raft.raft_log.last_index(), envelope.term >= self.term());
         match &envelope.step {
             Step::Heartbeat { commit, .. } if is_current && *commit > last => return Err(OldCopy),
-            Step::Append { after, .. } if is_current && self.has_committed_another(*after) => {
+            Step::Append { after, .. } if is_current && self.conflicts_with_committed(*after) => {
                 self.has_diverged = true;
                 return Ok(());
             }
@@ -243,7 +243,7 @@ impl Replica {
         Ok(())
     }
 
-    fn has_committed_another(&self, entry: Point) -> bool {
+    fn conflicts_with_committed(&self, entry: Point) -> bool {
         let log = &self.raw.raft.raft_log;
         // `raft` gives the term 0 to entries that were dropped.
         entry.index <= log.committed && log.term(entry.index).is_ok_and(|term| term != 0 && term != entry.term)

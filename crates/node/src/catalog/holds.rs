@@ -149,7 +149,8 @@ impl Catalog {
         if let Some(all) = holds.all.get_mut(bucket) {
             all.retain(|hold| !(is_released(hold) && hold.is_pending(known)));
         }
-        holds.released.extend(rank);
+        let Some(rank) = rank else { return };
+        holds.released.push_back(rank);
         holds.released.drain(..holds.released.len().saturating_sub(RELEASES));
         records.put(RELEASED, &encoded_all(holds.released.iter(), encode_rank));
     }

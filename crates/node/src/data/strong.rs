@@ -63,7 +63,7 @@ pub(crate) struct Groups {
     /// This node is about to stop, and hands over all groups.
     is_leaving: bool,
     /// Until then, peers may send writes for a group that this node has ceased to lead.
-    asked_until: Option<Instant>,
+    expects_writes_until: Option<Instant>,
 }
 
 /// This node's replica of a group.

@@ -77,7 +77,7 @@ pub(super) fn plan_accepting_loss(
     }
     if !closed.is_empty() {
         view.warnings.push(format!(
-            "{} of the {} groups of strong buckets have no majority of their copies left; they go on with what the remaining ones have, so acknowledged writes \
+            "{} of the {} groups of strong buckets have no majority of their copies left, or copies that contradict each other; they go on with what the remaining ones have, so acknowledged writes \
              may be missing, deleted keys may return, and locks may be held twice",
             closed.len(),
             next.groups().len()

@@ -246,7 +246,7 @@ fn peer_list(cluster: &Cluster, id: TaskId, to: NodeId, work: &ListWork, options
 
 pub(crate) fn on_peer_list(cx: &mut Context<'_>, from: NodeId, page: &PeerList) {
     let mode = if page.is_strict { Mode::Strict } else { Mode::Sloppy };
-    let result = if !cx.store.answers_peer(cx.cluster, cx.outbox, page.deadline) {
+    let result = if !cx.store.admit_peer_request(cx.cluster, cx.outbox, page.deadline) {
         Err(Refusal::Expired)
     } else if cx.catalog.bucket_config(cx.cluster, &page.bucket).placement.is_strong() {
         cx.catalog.send_declaration(cx.outbox, from, &page.bucket);

@@ -16,7 +16,7 @@ pub(crate) fn on_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite
     let PeerWrite {
         request, durability, ..
     } = write;
-    if !cx.store.answers_peer(cx.cluster, cx.outbox, write.deadline) {
+    if !cx.store.admit_peer_request(cx.cluster, cx.outbox, write.deadline) {
         let result = Err(Refusal::Expired);
         let message = Message::WriteDone { request, result };
         return cx.outbox.send(from, message);

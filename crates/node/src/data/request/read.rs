@@ -569,7 +569,7 @@ pub(crate) fn on_peer_read(cx: &mut Context<'_>, from: NodeId, read: &PeerRead) 
     let result = if cx.catalog.may_be_strong(cx.cluster, &read.at.bucket) {
         cx.catalog.send_declaration(cx.outbox, from, &read.at.bucket);
         Err(Refusal::Expired)
-    } else if cx.store.answers_peer(cx.cluster, cx.outbox, read.deadline) {
+    } else if cx.store.admit_peer_request(cx.cluster, cx.outbox, read.deadline) {
         known_to_peer(cx, read)
     } else {
         Err(Refusal::Expired)

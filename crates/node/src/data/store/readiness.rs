@@ -145,7 +145,7 @@ impl Store {
     }
 
     /// Whether this node may answer a peer's request with this deadline. Otherwise the caller refuses it. Also notes that clients are active.
-    pub(crate) fn answers_peer(&mut self, cluster: &Cluster, outbox: &mut Outbox, deadline: Instant) -> bool {
+    pub(crate) fn admit_peer_request(&mut self, cluster: &Cluster, outbox: &mut Outbox, deadline: Instant) -> bool {
         self.note_client_work(cluster);
         let in_time = cluster.now() <= deadline;
         outbox.counters.expired += u64::from(!in_time);

@@ -29,8 +29,11 @@ impl Held {
             && store
                 .frontier(self.group)
                 .is_some_and(|frontier| store.is_ahead(self.group, frontier));
-        lead.doubt = is_ahead.then(|| lead.doubt.unwrap_or(self.replica.next_round()));
-        if lead.doubt.is_some_and(|round| self.replica.confirmed_round() < round) {
+        lead.confirming_round = is_ahead.then(|| lead.confirming_round.unwrap_or(self.replica.next_round()));
+        if lead
+            .confirming_round
+            .is_some_and(|round| self.replica.confirmed_round() < round)
+        {
             self.replica.begin_round();
         }
     }
@@ -40,8 +43,8 @@ impl Held {
         let has_lost_writes = self.replica.is_established()
             && !store.is_complete(self.group)
             && store.has_caught_up_in(cluster, self.group);
-        let doubt = self.lead.as_ref().and_then(|lead| lead.doubt);
-        let has_lost_entries = doubt.is_some_and(|round| round <= self.replica.confirmed_round());
+        let round = self.lead.as_ref().and_then(|lead| lead.confirming_round);
+        let has_lost_entries = round.is_some_and(|round| round <= self.replica.confirmed_round());
         has_lost_writes || has_lost_entries || self.replica.has_diverged()
     }
 }

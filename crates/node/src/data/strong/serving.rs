@@ -89,7 +89,7 @@ pub(super) struct Lead {
     /// Whether readers wait for a round that has not begun.
     pub(super) needs_round: bool,
     /// The round that shows whether it still leads, since its copy has writes that its log lacks.
-    pub(super) doubt: Option<u64>,
+    pub(super) confirming_round: Option<u64>,
     /// The frontier after the last entry that it has proposed, if any.
     pub(super) tip: Option<Frontier>,
     /// Whether it has proposed a write, and so has a reign of its own.
@@ -108,7 +108,7 @@ impl Lead {
             successor: Successor::Preferred,
             hands_over_since: None,
             needs_round: false,
-            doubt: None,
+            confirming_round: None,
             tip: None,
             has_written: false,
             proposed: BTreeMap::new(),
@@ -352,7 +352,7 @@ impl Groups {
     fn try_ask(&mut self, cx: &mut Context<'_>, asker: Asker, ask: Ask) -> Result<(), Box<Told>> {
         let (cluster, bucket) = (cx.cluster, ask.wish.bucket());
         cx.store.readiness(cluster).map_err(|failure| later(&failure))?;
-        if !cx.store.answers_peer(cluster, cx.outbox, ask.deadline) {
+        if !cx.store.admit_peer_request(cluster, cx.outbox, ask.deadline) {
             return Err(later("the request has reached the leader of the key too late"));
         }
         let config = cx.catalog.bucket_config(cluster, bucket);

@@ -28,7 +28,7 @@ const LONGEST_TURNS: u32 = 4;
 /// How long a leader waits for its successor, beyond the round trips. It takes no requests meanwhile.
 const HANDOVER: Duration = Duration::from_secs(1);
 /// How long busy peers may need to hear of a handover, beyond the round trips.
-const NEWS: Duration = Duration::from_millis(250);
+const HANDOVER_NOTICE: Duration = Duration::from_millis(250);
 
 /// A voter's plan to campaign.
 #[derive(Clone, Copy, Debug)]
@@ -128,7 +128,7 @@ impl Groups {
 
     /// Whether a stop now would fail requests: some wait here or are on their way, or this node leads a group that could go on without it.
     pub(crate) fn is_needed(&self, cluster: &Cluster) -> bool {
-        self.asked_until.is_some_and(|until| cluster.now() < until)
+        self.expects_writes_until.is_some_and(|until| cluster.now() < until)
             || self.held.values().any(|held| {
                 let is_other = |member: Member| member.node != cluster.me().0 && held.is_live(cluster, member);
                 (held.lead.is_some() || !held.writers.is_empty()) && held.replica.config().has_majority(is_other)
@@ -143,8 +143,8 @@ impl Groups {
             return;
         }
         if held.lead.is_some() {
-            let until = cx.cluster.now() + NEWS + held.round_trip(cx.cluster);
-            self.asked_until = self.asked_until.max(Some(until));
+            let until = cx.cluster.now() + HANDOVER_NOTICE + held.round_trip(cx.cluster);
+            self.expects_writes_until = self.expects_writes_until.max(Some(until));
         }
         self.end_leading(group);
         if let Some((term, held)) = term.zip(self.held.get_mut(&group)) {
