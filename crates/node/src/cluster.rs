@@ -9,7 +9,7 @@ pub(crate) mod epoch;
 mod full_connections;
 pub(crate) mod generations;
 mod groups;
-mod members;
+pub(crate) mod members;
 pub(crate) mod records;
 pub(crate) mod regions;
 pub(crate) mod ring;

@@ -10,6 +10,9 @@ use annulus_ring::{Member, NodeId, Topology};
 use crate::cluster::{Cluster, records};
 use crate::stored::Records;
 
+/// The deadline of a peer that does not know this node's clock. Nothing may wait for it.
+pub(crate) const NO_DEADLINE: Instant = Instant::from_nanos(u64::MAX);
+
 impl Cluster {
     pub(crate) fn member_count(&self) -> usize {
         self.topology().map_or(0, |topology| topology.ring().members().len())
@@ -69,13 +72,11 @@ impl Cluster {
         names.join(" and ")
     }
 
-    /// Converts a deadline from this node's clock to a peer's clock. If the peer's clock is not known yet, there is no deadline.
+    /// Converts a deadline from this node's clock to a peer's clock. If the peer's clock is not known yet, it is [`NO_DEADLINE`].
     pub(crate) fn deadline_for_peer(&self, peer: NodeId, deadline: Instant) -> Instant {
         let left = deadline.saturating_duration_since(self.now.monotonic);
         let clock = self.membership.peer_clock(peer, self.now.monotonic);
-        clock
-            .and_then(|clock| clock.checked_add(left))
-            .unwrap_or(Instant::from_nanos(u64::MAX))
+        clock.and_then(|clock| clock.checked_add(left)).unwrap_or(NO_DEADLINE)
     }
 
     /// All members of the ring, and this node, which may be outside the ring. `None` if one of them cannot be reached.

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use annulus_coordinator::{Condition, Failure, Level, Mode, Options, Outcome};
+use annulus_causality::Instant;
+use annulus_coordinator::{Condition, Failure, Level, Mode, Operation, Options, Outcome, Request};
+use annulus_protocol::{Message, PeerForward, RequestId};
 
-use crate::testbed::{SECOND, World, on_key, put, strict, values, write};
+use crate::testbed::{SECOND, World, on_key, put, strict, values, within, write};
 
 fn r(count: u8) -> Options {
     Options {
@@ -442,4 +444,35 @@ fn a_delete_that_fails_over_removes_a_value_from_a_clock_that_is_ahead() {
     world.advance(4 * SECOND);
     world.watch.deaf.clear();
     assert_eq!(values(&world.get(owners[1], "k", r(3)).unwrap()), [""; 0]);
+}
+
+/// Its sender has not heard this node's clock yet.
+#[test]
+fn a_forwarded_request_without_a_deadline_ends_after_its_timeout() {
+    let mut world = World::formed(3);
+    let (owners, _) = world.preference("k");
+    let Request::Key(request) = on_key("b", "k", Operation::Get, within(SECOND)) else {
+        unreachable!()
+    };
+    let never = Instant::from_nanos(u64::MAX);
+    let forward = PeerForward {
+        id: RequestId {
+            origin: owners[1],
+            incarnation: 1,
+            number: 1,
+        },
+        attempt: 1,
+        start_by: never,
+        deadline: never,
+        identity: None,
+        request,
+        declared: None,
+        is_explained: false,
+    };
+    world.watch.lose.push("Read");
+    world.inject(owners[1], owners[0], Message::Forward(forward));
+    world.advance(SECOND / 2);
+    assert_eq!(world.watch.sent.get("Forwarded"), None);
+    world.advance(SECOND);
+    assert_eq!(world.watch.sent.get("Forwarded"), Some(&1));
 }

@@ -11,6 +11,7 @@ use annulus_ring::{Address, NodeId, PartitionId};
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
+use crate::cluster::members::NO_DEADLINE;
 use crate::data::Context;
 use crate::data::participants::regional::{check_each_region, regional_coordinators};
 use crate::data::participants::{RequestNodes, participants, readers, reading_order, shuffled};
@@ -152,10 +153,10 @@ impl Requests {
         let config = cx.catalog.bucket_config(cluster, &request.bucket);
         let address = cluster.address(&request.bucket, &request.key, config.placement)?;
         let client = requester.reached(cluster.me());
-        let options = ResolvedOptions {
-            deadline,
-            ..resolve_options(cluster, &config, &request.options, address.partition, client)?
-        };
+        let mut options = resolve_options(cluster, &config, &request.options, address.partition, client)?;
+        if deadline != NO_DEADLINE {
+            options.deadline = deadline;
+        }
         // The forwarding node has checked all this. If its result differs, it knows another declaration of the bucket.
         let identified = forwarded.as_deref().map(|forwarded| forwarded.identity.placement);
         if identified.is_some_and(|placement| placement != config.placement)
