@@ -65,7 +65,9 @@ pub struct Orphan {
     pub id: u64,
     /// Its last entry.
     pub last: Point,
-    /// Its configuration.
+    /// The index of its last applied entry.
+    pub applied: u64,
+    /// The configuration as of that entry.
     pub config: Config,
     /// Whether the group has a leader but cannot go on: the leader has lost writes that no other node has, or the copies' histories differ.
     pub is_ruined: bool,

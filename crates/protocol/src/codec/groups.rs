@@ -70,6 +70,7 @@ wire_struct!(Orphan {
     generation,
     id,
     last,
+    applied,
     config,
     is_ruined
 });

@@ -179,6 +179,7 @@ pub(crate) fn samples() -> [Message; 4] {
         generation: 2,
         id: 307,
         last: LAST,
+        applied: 88,
         config: joint_config(),
         is_ruined: true,
     };
@@ -352,12 +353,13 @@ fn leads() -> impl Strategy<Value = Leads> {
             successor,
         },
     );
-    let orphan = (group(), number(), number(), point(), config(), any::<bool>()).prop_map(
-        |(group, generation, id, last, config, is_ruined)| Orphan {
+    let orphan = (group(), number(), number(), point(), number(), config(), any::<bool>()).prop_map(
+        |(group, generation, id, last, applied, config, is_ruined)| Orphan {
             group,
             generation,
             id,
             last,
+            applied,
             config,
             is_ruined,
         },

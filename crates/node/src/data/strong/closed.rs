@@ -104,6 +104,7 @@ impl Groups {
                 generation: held.generation,
                 id: held.replica.id(),
                 last: held.replica.last(),
+                applied: held.replica.state().applied,
                 config: held.replica.config().clone(),
                 is_ruined,
             })
@@ -158,7 +159,10 @@ impl Groups {
                     .iter()
                     .any(|(node, orphan)| (node.0, orphan.id) == (voter.node, voter.id))
             };
-            (!best.config.has_majority(remains)).then_some(*founder)
+            // The longest log may not have applied its last change of voters yet.
+            let (_, furthest) = known.iter().max_by_key(|(_, orphan)| orphan.applied)?;
+            let can_elect = best.config.has_majority(remains) && furthest.config.has_majority(remains);
+            (!can_elect).then_some(*founder)
         };
         let groups = self.generations.keys();
         let silent = groups.filter(|group| reports.contains_key(group) || self.is_orphaned(cluster, **group));
