@@ -197,9 +197,9 @@ class Groups:
     catching_up: int
     """Those whose copy at the node is not complete, or does not vote yet."""
     without_leader: int
-    """Those for which it has reached no leader for some seconds."""
+    """Those for which it has reached no working leader for some seconds."""
     closed: int
-    """Those among them that have lost most of their copies for good. See `Client.accept_loss`."""
+    """Those among them whose copies are mostly lost, or contradict each other. See `Client.accept_loss`."""
 
 
 @dataclass(frozen=True)

@@ -28,9 +28,9 @@ export interface Groups {
   led: number;
   /** Those whose copy at the node is not complete, or does not vote yet. */
   catchingUp: number;
-  /** Those for which it has reached no leader for some seconds. */
+  /** Those for which it has reached no working leader for some seconds. */
   withoutLeader: number;
-  /** Those among them that have lost most of their copies for good. See `Client.acceptLoss`. */
+  /** Those among them whose copies are mostly lost, or contradict each other. See `Client.acceptLoss`. */
   closed: number;
 }
 

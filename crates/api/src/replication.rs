@@ -36,9 +36,9 @@ pub struct Groups {
     pub led: u64,
     /// Those whose copy here is not complete, or does not vote yet.
     pub catching_up: u64,
-    /// Those for which it has reached no leader for some seconds. Their keys get `503` here.
+    /// Those for which it has reached no working leader for some seconds. Their keys get `503` here.
     pub without_leader: u64,
-    /// Those among them that have lost most of their copies for good. Only `annulus ring recover --accept-loss` opens them.
+    /// Those among them whose copies are mostly lost, or contradict each other. Only `annulus ring recover --accept-loss` opens them.
     pub closed: u64,
 }
 

@@ -7,12 +7,12 @@ use crate::group::Group;
 use crate::member::NodeId;
 use crate::placement::Placement;
 
-/// How the present history of a group has begun.
+/// How a group was founded last.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Founding {
-    /// Tells this history from earlier ones. It rises whenever the group is founded again.
+    /// Tells this founding from earlier ones. It rises each time.
     pub generation: u64,
-    /// Whether an earlier history was given up, because most of its voters were lost. The only founder then goes on from its copy.
+    /// Whether the group was closed. The only founder then goes on with all that the remaining copies have.
     pub is_repeated: bool,
     /// The first voters. There is at least one.
     pub founders: Vec<Founder>,
