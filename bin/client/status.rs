@@ -163,7 +163,7 @@ fn group_warnings(line: &Line) -> impl Iterator<Item = String> {
     let findings = [
         (
             groups.closed,
-            "have no majority of their copies left, or copies that contradict each other; `annulus ring recover --accept-loss` opens them, and may lose acknowledged writes",
+            "are closed, because most of their copies are lost or the copies contradict each other; `annulus ring recover --accept-loss` opens them, and may lose acknowledged writes",
         ),
         (
             groups.without_leader.saturating_sub(groups.closed),

@@ -3,8 +3,8 @@
 //! Each write gets the next dot of the group's own actor, and replaces all earlier ones. So applying an entry is an ordinary join: it can be repeated,
 //! and catching up can bring the same writes in any order. A partition's clock then shows whether a copy has exactly the writes up to some entry.
 //!
-//! **A dot names one write**, even if a restored disk lets the group begin a second history. So each leader writes in a *reign* of its own: an
-//! incarnation of the actor, which is numbered by the revision of its first write.
+//! Each leader writes in a *reign* of its own: an incarnation of the actor, numbered by the revision of the leader's first write. So **a dot names one
+//! write**, even if a restored disk lets the group begin a second history.
 
 use annulus_causality::{
     Actor, CausalContext, DecodeError, Dot, MAX_REVISION, Reader, Version, put_bytes, put_u8, put_varint,
@@ -29,8 +29,8 @@ pub struct Frontier {
     /// The size of the answers that it remembers for retries.
     pub remembered_bytes: u64,
     /// The dots of earlier reigns, also from before it was founded again.
-    pub inherited: CausalContext,
-    /// Whether it was founded again, and `inherited` is not decided yet.
+    pub earlier_dots: CausalContext,
+    /// Whether it was founded again, and `earlier_dots` is not decided yet.
     pub is_inheriting: bool,
 }
 
@@ -59,7 +59,7 @@ impl Frontier {
     }
 
     pub(crate) fn dots_until(&self, group: Group, last: u64) -> CausalContext {
-        let mut dots = self.inherited.clone();
+        let mut dots = self.earlier_dots.clone();
         dots.insert_range(self.actor(group), 1..=last);
         dots
     }
@@ -70,28 +70,33 @@ impl Frontier {
             reign: revision,
             first_reign: if self.reign == 0 { revision } else { self.first_reign },
             last_dot: 0,
-            inherited: self.dots(group),
+            earlier_dots: self.dots(group),
             ..*self
         }
     }
 
     /// The frontier of a group that was founded again, and goes on with all writes that a copy has.
     pub fn inheriting(&self, group: Group, clock: &CausalContext) -> Frontier {
-        let inherited = Frontier::dots_in(group, clock);
-        let last_reign = inherited.spans().last().map_or(0, |span| *span.incarnations.end());
+        let earlier_dots = Frontier::dots_in(group, clock);
+        let last_reign = earlier_dots.spans().last().map_or(0, |span| *span.incarnations.end());
         Frontier {
             // The next reign must be a new one.
             revision: self.revision.max(last_reign),
-            inherited,
+            earlier_dots,
             is_inheriting: false,
             ..*self
         }
     }
 
-    /// All earlier reigns since the founding, as one closed span. Those before it stay open, because some of their writes may be lost.
-    pub fn earlier_reigns(&self, group: Group) -> CausalContext {
+    /// The reigns since the founding and before the present one, as a closed span. Older ones stay open, because some of their writes may be lost.
+    pub fn closable_reigns(&self, group: Group) -> CausalContext {
         let below = |reign| CausalContext::closed_below(Frontier::node_of(group), reign);
         below(self.reign).difference(&below(self.first_reign))
+    }
+
+    /// Whether it contains [`Frontier::closable_reigns`].
+    pub fn has_closed_reigns(&self, group: Group) -> bool {
+        self.closable_reigns(group).is_subset(&self.earlier_dots)
     }
 
     /// Appends the encoding.
@@ -105,7 +110,7 @@ impl Frontier {
         ] {
             put_varint(out, number);
         }
-        self.inherited.encode(out);
+        self.earlier_dots.encode(out);
         put_u8(out, u8::from(self.is_inheriting));
     }
 
@@ -116,11 +121,11 @@ impl Frontier {
     pub fn decode(reader: &mut Reader) -> Result<Frontier, DecodeError> {
         let frontier = Frontier {
             reign: reader.varint("reign")?,
-            first_reign: reader.varint("reign")?,
+            first_reign: reader.varint("first reign")?,
             last_dot: reader.varint("dot")?,
             revision: reader.varint("revision")?,
             remembered_bytes: reader.varint("size")?,
-            inherited: CausalContext::decode(reader)?,
+            earlier_dots: CausalContext::decode(reader)?,
             is_inheriting: reader.u8("frontier")? != 0,
         };
         let is_plausible = frontier.last_dot.max(frontier.remembered_bytes) < MAX_COUNTER

@@ -39,7 +39,7 @@ pub(crate) fn forget_sessions(operations: &mut [Operation], left: &BTreeMap<u64,
 
 /// A session that has forgotten a write relies on the owners to have it. After a lost disk, only other nodes may have it for a while. So
 /// the session checks skip a request for the key of such a write if `has_forgotten(request, write)`.
-pub(crate) fn forget_long_sessions(
+pub(crate) fn forget_shortened_sessions(
     operations: &mut [Operation],
     left: &BTreeMap<u64, Left>,
     has_forgotten: impl Fn(&Operation, &Operation) -> bool,

@@ -10,7 +10,7 @@ use annulus_ring::{Member, NodeId, Topology};
 use crate::cluster::{Cluster, records};
 use crate::stored::Records;
 
-/// The deadline of a peer that does not know this node's clock. Nothing may wait for it.
+/// Sent as the deadline if the sender does not know the receiver's clock. The receiver must use a time limit of its own.
 pub(crate) const NO_DEADLINE: Instant = Instant::from_nanos(u64::MAX);
 
 impl Cluster {

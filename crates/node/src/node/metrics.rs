@@ -91,7 +91,7 @@ gauges! {
     groups_led: u64 = "groups_led",
     /// Groups whose copy on this node is not complete, or does not vote yet.
     groups_catching_up: u64 = "groups_catching_up",
-    /// Groups for which this node has reached no leader for some seconds.
+    /// Groups for which this node has reached no working leader for some seconds.
     groups_without_leader: u64 = "groups_without_leader",
     /// Groups that have lost most of their copies, and stay closed until the operator accepts the loss.
     groups_closed: u64 = "groups_closed",

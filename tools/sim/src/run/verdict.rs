@@ -7,7 +7,7 @@ use annulus_checker::{Conflicts, History, Operation, Outcome, Promise, Promises,
 use annulus_coordinator::Session;
 
 use super::Run;
-use crate::excused::{forget, forget_contexts, forget_long_sessions, forget_regional_reads, forget_sessions};
+use crate::excused::{forget, forget_contexts, forget_regional_reads, forget_sessions, forget_shortened_sessions};
 use crate::faults::{CHANGING, Weakens};
 use crate::losses::Left;
 use crate::oracles::typed;
@@ -45,7 +45,7 @@ impl Run<'_> {
             forget(&mut history.operations, &left, &[Left::Nowhere]);
             forget_sessions(&mut history.operations, &left);
             if let Some(key) = self.world.token_key() {
-                forget_long_sessions(&mut history.operations, &left, |request, write| {
+                forget_shortened_sessions(&mut history.operations, &left, |request, write| {
                     self.has_forgotten(&key, request, write) == Some(true)
                 });
             }

@@ -247,7 +247,7 @@ fn groups(node: &str, facts: &Facts, items: &mut Items) {
     } = facts.groups;
     if closed > 0 {
         let what = format!(
-            "{closed} of the {all} groups of strong buckets have no majority of their copies left, or copies that contradict each other. Their keys may answer 503, and changes of the ring may wait for them."
+            "{closed} of the {all} groups of strong buckets are closed, because most of their copies are lost or the copies contradict each other. Their keys answer 503, and changes of the ring may wait for them."
         );
         let advice = "`annulus ring recover --accept-loss` opens them with what the remaining copies have. Acknowledged writes may be missing then.";
         items.add(Critical, "groups-closed", &[], what, advice);

@@ -112,7 +112,10 @@ fn content(explanation: &Explanation, facts: &Facts) -> String {
         ),
         ConflictPolicy::Set => format!("The key is a set. Its latest element was added {origin}."),
         ConflictPolicy::Map => format!("The key is a map. Its latest field was set {origin}."),
-        ConflictPolicy::Siblings if count > 1 => return siblings(facts),
+        ConflictPolicy::Siblings if count > 1 && facts.group.is_some() => {
+"Two histories of its group have written the key. Readers get the later value, and the next write replaces both.".to_owned()
+}
+ConflictPolicy::Siblings if count > 1 => return siblings(facts),
         ConflictPolicy::LastWriteWins if facts.live.len() > 1 => format!(
             "The key has {} concurrent versions. The bucket has \"conflicts\":\"lww\", so readers get only the latest, written {origin}. \
              The next write replaces them all.",

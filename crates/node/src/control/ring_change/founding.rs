@@ -69,15 +69,15 @@ pub(super) fn plan_accepting_loss(
     };
     let closed = control.data.requests.groups.closed_in(cluster, control.store, &next);
     if closed.is_empty() && is_alone {
-        let detail = "no keys of strong buckets are known to be closed; if some have no leader, start the nodes that are down, or declare them lost \
-                      first, and try again after five seconds";
+        let detail = "no keys of strong buckets are known to be closed; if some have no leader, start the nodes that are down, or name those that are \
+                      lost for good, and try again after five seconds";
         return Err(Failure::RingConflict {
             detail: detail.to_owned(),
         });
     }
     if !closed.is_empty() {
         view.warnings.push(format!(
-            "{} of the {} groups of strong buckets have no majority of their copies left, or copies that contradict each other; they go on with what the remaining ones have, so acknowledged writes \
+            "{} of the {} groups of strong buckets are closed; they go on with what their remaining copies have, so acknowledged writes \
              may be missing, deleted keys may return, and locks may be held twice",
             closed.len(),
             next.groups().len()

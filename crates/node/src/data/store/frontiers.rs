@@ -51,39 +51,36 @@ impl Store {
     }
 
     /// Whether the copy has writes that this frontier lacks: later ones, or those of another history.
-    pub(crate) fn is_ahead(&self, group: Group, frontier: &Frontier) -> bool {
+    pub(crate) fn has_unlogged_writes(&self, group: Group, frontier: &Frontier) -> bool {
         !frontier.is_inheriting && !Frontier::dots_in(group, self.clock_of(group)).is_subset(&frontier.dots(group))
     }
 
-    /// The frontier with the earlier reigns closed, which keeps clocks small. `None` if they are closed already, or some holder may have other dots
-    /// of them than the log. Closing would make such a write look deleted.
+    /// The frontier with the earlier reigns closed, which keeps clocks small. `None` if they are closed already, or if a holder's dots of
+    /// them may differ from the log's: closing would make its extra writes look deleted.
     pub(crate) fn with_reigns_closed(&self, cluster: &Cluster, group: Group, frontier: &Frontier) -> Option<Frontier> {
-        let closed = frontier.earlier_reigns(group);
-        if closed.is_subset(&frontier.inherited) {
+        if frontier.has_closed_reigns(group) {
             return None;
         }
         let (partition, actor) = (group.partition(self.replica.layout()), frontier.actor(group));
         // A dot of the present reign shows that the clock is not an old one.
         let agrees = |clock: &CausalContext| {
-            clock.max_counter(actor) > 0 && clock.before(actor.node, actor.incarnation) == frontier.inherited
+            clock.max_counter(actor) > 0 && clock.before(actor.node, actor.incarnation) == frontier.earlier_dots
         };
         let mut holders = cluster.other_holders(partition).into_iter();
         let all_agree =
             agrees(self.clock_of(group)) && holders.all(|holder| self.heard.get(holder, partition).is_some_and(agrees));
         all_agree.then(|| {
             let mut after = frontier.clone();
-            after.inherited.union(&closed);
+            after.earlier_dots.union(&frontier.closable_reigns(group));
             after
         })
     }
 
     /// Applies the writes of an entry. If a record is damaged, the copy is incomplete until it has caught up.
     pub(crate) fn apply_writes(&mut self, cluster: &Cluster, outbox: &mut Outbox, group: Group, writes: Writes) {
-        if writes.writes.is_empty() && self.is_complete(group) {
-            let closed = writes.after.earlier_reigns(group);
-            if closed.is_subset(&writes.after.inherited) {
-                self.replica.close(group.partition(self.replica.layout()), &closed);
-            }
+        if writes.writes.is_empty() && writes.after.has_closed_reigns(group) && self.is_complete(group) {
+            let closed = writes.after.closable_reigns(group);
+            self.replica.close(group.partition(self.replica.layout()), &closed);
         }
         self.frontiers.applied.insert(group, writes.after.clone());
         if let Err(error) = self.replica.apply_writes(group, writes) {

@@ -1,8 +1,8 @@
 //! Finds the groups that cannot serve again by themselves, and says how the groups are.
 //!
 //! A group is *closed* if most of its voters are gone for good: their nodes were declared lost, or have other replicas now. It is also closed if
-//! a voter has forgotten entries, and nobody has noticed that in time. Acknowledged writes may be gone.
-//! So it stays closed until the operator accepts that, and the ring founds it again at the copy with the most recent log.
+//! its copies have two histories, or its leader has lost writes that no other node has. It stays closed until the operator accepts the loss. The ring
+//! then founds it again at one copy, which first catches up with the others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +28,7 @@ impl Held {
             && self.replica.state().applied == self.replica.last().index
             && store
                 .frontier(self.group)
-                .is_some_and(|frontier| store.is_ahead(self.group, frontier));
+                .is_some_and(|frontier| store.has_unlogged_writes(self.group, frontier));
         lead.confirming_round = is_ahead.then(|| lead.confirming_round.unwrap_or(self.replica.next_round()));
         if lead
             .confirming_round
@@ -151,7 +151,7 @@ impl Groups {
             let known: Vec<(NodeId, &Orphan)> = asked
                 .map(|holder| Some((*holder, report(holder)?)))
                 .collect::<Option<_>>()?;
-            let Some((founder, best)) = known.iter().rev().max_by_key(|(_, orphan)| orphan.last) else {
+            let Some((founder, latest_log)) = known.iter().rev().max_by_key(|(_, orphan)| orphan.last) else {
                 return holders.first().copied();
             };
             let remains = |voter: Member| {
@@ -159,9 +159,9 @@ impl Groups {
                     .iter()
                     .any(|(node, orphan)| (node.0, orphan.id) == (voter.node, voter.id))
             };
-            // The longest log may not have applied its last change of voters yet.
-            let (_, furthest) = known.iter().max_by_key(|(_, orphan)| orphan.applied)?;
-            let can_elect = best.config.has_majority(remains) && furthest.config.has_majority(remains);
+            // The node with the most recent log may not have applied a change of voters that another node has.
+            let (_, most_applied) = known.iter().max_by_key(|(_, orphan)| orphan.applied)?;
+            let can_elect = latest_log.config.has_majority(remains) && most_applied.config.has_majority(remains);
             (!can_elect).then_some(*founder)
         };
         let groups = self.generations.keys();
@@ -209,18 +209,19 @@ impl Groups {
     /// `None` if the cluster has no groups.
     pub(crate) fn view(&self, cluster: &Cluster, store: &Store) -> Option<api::Groups> {
         let is_used = |group: &&Group| !self.unused.contains(&group.placement);
-        let orphaned = self
+        let closed = self.closed(cluster, store);
+        let without_leader = self
             .generations
             .keys()
             .filter(is_used)
-            .filter(|group| self.is_orphaned(cluster, **group));
+            .filter(|group| self.is_orphaned(cluster, **group) || closed.contains_key(group));
         (!self.generations.is_empty()).then(|| api::Groups {
             all: self.generations.len() as u64,
             held: self.held.len() as u64,
             led: self.held.values().filter(|held| held.lead.is_some()).count() as u64,
             catching_up: self.catching_up(cluster, store) as u64,
-            without_leader: orphaned.count() as u64,
-            closed: self.closed(cluster, store).keys().filter(is_used).count() as u64,
+            without_leader: without_leader.count() as u64,
+            closed: closed.keys().filter(is_used).count() as u64,
         })
     }
 

@@ -92,8 +92,8 @@ pub(super) struct Lead {
     pub(super) confirming_round: Option<u64>,
     /// The frontier after the last entry that it has proposed, if any.
     pub(super) tip: Option<Frontier>,
-    /// Whether it has proposed a write, and so has a reign of its own.
-    has_written: bool,
+    /// Whether it has proposed a write.
+    has_reign: bool,
     /// The last write of each key that is not applied yet, with the index of its entry.
     proposed: BTreeMap<(Key, Bucket), (u64, Option<Version>)>,
     proposed_bytes: usize,
@@ -110,7 +110,7 @@ impl Lead {
             needs_round: false,
             confirming_round: None,
             tip: None,
-            has_written: false,
+            has_reign: false,
             proposed: BTreeMap::new(),
             proposed_bytes: 0,
             readers: Vec::new(),
@@ -129,7 +129,7 @@ impl Lead {
         let bytes = data.len();
         let entry = replica.propose(data)?;
         self.proposed_bytes += bytes;
-        self.has_written |= !writes.writes.is_empty();
+        self.has_reign |= !writes.writes.is_empty();
         for KeyWrite { bucket, key, version } in writes.writes {
             self.proposed.insert((key, bucket), (entry.index, version));
         }
@@ -185,7 +185,7 @@ impl Held {
         let is_exact = cx.store.is_exact(group) || planted(Mutant::IncompleteLeaderServes);
         let applied = cx.store.frontier(group).filter(|_| is_exact);
         let applied = applied.ok_or(
-            "the leader of the key has lost data, and waits for the other copies; `annulus status` shows what to do",
+            "the leader of the key lacks writes, or has some that its log lacks; `annulus status` shows what to do",
         )?;
         let tip = lead.tip.as_ref().unwrap_or(applied).clone();
         let timer = *lead
@@ -235,7 +235,7 @@ impl Serving<'_> {
     /// `remembered` is how the size of the remembered answers changes.
     pub(super) fn propose(&mut self, cx: &Context<'_>, writes: Vec<KeyWrite>, remembered: i64) -> Option<Point> {
         let revision = self.next_revision(cx);
-        let before = if self.lead.has_written {
+        let before = if self.lead.has_reign {
             self.tip.clone()
         } else {
             self.tip.with_new_reign(self.group, revision)

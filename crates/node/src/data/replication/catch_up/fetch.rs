@@ -214,7 +214,7 @@ impl CatchUp {
         if !cluster.holds(partition) {
             return;
         }
-        // The actors of groups are closed by their logs.
+        // A group's log decides which of its reigns are closed, so this check does not apply.
         if let CaughtPart::Streamed { clock, .. } = &part
             && !partition.placement.is_strong()
             && closes_too_much(cluster, clock)
