@@ -23,6 +23,7 @@ mod strong;
 mod trace;
 mod workloads;
 mod world;
+mod wrong_time;
 
 pub use campaign::{Campaign, Failure, Summary, broken_lines, campaign, explain, run_safely};
 use faults::Weakens;
