@@ -326,6 +326,16 @@ impl Object {
         versions.max_by_key(|version| version.revision)
     }
 
+    /// Drops all versions but the [latest](Object::latest). A strong key has others only after two histories were merged.
+    pub fn with_latest_only(mut self) -> Self {
+        if self.versions.len() > 1 {
+            self.context.extend(self.versions.iter().map(|(dot, _)| *dot));
+            self.versions.sort_by_key(|(_, version)| version.revision);
+            self.versions.drain(..self.versions.len() - 1);
+        }
+        self
+    }
+
     pub(crate) fn winner(&self) -> Option<&Version> {
         self.versions
             .iter()

@@ -185,8 +185,12 @@ impl JoinedKeys {
         }
         // If the key itself is damaged, the index of the node still lists it, and the other nodes have it.
         Ok(address.map(|address| JoinedKey {
+            object: if address.partition.placement.is_strong() {
+                joined.with_latest_only()
+            } else {
+                joined
+            },
             address,
-            object: joined,
             damage,
         }))
     }

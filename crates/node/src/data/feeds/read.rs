@@ -284,14 +284,16 @@ pub(super) fn export_event(
 }
 
 pub(super) fn read_for_feed(cx: &mut Context<'_>, address: &Address) -> Result<Object, Refusal> {
-    if address.partition.placement.is_strong() && !cx.store.is_exact(strong::group_of(address)) {
+    let is_strong = address.partition.placement.is_strong();
+    if is_strong && !cx.store.is_exact(strong::group_of(address)) {
         return Err(Refusal::Recovering);
     }
-    cx.store.replica.read(address).map_err(|error| {
+    let object = cx.store.replica.read(address).map_err(|error| {
         cx.store
             .on_damaged_record(cx.cluster, cx.outbox, address.partition, &error);
         Refusal::Damaged
-    })
+    })?;
+    Ok(if is_strong { object.with_latest_only() } else { object })
 }
 
 pub(super) fn size(event: &KeyEvent) -> usize {
