@@ -82,7 +82,7 @@ impl Store {
         }
     }
 
-    /// Lets a ballot close incarnations, unless a follower still needs to see the last loss. Returns whether it may.
+    /// Lets a ballot close incarnations, or a group its reigns, unless a follower still needs to see the last loss. Returns whether it may.
     pub(crate) fn try_allow_closing(&mut self, cluster: &Cluster, catalog: &Catalog) -> bool {
         let losses = self.losses.of_cluster;
         let is_needed = catalog

@@ -228,7 +228,9 @@ impl Groups {
             Some(_) => return true,
         }
         let tip = lead.tip.as_ref().or(applied).filter(|_| replica.is_established());
-        if let Some(after) = tip.and_then(|tip| store.with_reigns_closed(cluster, group, tip)) {
+        if let Some(after) = tip.and_then(|tip| store.with_reigns_closed(cluster, group, tip))
+            && cx.store.try_allow_closing(cluster, cx.catalog)
+        {
             lead.propose_frontier(replica, after);
         }
         let is_moving = !replica.config().learners.is_empty() || replica.config().is_joint();

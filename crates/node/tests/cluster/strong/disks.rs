@@ -2,14 +2,17 @@
 
 use std::ops::ControlFlow;
 
+use annulus_coordinator::{ConsumerName, ConsumerSpec};
+use annulus_ring::Regions;
 use annulus_storage::Engine;
 use annulus_storage::engine::{Batch, Space};
+use annulus_storage::stopped::{JoinedKeys, StoppedNode};
 use bytes::Bytes;
 
 use super::*;
 use crate::closing::clocks;
 use crate::recovery::{copy, put_back};
-use crate::ring_changes::{await_state, begin, names};
+use crate::ring_changes::{add, await_state, begin, change, names, remove};
 
 fn accept_loss(world: &mut World) -> Result<api::RingPlan, Failure> {
     begin(
@@ -255,6 +258,10 @@ fn copies_with_two_histories_close_and_keep_the_writes_of_both() {
             world.start(away);
             world.advance(10 * SECOND);
         }
+        let mut exported = JoinedKeys::new(vec![StoppedNode::open(Box::new(world.engine(first))).unwrap()]);
+        for _ in &keys {
+            assert_eq!(exported.next_key().unwrap().unwrap().object.versions().len(), 1);
+        }
     }
 }
 
@@ -283,4 +290,63 @@ fn clocks_do_not_grow_with_the_number_of_leaders() {
     write(&mut world);
     world.advance(10 * SECOND);
     assert_eq!(spans(&world, others[0]), 3);
+}
+
+/// The link's cluster may have the last copy of a lost write, and would take it for deleted.
+#[test]
+fn reigns_stay_open_until_each_link_has_checked_a_loss() {
+    let mut world = World::strong(3);
+    let (leader, others) = world.roles();
+    let link = ConsumerSpec {
+        bucket: bucket(),
+        prefix: None,
+        part: None,
+        token: None,
+    };
+    world
+        .ask(
+            leader,
+            Request::PutConsumer(ConsumerName::parse("link-dr").unwrap(), link),
+        )
+        .unwrap();
+    world.write(leader, put(&key("a"), "1")).unwrap();
+    world.replace(leader, |_| {});
+    world.advance(10 * SECOND);
+    world.write(leader, put(&key("a"), "2")).unwrap();
+    world.advance(10 * SECOND);
+    assert!(clocks(&world, others[0])[0].spans().all(|span| !span.is_closed()));
+}
+
+#[test]
+fn lost_node_that_returns_brings_nothing_into_new_groups() {
+    let mut world = World::with(5, |settings| {
+        settings.strong_groups = GROUPS;
+        settings.region = if settings.name.as_str() == "n4" { "us" } else { "eu" }.to_owned();
+    });
+    let node = id("n1");
+    let declare = |world: &mut World| {
+        let regions = Some(Regions::new([("us", 1)], None).unwrap());
+        world
+            .ask(node, Request::DeclareBucket(bucket(), BucketSpec { regions, ..spec() }))
+            .unwrap();
+        world.advance(5 * SECOND);
+    };
+    declare(&mut world);
+    world.write(node, line(&key("a"), Action::Delete)).unwrap();
+    world.ask(node, Request::DropBucket(bucket())).unwrap();
+    world.kill(id("n4"));
+    world.advance(15 * SECOND);
+    change(
+        &mut world,
+        &api::RingChange {
+            lost: names(&["n4"]),
+            ..api::RingChange::default()
+        },
+    );
+    change(&mut world, &remove(&["n3"]));
+    world.start(id("n4"));
+    world.advance(5 * SECOND);
+    change(&mut world, &add(&["n4"]));
+    declare(&mut world);
+    world.write_all(node, "1");
 }
