@@ -7,7 +7,7 @@ use std::time::Duration;
 use annulus_coordinator::Reply;
 use annulus_node::{Call, Effect, Input, Node, Now, Settings, Severity, Usage};
 use annulus_protocol::{Heartbeat, Message};
-use annulus_ring::{NodeId, NodeName, Partitions, Topology};
+use annulus_ring::{NodeId, NodeName, Partitions};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
