@@ -63,7 +63,6 @@ impl Store {
                 "This node belongs to the ring again, because the change that would have removed it was cancelled.";
             outbox.log(Severity::Info, text.into());
         }
-        self.drop_earlier_foundings(cluster, outbox, before);
         let held = cluster.held();
         let takes_over = |partition: &PartitionId| {
             let is_due = |topology: &Topology| topology.takes_over(cluster.me(), *partition);
@@ -97,22 +96,6 @@ impl Store {
             } else if taken_over.binary_search(&partition).is_ok() {
                 // Owners that leave may have acknowledged writes without this one until they knew this epoch.
                 self.take_back(cluster, partition);
-            }
-        }
-    }
-
-    /// The same placement may have had groups before. A node that was declared lost meanwhile still has their writes.
-    fn drop_earlier_foundings(&mut self, cluster: &Cluster, outbox: &mut Outbox, before: &Topology) {
-        for (&group, founding) in cluster.topology().into_iter().flat_map(Topology::groups) {
-            let known = before.groups().get(&group);
-            let is_first = !founding.is_repeated && known.is_none_or(|known| known.generation < founding.generation);
-            let partition = group.partition(self.replica.layout());
-            if is_first
-                && cluster.holds(partition)
-                && !self.replica.clock(partition).is_empty()
-                && let Err(error) = self.replica.erase(partition)
-            {
-                self.on_unreadable(outbox, "erase", &error);
             }
         }
     }

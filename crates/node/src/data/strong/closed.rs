@@ -174,7 +174,9 @@ impl Groups {
         let owners = cluster.owners_of_group(group);
         let away: Vec<&NodeId> = owners.iter().filter(|owner| !cluster.is_reachable(**owner)).collect();
         let count = owners.len();
-        if 2 * away.len() >= count && count > 0 {
+        if !self.generations.contains_key(&group) {
+            "this node's ring has no groups for the bucket; if that lasts, the ring was restored from an older backup: declare the bucket again".to_owned()
+        } else if 2 * away.len() >= count && count > 0 {
             format!(
                 "a strong bucket needs a majority of the {count} copies of a key, and {} cannot be reached",
                 cluster.names_of(away)

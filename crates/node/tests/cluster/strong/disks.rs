@@ -317,8 +317,9 @@ fn reigns_stay_open_until_each_link_has_checked_a_loss() {
     assert!(clocks(&world, others[0])[0].spans().all(|span| !span.is_closed()));
 }
 
+/// They may be the last copies, so only the operator decides.
 #[test]
-fn lost_node_that_returns_brings_nothing_into_new_groups() {
+fn writes_of_former_groups_close_the_new_ones() {
     let mut world = World::with(5, |settings| {
         settings.strong_groups = GROUPS;
         settings.region = if settings.name.as_str() == "n4" { "us" } else { "eu" }.to_owned();
@@ -348,5 +349,8 @@ fn lost_node_that_returns_brings_nothing_into_new_groups() {
     world.advance(5 * SECOND);
     change(&mut world, &add(&["n4"]));
     declare(&mut world);
+    assert_eq!(world.groups(node).closed, 1);
+    accept_loss(&mut world).unwrap();
+    world.advance(5 * SECOND);
     world.write_all(node, "1");
 }
