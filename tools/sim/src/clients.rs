@@ -296,10 +296,10 @@ impl Clients {
                 } else if let Some(region) = written
                     .region
                     .as_deref()
-                    .filter(|_| written.answered == 1 && written.n > 1)
+                    .filter(|regions| !regions.contains(',') && written.n > 1)
                     && operation.counted == Counted::All
                 {
-                    // A later read may count another region's owners, which this ring does not have.
+                    // Only one region has answered. A later read may count owners in another one, which this ring does not have.
                     operation.counted = Counted::Region(region.to_owned());
                 }
                 let (anywhere, in_region) = self.fewest_copies;
