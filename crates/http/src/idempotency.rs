@@ -24,6 +24,7 @@ const MAX_KEY_BYTES: usize = 255;
 const SHORTEST_LIFETIME: Duration = Duration::from_secs(1);
 
 /// The head of a request that has an `Idempotency-Key`.
+#[derive(Clone)]
 pub(crate) struct Keyed {
     /// The key, and how long to remember the answer.
     given: Result<(String, Duration), Problem>,
@@ -42,13 +43,13 @@ impl Keyed {
         })
     }
 
-    /// For one line of a batch that is not atomic. Each line is a request of its own, so it gets its own key.
-    pub(crate) fn of_line(&self, number: u64) -> Keyed {
-        // No client can send this key, because it has a blank.
-        let numbered = |(key, lifetime)| (format!("{key} {number}"), lifetime);
+    /// For the `nth` line that writes to its tag, in a batch that is not atomic. `place` is its number in the whole batch.
+    pub(crate) fn of_line(&self, nth: u64, place: u64) -> Keyed {
+        // The first line has the key itself, so that it meets other requests that used it. No client can send a key with a blank.
+        let numbered = |(key, lifetime)| (if nth == 1 { key } else { format!("{key} {nth}") }, lifetime);
         Keyed {
             given: self.given.clone().map(numbered),
-            head: self.head,
+            head: self.head.wrapping_add(place.into()),
         }
     }
 
@@ -61,11 +62,8 @@ impl Keyed {
     ) -> Result<Option<Box<Idempotency>>, Problem> {
         let (given, lifetime) = match self.given {
             Ok(given) => given,
-            Err(problem) => {
-                let view = buckets::declared(connection, bucket).await?;
-                let is_strong = view.is_some_and(|view| view.config.placement.is_strong());
-                return if is_strong { Err(problem) } else { Ok(None) };
-            }
+            Err(problem) if buckets::is_strong(connection, bucket).await? => return Err(problem),
+            Err(_) => return Ok(None),
         };
         let identity = connection.identify()?;
         let account = identity.account().map(|account| account.name.as_str());

@@ -83,6 +83,9 @@ pub(crate) const MAX_ATOMIC_BYTES: usize = 4 << 20;
 /// Most operations of one batch in progress at once. This limits the load and the unsent results of one connection.
 pub(crate) const BATCH_WINDOW: usize = 16;
 
+/// Most tags that a batch with an `Idempotency-Key` writes to. It counts the lines of each, which takes about 1 MiB for so many.
+pub(crate) const MAX_KEYED_TAGS: usize = 10_000;
+
 /// Slowest average rate of a body after the first `request_timeout`, in bytes per second. Slower connections are closed,
 /// so that an attacker cannot hold many of them open.
 pub(crate) const MIN_BODY_RATE: u64 = 4 << 10;

@@ -73,6 +73,7 @@ kinds! {
     TOO_MANY_SIBLINGS = "too-many-siblings", CONFLICT, "The key has too many siblings";
     CONDITION_FAILED = "condition-failed", PRECONDITION_FAILED, "The condition does not hold";
     IDEMPOTENCY_KEY_REUSED = "idempotency-key-reused", UNPROCESSABLE_ENTITY, "The Idempotency-Key belongs to another request";
+    EARLIER_LINE_FAILED = "earlier-line-failed", FAILED_DEPENDENCY, "An earlier line of the batch has failed";
     NOT_IN_RANGE = "not-in-range", RANGE_NOT_SATISFIABLE, "The value does not have these bytes";
     LENGTH_REQUIRED = "length-required", LENGTH_REQUIRED, "The length of the body is missing";
     VALUE_TOO_LARGE = "value-too-large", PAYLOAD_TOO_LARGE, "The value is too large";
@@ -151,7 +152,7 @@ impl Problem {
         self
     }
 
-    fn outcome(self, outcome: Outcome) -> Self {
+    pub(crate) fn outcome(self, outcome: Outcome) -> Self {
         let outcome = match outcome {
             Outcome::None => "none",
             Outcome::Unknown => "unknown",

@@ -6,6 +6,7 @@
 mod atomic;
 mod lines;
 mod operation;
+mod turns;
 
 use std::{
     collections::VecDeque,
@@ -23,12 +24,15 @@ use http::{HeaderValue, StatusCode, header, request::Parts};
 use http_body::Frame;
 use serde::Serialize;
 
-use self::lines::Lines;
+use self::{
+    lines::Lines,
+    turns::{Turn, Turns},
+};
 use super::{buckets, kv, strong, unexpected};
 use crate::{
     activity::Phase,
     body::{RequestBody, no_room},
-    gate::{Entered, Held},
+    gate::Entered,
     headers::{self, Session},
     idempotency::Keyed,
     limits::{BATCH_LINE_OVERHEAD, BATCH_WINDOW},
@@ -63,7 +67,7 @@ pub(crate) async fn run<S: Service>(
         ));
     }
     headers::refuse_session(&head.headers)?;
-    let keyed = Keyed::of(&head);
+    let turns = Keyed::of(&head).map(Turns::new);
     drop(head);
     let max_value_bytes = connection.server.limits.max_value_bytes;
     let mut lines = Lines::new(body, max_value_bytes.div_ceil(3) * 4 + BATCH_LINE_OVERHEAD);
@@ -77,7 +81,7 @@ pub(crate) async fn run<S: Service>(
         ended: first.is_none(),
         lines,
         started: 0,
-        keyed,
+        turns,
         window: VecDeque::new(),
         _entered: entered,
     };
@@ -103,7 +107,8 @@ struct Batch<S> {
     ended: bool,
     /// How many lines have been started.
     started: u64,
-    keyed: Option<Box<Keyed>>,
+    /// If the batch has an `Idempotency-Key`.
+    turns: Option<Turns>,
     window: VecDeque<Slot>,
     /// The whole batch counts as one request in progress.
     _entered: Entered,
@@ -173,18 +178,31 @@ impl<S: Service> Batch<S> {
         }
     }
 
-    /// Starts the operation in a line, if there is enough memory for it.
     fn start(&mut self, line: Result<Bytes, Problem>) -> Slot {
         self.started += 1;
-        let gate = &self.connection.server.gate;
-        let held = |line: Bytes| gate.hold(line.len()).map(|held| (line, held)).ok_or_else(no_room);
-        match line.and_then(held) {
-            Ok((line, held)) => {
-                let keyed = self.keyed.as_ref().map(|keyed| keyed.of_line(self.started));
-                Slot::Running(Box::pin(work(Rc::clone(&self.connection), line, keyed, held)))
+        line.and_then(|line| self.admit(line))
+            .unwrap_or_else(|problem| Slot::Done(refusal(&problem)))
+    }
+
+    /// Starts the operation in a line, if it is valid and there is enough memory for it.
+    fn admit(&mut self, line: Bytes) -> Result<Slot, Problem> {
+        let (connection, bytes) = (Rc::clone(&self.connection), line.len());
+        let (request, late) = operation::parse(&line, connection.server.limits.max_value_bytes)?;
+        // A line that finds no room has its turn too, so that its retry gets the same one.
+        let turns = self
+            .turns
+            .as_mut()
+            .filter(|_| !matches!(request.operation, Operation::Get));
+        let mut turn = turns.map(|turns| turns.add(self.started, line, &request));
+        let held = connection.server.gate.hold(bytes).ok_or_else(no_room)?;
+        Ok(Slot::Running(Box::pin(async move {
+            let result = work(&connection, request, late, turn.as_deref_mut()).await;
+            drop(held);
+            if let Some(turn) = turn {
+                turn.end(result.as_ref().err());
             }
-            Err(problem) => Slot::Done(refusal(&problem)),
-        }
+            result.unwrap_or_else(|problem| refusal(&problem))
+        })))
     }
 
     /// Takes the finished results that are next in order, if any.
@@ -203,42 +221,39 @@ impl<S: Service> Batch<S> {
     }
 }
 
-/// Runs the operation in a line.
-async fn work<S: Service>(connection: Rc<Connection<S>>, line: Bytes, keyed: Option<Keyed>, _held: Held) -> Bytes {
-    let (mut request, late) = match operation::parse(&line, connection.server.limits.max_value_bytes) {
-        Ok(parsed) => parsed,
-        Err(problem) => return refusal(&problem),
-    };
-    if let Some(keyed) = keyed.filter(|_| !matches!(request.operation, Operation::Get)) {
-        match Box::pin(keyed.complete(&connection, (&request.bucket, b""), &line)).await {
-            Ok(idempotency) => request.idempotency = idempotency,
-            Err(problem) => return refusal(&problem),
-        }
+/// Runs the operation of a line. `late` is its refusal, if its time of expiry has passed.
+async fn work<S: Service>(
+    connection: &Rc<Connection<S>>,
+    mut request: KeyRequest,
+    late: Option<Problem>,
+    turn: Option<&mut Turn>,
+) -> Result<Bytes, Problem> {
+    if let Some(turn) = turn {
+        request.idempotency = Box::pin(turn.begin(connection, &request.bucket)).await?;
     }
-    drop(line);
     if let Some(late) = late {
-        return Box::pin(refuse_unless_done(&connection, request, late)).await;
+        return Box::pin(refuse_unless_done(connection, request, late)).await;
     }
     let address = (request.bucket.clone(), request.key.clone());
-    let answer = kv::ask(&connection, Session::No, request).await;
-    result(answer, &address)
+    let answer = kv::ask(connection, Session::No, request).await?;
+    Ok(result(answer, &address))
 }
 
 /// Refuses a line whose time of expiry has passed, unless it is the retry of a line that was done.
-async fn refuse_unless_done<S: Service>(connection: &Rc<Connection<S>>, request: KeyRequest, late: Problem) -> Bytes {
+async fn refuse_unless_done<S: Service>(
+    connection: &Rc<Connection<S>>,
+    request: KeyRequest,
+    late: Problem,
+) -> Result<Bytes, Problem> {
     let Some(transaction) = strong::transaction_of(request) else {
-        return refusal(&late);
+        return Err(late);
     };
-    match strong::first_answer(connection, transaction, late).await {
-        Ok(transacted) => {
-            let count = match &transacted.results[..] {
-                [LineResult::Counted(count)] => Some(*count),
-                _ => None,
-            };
-            written(None, transacted.revision, count)
-        }
-        Err(problem) => refusal(&problem),
-    }
+    let transacted = strong::first_answer(connection, transaction, late).await?;
+    let count = match &transacted.results[..] {
+        [LineResult::Counted(count)] => Some(*count),
+        _ => None,
+    };
+    Ok(written(None, transacted.revision, count))
 }
 
 /// One result. Members that do not apply are left out.
@@ -309,13 +324,13 @@ fn written(context: Option<&str>, revision: Option<u64>, count: Option<Count>) -
     .to_bytes()
 }
 
-fn result(answer: Result<Answer, Problem>, (bucket, key): &(Bucket, Key)) -> Bytes {
+fn result(answer: Answer, (bucket, key): &(Bucket, Key)) -> Bytes {
     match answer {
-        Ok(Answer::Written(answer)) => {
+        Answer::Written(answer) => {
             let context = answer.revision.is_none().then_some(answer.token.as_str());
             written(context, answer.revision, answer.count)
         }
-        Ok(Answer::Found(found)) => {
+        Answer::Found(found) => {
             let revised = revision_of(found.etag).map(Revised::at);
             let context = revised.is_none().then_some(found.token.as_str());
             match &found.versions[..] {
@@ -353,7 +368,6 @@ fn result(answer: Result<Answer, Problem>, (bucket, key): &(Bucket, Key)) -> Byt
                 }
             }
         }
-        Ok(_) => refusal(&unexpected()),
-        Err(problem) => refusal(&problem),
+        _ => refusal(&unexpected()),
     }
 }

@@ -63,6 +63,11 @@ pub(crate) async fn declared<S: Service>(
     }
 }
 
+pub(crate) async fn is_strong<S: Service>(connection: &Rc<Connection<S>>, bucket: &Bucket) -> Result<bool, Problem> {
+    let view = declared(connection, bucket).await?;
+    Ok(view.is_some_and(|view| view.config.placement.is_strong()))
+}
+
 /// Adds what limits `n`. People first see this with `annulus dev`, where it can only be 1.
 fn explain(failure: Failure) -> Problem {
     let is_about_copies = matches!(failure, Failure::Invalid { parameter: "n", .. });

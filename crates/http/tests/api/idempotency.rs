@@ -45,7 +45,8 @@ fn retry_gets_the_first_answer() {
                     "{head}"
                 );
             }
-            let other = format!("PUT {KEY}\nidempotency-key: {revision}");
+            let tag = if head.contains("/s/n") { "n" } else { "k" };
+            let other = format!("PUT /v1/kv/s/{tag}\nidempotency-key: {revision}");
             server.ask(&other, b"y").await.problem(422, "idempotency-key-reused");
         }
     });
@@ -67,6 +68,69 @@ fn each_line_of_an_ordinary_batch_is_done_once() {
         assert_eq!(send("a", &[1, 2]).await, ["204 1", "422 null"]);
         assert_eq!(send("a 1", &[1]).await, ["400 null"]);
         assert_eq!(send("b", &[1]).await, ["204 4"]);
+    });
+}
+
+/// Sends increments of strong counters with one `Idempotency-Key`. Each is a key and a step.
+async fn increments(server: &Server, lines: &[(&str, i64)]) -> Vec<String> {
+    let line =
+        |(key, by): &(&str, i64)| format!("{{\"op\":\"increment\",\"bucket\":\"s\",\"key\":\"{key}\",\"by\":{by}}}\n");
+    let body: String = lines.iter().map(line).collect();
+    statuses_and_revisions(&server.ask("POST /v1/batch\nidempotency-key: a", body.as_bytes()).await)
+}
+
+#[test]
+fn lines_that_have_moved_are_not_done_again() {
+    test(async |server| {
+        declare(server).await;
+        let (a, b, c, new) = (("{t}a", 1), ("{t}b", 2), ("c", 3), ("{t}new", 4));
+        assert_eq!(increments(server, &[a, b, c]).await, ["204 1", "204 2", "204 3"]);
+        assert_eq!(
+            increments(server, &[c, a, b]).await,
+            ["422 null", "422 null", "424 null"]
+        );
+        assert_eq!(increments(server, &[b]).await, ["422 null"]);
+        assert_eq!(
+            increments(server, &[new, a, b]).await,
+            ["422 null", "424 null", "424 null"]
+        );
+        assert_eq!(
+            increments(server, &[a, new, b]).await,
+            ["204 1", "422 null", "424 null"]
+        );
+        let alone = "POST /v1/kv/s/c?op=increment&by=3\nidempotency-key: a";
+        server.ask(alone, b"").await.problem(422, "idempotency-key-reused");
+        assert_eq!(
+            increments(server, &[a, b, c, new]).await,
+            ["204 1", "204 2", "204 3", "204 4"]
+        );
+    });
+}
+
+#[test]
+fn failed_condition_stops_no_later_line() {
+    test(async |server| {
+        declare(server).await;
+        let body = r#"{"op":"put","bucket":"s","key":"k","text":"x","if_match":"*"}
+{"op":"put","bucket":"s","key":"k","text":"y"}"#;
+        for _ in 0..2 {
+            let response = server.ask("POST /v1/batch\nidempotency-key: a", body.as_bytes()).await;
+            assert_eq!(statuses_and_revisions(&response), ["412 null", "204 1"]);
+        }
+    });
+}
+
+#[test]
+fn only_strong_buckets_limit_the_tags_of_a_batch() {
+    test(async |server| {
+        declare(server).await;
+        let line =
+            |bucket: &str, key: u32| format!("{{\"op\":\"delete\",\"bucket\":\"{bucket}\",\"key\":\"{key}\"}}\n");
+        let mut body: String = (0..10_000).map(|key| line("s", key)).collect();
+        body.extend([line("s", 10_000), line("b", 0), line("s", 0)]);
+        let response = server.ask("POST /v1/batch\nidempotency-key: a", body.as_bytes()).await;
+        let results = statuses_and_revisions(&response);
+        assert_eq!(results[9_999..], ["204 10000", "409 null", "204 null", "204 10001"]);
     });
 }
 

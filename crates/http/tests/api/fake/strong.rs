@@ -20,8 +20,8 @@ type Remembered = (u128, Result<Transacted, Failure>);
 pub(super) struct Strong {
     values: RefCell<BTreeMap<Address, Version>>,
     revision: RefCell<u64>,
-    /// By idempotency key.
-    answers: RefCell<BTreeMap<u128, Remembered>>,
+    /// By idempotency key and tag.
+    answers: RefCell<BTreeMap<(u128, Vec<u8>), Remembered>>,
 }
 
 impl Strong {
@@ -83,7 +83,8 @@ impl Strong {
         };
         let mut answers = self.answers.borrow_mut();
         let first = || (idempotency.request, self.apply(transaction, changes));
-        match answers.entry(idempotency.key).or_insert_with(first) {
+        let tag = transaction.lines[0].key.tag().to_vec();
+        match answers.entry((idempotency.key, tag)).or_insert_with(first) {
             (request, answer) if *request == idempotency.request => answer.clone(),
             _ => Err(Failure::IdempotencyKeyReused),
         }
