@@ -40,9 +40,9 @@ impl Held {
 
     /// See [`Orphan::is_ruined`].
     fn is_ruined(&self, cluster: &Cluster, store: &Store) -> bool {
-        let has_lost_writes = self.replica.is_established()
-            && !store.is_complete(self.group)
-            && store.has_caught_up_in(cluster, self.group);
+        // It need not be established: a follower that waits for the lost writes keeps it from that.
+        let has_lost_writes =
+            self.replica.is_leader() && !store.is_complete(self.group) && store.has_caught_up_in(cluster, self.group);
         let round = self.lead.as_ref().and_then(|lead| lead.confirming_round);
         let has_lost_entries = round.is_some_and(|round| round <= self.replica.confirmed_round());
         has_lost_writes || has_lost_entries || self.replica.has_diverged()
