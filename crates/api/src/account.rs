@@ -127,6 +127,9 @@ pub struct AccountSpec {
     pub limits: Option<LimitsSpec>,
     /// When its token ends, such as `2027-01-31T18:00:00.000Z`.
     pub expires: Option<String>,
+    /// For restoring a backup: a new account gets the token that has this hash, instead of a new one.
+    #[cfg_attr(feature = "openapi", schemars(pattern("^[0-9a-f]{64}$")))]
+    pub token_hash: Option<String>,
     /// Ignored, so that an account can be sent back as it was shown.
     #[cfg_attr(feature = "openapi", schemars(with = "Option<serde_json::Value>"))]
     pub expired: Option<IgnoredAny>,

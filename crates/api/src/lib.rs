@@ -7,6 +7,7 @@
 //! "as RFC 3339" make a field a `date-time`.
 
 mod account;
+mod backup;
 mod bucket;
 mod certificate;
 mod cluster;
@@ -23,6 +24,7 @@ mod ring_change;
 pub mod routes;
 
 pub use account::*;
+pub use backup::*;
 pub use bucket::*;
 pub use certificate::*;
 pub use cluster::*;

@@ -281,4 +281,5 @@ pub(crate) const ANYTHING: &[Body] = &[
     body("application/octet-stream", BINARY),
 ];
 const ANY_OBJECT: Body = body("application/json", Shape::Schema(r#"{"type":"object"}"#));
+const BACKUP_PAGE: Body = body("application/vnd.annulus.backup", BINARY);
 const LINK_PAGE: Body = body("application/vnd.annulus.follow", BINARY);

@@ -25,6 +25,7 @@ fn round_trip(operation: &str, sent: &Value) -> Value {
         "accounts" => again::<Accounts>(sent),
         "revocations" => again::<Revocations>(sent),
         "security" => again::<SecurityReport>(sent),
+        "backupSurvey" => again::<BackupSurvey>(sent),
         "cluster" => again::<Cluster>(sent),
         "ring" => again::<Ring>(sent),
         "locate" => again::<Location>(sent),

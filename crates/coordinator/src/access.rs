@@ -11,6 +11,22 @@ use crate::account::AccountView;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TokenHash(pub [u8; 32]);
 
+impl TokenHash {
+    /// 64 hexadecimal digits.
+    pub fn to_hex(self) -> String {
+        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    /// The reverse of [`TokenHash::to_hex`].
+    pub fn from_hex(text: &str) -> Option<TokenHash> {
+        let digits: Vec<u32> = text.chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>()?;
+        let digits = <[u32; 64]>::try_from(digits).ok()?;
+        Some(TokenHash(std::array::from_fn(|at| {
+            (digits[2 * at] << 4 | digits[2 * at + 1]) as u8
+        })))
+    }
+}
+
 impl fmt::Debug for TokenHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("TokenHash(…)")

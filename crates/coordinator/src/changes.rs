@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use annulus_causality::{Export, Origin, Version};
+use annulus_causality::{Export, Object, Origin, Version};
 use annulus_ring::{Bucket, Key, Position};
 use bytes::Bytes;
 
@@ -62,9 +62,16 @@ pub enum Values {
         /// The page begins with this key.
         from: Bytes,
     },
+    /// Each event is a [`KeyState::Object`], for a backup.
+    Objects,
 }
 
 impl Values {
+    /// Whether the reader joins what it gets, like a replica. A cluster that has lost writes must not serve it as if it had not.
+    pub fn are_joined(&self) -> bool {
+        matches!(self, Values::Exported { .. } | Values::Objects)
+    }
+
     /// Whether events show keys as a read does, by the bucket's `conflicts`.
     pub fn are_shown(&self) -> bool {
         matches!(self, Values::Included | Values::LeftOut)
@@ -187,6 +194,9 @@ pub struct ChangesPage {
     pub is_unanimous: bool,
     /// In a strong bucket: whether the events up to `token` have no part of a transaction without the rest.
     pub is_whole: bool,
+    /// Only for [`Values::Objects`], and without `has_more`: the events up to `token` have every write that a majority of its key's owners had
+    /// at this time, in milliseconds since the Unix epoch. `None` if no such time is known.
+    pub complete_until_ms: Option<u64>,
     /// The events as JSON lines.
     pub lines: Rendered,
     /// The events as server-sent events.
@@ -257,6 +267,8 @@ pub enum KeyState {
     Exported(Box<Export>),
     /// Which versions it has. See [`annulus_causality::Object::digest_of_births`].
     Digest(u64),
+    /// Its filled object.
+    Object(Box<Object>),
 }
 
 /// Why a key has no value any more.

@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::changes::{Asked, Follower, HeldKeys, MAX_CHANGES};
 use crate::consumer::{ConsumerName, ConsumerSpec};
+use crate::fields::{self, flag, key, optional, put_optional};
 use crate::table::Request;
 
 /// The media type of both bodies.
@@ -20,14 +21,6 @@ const HEADER: &[u8] = b"annulus-follow-";
 
 /// Limit of the origins and of the links that an answer names.
 const MAX_FACTS: usize = 1024;
-
-const POLICIES: [ConflictPolicy; 5] = [
-    ConflictPolicy::Siblings,
-    ConflictPolicy::LastWriteWins,
-    ConflictPolicy::Counter,
-    ConflictPolicy::Set,
-    ConflictPolicy::Map,
-];
 
 /// A source holds a request for so long at most.
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
@@ -282,19 +275,11 @@ impl Followed {
         let out = &mut body;
         put_bytes(out, self.cluster.as_bytes());
         put_varint(out, self.wall_ms);
-        let policy = POLICIES.iter().position(|policy| *policy == self.conflicts);
-        put_u8(out, policy.expect("POLICIES has all policies") as u8);
+        fields::put_conflicts(out, self.conflicts);
         put_u8(out, u8::from(self.is_promoted));
         put_u8(out, u8::from(self.is_behind));
         put_optional(out, self.witnessed.as_ref());
-        match &self.page {
-            Ok(page) => {
-                put_u8(out, 0);
-                page.encode(out);
-            }
-            Err(NoPage::CopyAgain) => put_u8(out, 1),
-            Err(NoPage::Restored) => put_u8(out, 2),
-        }
+        fields::put_page(out, &self.page, FollowedPage::encode);
         self.facts.iter().for_each(|facts| facts.encode(out));
         body
     }
@@ -303,22 +288,13 @@ impl Followed {
     pub fn decode(body: Bytes) -> Result<Followed, DecodeError> {
         let (reader, is_second_version) = &mut after_header(body)?;
         let followed = Followed {
-            cluster: Some(reader.string("cluster")?)
-                .filter(|id| id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
-                .ok_or_else(|| reader.malformed("cluster"))?,
+            cluster: fields::cluster_id(reader)?,
             wall_ms: reader.varint("time")?,
-            conflicts: *POLICIES
-                .get(usize::from(reader.u8("conflicts")?))
-                .ok_or_else(|| reader.malformed("conflicts"))?,
+            conflicts: fields::conflicts(reader)?,
             is_promoted: flag(reader)?,
             is_behind: flag(reader)?,
             witnessed: optional(reader, Reader::string)?,
-            page: match reader.u8("page")? {
-                0 => Ok(FollowedPage::decode(reader)?),
-                1 => Err(NoPage::CopyAgain),
-                2 => Err(NoPage::Restored),
-                _ => return Err(reader.malformed("page")),
-            },
+            page: fields::page(reader, FollowedPage::decode)?,
             facts: is_second_version.then(|| SourceFacts::decode(reader)).transpose()?,
         };
         reader.finish("answer")?;
@@ -361,9 +337,8 @@ impl FollowedPage {
 
 impl SourceFacts {
     fn encode(&self, out: &mut Vec<u8>) {
-        for number in [self.origin.0, self.losses.last, self.losses.certain, self.losses.hidden] {
-            put_varint(out, number);
-        }
+        put_varint(out, self.origin.0);
+        fields::put_losses(out, self.losses);
         let flags = [
             self.is_declared,
             self.knows_token,
@@ -386,11 +361,7 @@ impl SourceFacts {
     fn decode(reader: &mut Reader) -> Result<SourceFacts, DecodeError> {
         Ok(SourceFacts {
             origin: Origin(reader.varint("origin")?),
-            losses: Losses {
-                last: reader.varint("loss")?,
-                certain: reader.varint("loss")?,
-                hidden: reader.varint("loss")?,
-            },
+            losses: fields::losses(reader)?,
             is_declared: flag(reader)?,
             knows_token: flag(reader)?,
             is_unanimous: flag(reader)?,
@@ -434,32 +405,6 @@ fn after_header(body: Bytes) -> Result<(Reader, bool), DecodeError> {
 
 fn put_duration(out: &mut Vec<u8>, duration: Duration) {
     put_varint(out, u64::try_from(duration.as_millis()).unwrap_or(u64::MAX));
-}
-
-fn put_optional(out: &mut Vec<u8>, bytes: Option<impl AsRef<[u8]>>) {
-    put_u8(out, u8::from(bytes.is_some()));
-    if let Some(bytes) = bytes {
-        put_bytes(out, bytes.as_ref());
-    }
-}
-
-fn optional<T>(
-    reader: &mut Reader,
-    read: impl FnOnce(&mut Reader, &'static str) -> Result<T, DecodeError>,
-) -> Result<Option<T>, DecodeError> {
-    flag(reader)?.then(|| read(reader, "field")).transpose()
-}
-
-fn flag(reader: &mut Reader) -> Result<bool, DecodeError> {
-    match reader.u8("flag")? {
-        0 => Ok(false),
-        1 => Ok(true),
-        _ => Err(reader.malformed("flag")),
-    }
-}
-
-fn key(reader: &mut Reader) -> Result<Key, DecodeError> {
-    Key::parse(reader.bytes("key")?).map_err(|_| reader.malformed("key"))
 }
 
 /// Reads a key that begins with some bytes of the previous one.

@@ -5,11 +5,13 @@
 
 mod access;
 mod account;
+mod backup;
 mod changes;
 mod consumer;
 mod explanation;
 mod failure;
 mod feed_position;
+mod fields;
 mod follow;
 mod link;
 mod patch;
@@ -32,6 +34,7 @@ pub use account::{
     AccessAnswer, AccessChanged, AccessRequest, AccountLimits, AccountName, AccountNameError, AccountSettings,
     AccountView,
 };
+pub use backup::{BACKUP_CONSUMER_PREFIX, BACKUP_MEDIA_TYPE, BackedUp, BackupPage, BackupRequest, BackupSurvey};
 pub use changes::{
     Asked, ChangesPage, ChangesRequest, Event, Follower, HeldKeys, KeyEvent, KeyState, MAX_CHANGES, Part, Removal,
     Rendered, Since, Values,

@@ -64,6 +64,7 @@ impl Rights {
             Needs::Prefix(bucket, prefix) => self.need_prefix(bucket, prefix),
             Needs::Bucket(bucket) => need(self.sees(bucket), || format!("a right in bucket {bucket}")),
             Needs::Consumer if !self.is_admin => return Ok(Request::WithRights(Box::new((self.clone(), request)))),
+            Needs::Everything => self.need_everything(),
             Needs::Monitor => self.need_monitor(),
             Needs::Consumer | Needs::Admin => self.need_admin(),
         }?;
@@ -106,6 +107,14 @@ impl Rights {
     /// [`Failure::Forbidden`].
     pub fn need_admin(&self) -> Result<(), Failure> {
         need(self.is_admin, || "the rights of an administrator".to_owned())
+    }
+
+    fn need_everything(&self) -> Result<(), Failure> {
+        let reads_all = |right: &Right| right.bucket.is_none() && right.prefix.is_empty();
+        need(
+            self.is_admin || (self.is_monitor && self.keys.iter().any(reads_all)),
+            || "the rights to read all buckets and to monitor the cluster".to_owned(),
+        )
     }
 
     fn need_key(&self, may: May, bucket: &Bucket, key: &[u8]) -> Result<(), Failure> {

@@ -12,10 +12,10 @@ use annulus_causality::{CausalContext, Difference, MergeEffect};
 use annulus_ring::{Bucket, Key};
 
 use crate::{
-    AccessAnswer, AccessRequest, BucketPatch, BucketSpec, BucketView, BucketsView, ChangesPage, ChangesRequest,
-    ConsumerName, ConsumerSpec, ConsumerView, Explanation, Failure, FollowRequest, Followed, Found, KeyRequest,
-    LinkRequest, LinkView, ListRequest, May, Operation, Page, Recording, RegionView, Rights, Timeline, TrafficView,
-    Written,
+    AccessAnswer, AccessRequest, BackedUp, BackupRequest, BackupSurvey, BucketPatch, BucketSpec, BucketView,
+    BucketsView, ChangesPage, ChangesRequest, ConsumerName, ConsumerSpec, ConsumerView, Explanation, Failure,
+    FollowRequest, Followed, Found, KeyRequest, LinkRequest, LinkView, ListRequest, May, Operation, Page, Recording,
+    RegionView, Rights, Timeline, TrafficView, Written,
 };
 
 /// Everything a client can ask of a node.
@@ -58,6 +58,8 @@ pub enum Request {
     Links(Box<LinkRequest>),
     /// `POST /v1/follow/{bucket}`.
     Follow(Box<FollowRequest>),
+    /// `/v1/backup`.
+    Backup(Box<BackupRequest>),
     /// `GET /v1/cluster`.
     Cluster,
     /// `GET /v1/ring`.
@@ -126,6 +128,8 @@ pub(crate) enum Needs<'r> {
     Bucket(&'r Bucket),
     /// To read all keys of a consumer. Only the node knows which these are.
     Consumer,
+    /// To read all keys of all buckets, and to monitor.
+    Everything,
     Monitor,
     Admin,
 }
@@ -177,6 +181,10 @@ impl Request {
             Request::List(request) => named("list", Needs::Prefix(&request.bucket, &request.prefix)),
             Request::Changes(request) => feed("changes", Needs::Prefix(&request.bucket, &request.prefix), request.wait),
             Request::Follow(request) => feed("follow", Needs::Prefix(&request.bucket, b""), request.wait),
+            Request::Backup(request) if matches!(**request, BackupRequest::KeepLog(..)) => {
+                write("put consumer", Needs::Everything)
+            }
+            Request::Backup(_) => named("backup", Needs::Everything),
             Request::Locate(bucket, key) | Request::ExplainKey(bucket, key) => {
                 question(Needs::Key(May::Read, bucket, key))
             }
@@ -255,6 +263,10 @@ pub enum Answer {
     Links(Vec<LinkView>),
     /// The answer to a [`Request::Follow`].
     Followed(Box<Followed>),
+    /// The answer to [`BackupRequest::Survey`].
+    Surveyed(Box<BackupSurvey>),
+    /// The answer to [`BackupRequest::Page`].
+    BackedUp(Box<BackedUp>),
     /// The answer to an [`Operation::Merge`].
     Merged(MergeEffect),
     /// The answer to an [`Operation::Merge`] that has written nothing, because its caution forbids that.
@@ -321,6 +333,8 @@ impl Rights {
             | Answer::Link(_)
             | Answer::Links(_)
             | Answer::Followed(_)
+            | Answer::Surveyed(_)
+            | Answer::BackedUp(_)
             | Answer::Merged(_)
             | Answer::NotMerged(_)
             | Answer::Dropped

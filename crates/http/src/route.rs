@@ -17,7 +17,7 @@ use crate::{
     problem::{Handled, INVALID_HEADER, OVERLOADED, Problem},
     request_head,
     response::{Body, CONTEXT, META_PREFIX, Response, SESSION},
-    routes::{admin, batch, change, feed, follow, kv, list, operations},
+    routes::{admin, backup, batch, change, feed, follow, kv, list, operations},
     state::{Connection, Service},
     target::{Named, Target, refuse_dots, verb_of},
     write_headers,
@@ -214,6 +214,7 @@ async fn dispatch<S: Service>(
         (Resource::Keys, Named::Bucket(bucket)) => Box::pin(list::page(connection, bucket, head)).await,
         (Resource::Changes, Named::Bucket(bucket)) => Box::pin(feed::read(connection, bucket, head, entered)).await,
         (Resource::Batch, _) => Box::pin(batch::run(connection, head, body, entered)).await,
+        (Resource::BackupPage, Named::Bucket(bucket)) => Box::pin(backup::page(connection, bucket, head)).await,
         (Resource::Follow, Named::Bucket(bucket)) => {
             Box::pin(follow::page(connection, bucket, head, body, entered)).await
         }
@@ -236,7 +237,7 @@ fn label(resource: Resource, verb: Verb) -> Route {
         (Resource::Key, Verb::Delete) => Route::DeleteKey,
         (Resource::Key, _) => Route::WriteKey,
         (Resource::Keys, _) => Route::List,
-        (Resource::Changes | Resource::Follow, _) => Route::Changes,
+        (Resource::Changes | Resource::Follow | Resource::Backup | Resource::BackupPage, _) => Route::Changes,
         (Resource::Batch, _) => Route::Batch,
         (Resource::Bucket | Resource::Buckets, _) => Route::Buckets,
         (Resource::Consumer | Resource::Consumers, _) => Route::Consumers,

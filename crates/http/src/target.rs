@@ -36,7 +36,9 @@ impl Target {
         let (resource, [name, rest]) = Resource::find(path).or_else(console).ok_or_else(no_such_route)?;
         let named = match resource {
             Resource::Key | Resource::Location | Resource::Explanation => Named::Key(bucket(name)?, key(rest)?),
-            Resource::Keys | Resource::Changes | Resource::Follow | Resource::Bucket => Named::Bucket(bucket(name)?),
+            Resource::Keys | Resource::Changes | Resource::Follow | Resource::BackupPage | Resource::Bucket => {
+                Named::Bucket(bucket(name)?)
+            }
             Resource::Consumer => Named::Consumer(consumer_name(name)?),
             Resource::Link => Named::Link(LinkName::parse(name).map_err(|flaw| invalid("link", &flaw.to_string()))?),
             Resource::Account => {

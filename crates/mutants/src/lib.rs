@@ -111,6 +111,12 @@ pub enum Mutant {
     CoverAssumed,
     /// A change feed leaves a key out because of a later write that is not in the log yet.
     BusyKeySkipped,
+    /// A backup makes a point although its source has not heard from a majority.
+    PointWithoutMajority,
+    /// A backup joins a new snapshot with what it had before.
+    GenerationsJoined,
+    /// The retention of a backup deletes the snapshot that its oldest point needs.
+    NeededFileDeleted,
     /// A node takes whoever answers at an address for the node that it looks for.
     AddressTrusted,
     /// A change feed does not notice that a partition was streamed, which brings no names of deleted keys.

@@ -148,6 +148,12 @@ impl Cluster {
         self.now.wall_millis
     }
 
+    /// The cluster's time so long ago, or a little before.
+    pub(crate) fn wall_millis_before(&self, ago: std::time::Duration) -> u64 {
+        let millis = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
+        self.wall_millis().saturating_sub(millis.saturating_add(1))
+    }
+
     /// The monotonic time and the cluster's time together.
     pub(crate) fn clocks(&self) -> Now {
         self.now

@@ -4,6 +4,7 @@
 //! a queue. So the data path never calls it.
 
 pub(crate) mod access;
+pub(crate) mod backup;
 pub(crate) mod bucket;
 mod bucket_config;
 pub(crate) mod ceiling;

@@ -2,7 +2,7 @@
 //!
 //! It reads the [`Cluster`] and the [`Catalog`], and never changes them. [`Context`] lets the compiler check that.
 
-mod feeds;
+pub(crate) mod feeds;
 mod participants;
 pub(crate) mod replication;
 pub(crate) mod request;

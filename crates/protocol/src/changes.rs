@@ -1,10 +1,15 @@
 //! Messages with which a node collects the changes of a bucket from the nodes that store them.
 
+use std::time::Duration;
+
 use annulus_causality::CausalContext;
 use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{KeyEvent, Part, Place, Values};
 use annulus_ring::{Bucket, NodeId, Placement};
 use bytes::Bytes;
+
+/// The first protocol version whose nodes serve backups.
+pub const BACKUPS_SINCE: u16 = 11;
 
 /// A request for the changes of the keys that the receiver serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,4 +68,7 @@ pub struct Pulled {
     pub gaps: Vec<u32>,
     /// The `conflicts` by which the sender has shown keys with siblings, if there were any.
     pub siblings_shown_by: Option<ConflictPolicy>,
+    /// Only for a backup of an eventual bucket: up to `until`, the sender's log has every write that a majority of its key's owners had so long
+    /// before the log was read. `None` if the sender does not know.
+    pub lag: Option<Duration>,
 }

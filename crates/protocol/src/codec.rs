@@ -108,7 +108,7 @@ value::wire_enum!(Message {
     27 => Consumers(records),
     28 => DeclareConsumer { request, record },
     29 => ListBuckets { request, after },
-    30 => BucketsListed { request, buckets, has_more, is_complete },
+    30 => BucketsListed { request, buckets, has_more, is_complete, catalog since 11 },
     31 => Relay(relay),
     32 => Relayed { coordinator, write },
     33 => Echo { sent },
@@ -128,6 +128,8 @@ value::wire_enum!(Message {
     47 => Ask(ask),
     48 => Told { request, attempt, told },
     49 => StillHeld { bucket, rank },
+    50 => Probe { request, epoch, placement, hash },
+    51 => Probed { request, clocks },
 });
 
 value::wire_struct!(RegionReport {

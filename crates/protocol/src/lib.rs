@@ -29,7 +29,7 @@ mod regions;
 
 pub use access::{ACCESS_SINCE, AccessRecord, Account, AccountRecord, Edit};
 pub use catch_up::{Caught, CaughtObject, CaughtPart, ClockRange, PartitionClock, SUB_RANGES, StreamWant, Want};
-pub use changes::{Pull, PullFrom, Pulled};
+pub use changes::{BACKUPS_SINCE, Pull, PullFrom, Pulled};
 pub use closing::{ClosingStep, PartitionDots};
 pub use codec::MessageError;
 pub use frame::{FRAME_HEADER_BYTES, FrameError, FrameReader, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES, append_frame};

@@ -396,6 +396,26 @@ pub enum Message {
         has_more: bool,
         /// Whether the sender has all keys that it should have. A node that is recovering may lack some.
         is_complete: bool,
+        /// A fingerprint of the sender's declarations and accounts.
+        catalog: u64,
+    },
+    /// Asks for the clocks of the partitions that both nodes own.
+    Probe {
+        /// The request number.
+        request: u64,
+        /// The sender's epoch.
+        epoch: u64,
+        /// The placement of the partitions.
+        placement: Placement,
+        /// A hash of the sender's own clocks.
+        hash: u64,
+    },
+    /// The answer to [`Message::Probe`].
+    Probed {
+        /// The number of the [`Message::Probe`].
+        request: u64,
+        /// Empty if they have that hash. `None` if the sender has another epoch, or may lack writes that it has acknowledged.
+        clocks: Option<Vec<(PartitionId, CausalContext)>>,
     },
     /// Asks what the receiver has of a key, or how it is.
     Inspect {

@@ -106,6 +106,8 @@ impl Connection {
             | Message::Changes { .. }
             | Message::Changed { .. }
             | Message::ChangesNow { .. }
+            | Message::Probe { .. }
+            | Message::Probed { .. }
             | Message::Consumers(_)
             | Message::DeclareConsumer { .. }
             | Message::Inspect { .. }

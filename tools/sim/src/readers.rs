@@ -259,7 +259,7 @@ impl Reader {
                             contents.insert(key, values.collect());
                         }
                         KeyState::Absent { .. } => _ = contents.remove(&key),
-                        KeyState::Exported(_) | KeyState::Digest(_) => {
+                        KeyState::Exported(_) | KeyState::Digest(_) | KeyState::Object(_) => {
                             return Err(format!("a client has got the export of {key}"));
                         }
                     }

@@ -179,6 +179,17 @@ pub(super) const HEARTBEAT: Parameter = query(
     "Only for streams: a token follows after this time without an event, from 1s to 60s. Default: 10s",
     TEXT,
 );
+pub(super) const ACCESS_TAG: Parameter = query(
+    "access_tag",
+    "That of an earlier answer. If it still applies, `access` is `null`",
+    TEXT,
+);
+pub(super) const BACKUP_SINCE: Parameter = query(
+    "since",
+    "The token of the last page. Without it, the page begins with the present state",
+    TEXT,
+)
+.known_as("backupSince");
 pub(super) const POLL_TIMEOUT: Parameter = query(
     "timeout",
     "Only for `mode=poll`: how long to wait, from 1ms to 5m. Default: 30s. The response comes after 45s at the latest",

@@ -3,7 +3,8 @@
 use super::parameters::*;
 use super::responses::*;
 use super::{
-    ANY_OBJECT, ANYTHING, Kind, LINK_PAGE, Operation, delete, described, get, json, patch, post, put, status, text,
+    ANY_OBJECT, ANYTHING, BACKUP_PAGE, Kind, LINK_PAGE, Operation, delete, described, get, json, patch, post, put,
+    status, text,
 };
 
 /// Each entry has a name, a [`Kind`], a path, and its operations.
@@ -132,6 +133,21 @@ resources! {
         post("follow", "A page of keys for a link of another cluster. Only nodes use this; programs read /v1/changes/{bucket}")
             .body(LINK_PAGE)
             .answers(&[status(200, "The page, or why there is none", &[LINK_PAGE])])
+            .refuses(&[DEADLINE_PASSED]),
+    }
+    Backup Admin "/v1/backup" {
+        get("backupSurvey", "Show the buckets and accounts that a backup must store. Only `annulus backup run` uses this")
+            .takes(&[ACCESS_TAG])
+            .answers(&[status(200, "The buckets and accounts", &[json!(BackupSurvey)])]),
+        put("putBackupPosition", "Keep the log for a backup. Only `annulus backup run` uses this")
+            .body(json!(BackupPosition))
+            .answers(&[status(204, "The backup's consumer is stored", &[])])
+            .refuses(&[CONFLICT, DEADLINE_PASSED]),
+    }
+    BackupPage Data "/v1/backup/{bucket}" {
+        get("backupPage", "A page of keys for a backup. Only `annulus backup run` uses this; programs read /v1/changes/{bucket}")
+            .takes(&[BACKUP_SINCE])
+            .answers(&[status(200, "The page, or why there is none", &[BACKUP_PAGE])])
             .refuses(&[DEADLINE_PASSED]),
     }
     Buckets Admin "/v1/buckets" {

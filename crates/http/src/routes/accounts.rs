@@ -7,7 +7,7 @@ use std::{num::NonZeroU64, rc::Rc};
 use annulus_api::{self as api, routes::Verb};
 use annulus_coordinator::{
     AccessAnswer, AccessChanged, AccessRequest, AccountLimits, AccountName, AccountSettings, AccountView, Answer,
-    Failure, May, Request, Right, Rights,
+    Failure, May, Request, Right, Rights, TokenHash,
 };
 use annulus_ring::{Bucket, MAX_KEY_BYTES};
 use annulus_security::Token;
@@ -58,10 +58,11 @@ pub(crate) async fn one<S: Service>(
                 let detail = "if-unmodified-since: an account has no date; use If-Match";
                 return Err(INVALID_HEADER.because(detail).fact("header", "if-unmodified-since"));
             };
+            let (settings, restored) = parse(&name, &connection.read_document(body).await?)?;
             AccessRequest::Put {
-                settings: parse(&name, &connection.read_document(body).await?)?,
+                settings,
                 name,
-                token: token.hash(),
+                token: restored.unwrap_or(token.hash()),
                 condition,
             }
         }
@@ -119,7 +120,8 @@ fn show(view: &AccountView, token: Option<&Token>) -> Response {
     response
 }
 
-fn parse(name: &AccountName, body: &[u8]) -> Result<AccountSettings, Problem> {
+/// Also returns the hash of the token that a restored account had.
+fn parse(name: &AccountName, body: &[u8]) -> Result<(AccountSettings, Option<TokenHash>), Problem> {
     // serde would also take a list for the members, in their order.
     if body.trim_ascii_start().starts_with(b"[") {
         return Err(INVALID_JSON.because("the body must be a JSON object that describes an account"));
@@ -130,7 +132,11 @@ fn parse(name: &AccountName, body: &[u8]) -> Result<AccountSettings, Problem> {
         return Err(invalid("account", "it must be the account in the path"));
     }
     let (keys, limits) = (given.rights.into_iter().flatten(), given.limits.unwrap_or_default());
-    Ok(AccountSettings {
+    let hash = |text: String| {
+        TokenHash::from_hex(&text).ok_or_else(|| invalid("token_hash", "it must have 64 hexadecimal digits"))
+    };
+    let restored = given.token_hash.map(hash).transpose()?;
+    let settings = AccountSettings {
         rights: Rights {
             keys: keys.map(parse_right).collect::<Result<_, _>>()?,
             is_monitor: given.monitor.unwrap_or(false),
@@ -142,7 +148,8 @@ fn parse(name: &AccountName, body: &[u8]) -> Result<AccountSettings, Problem> {
             connections: limits.connections,
         },
         expires: given.expires.as_deref().map(expiry::time).transpose()?,
-    })
+    };
+    Ok((settings, restored))
 }
 
 fn parse_right(given: api::RightSpec) -> Result<Right, Problem> {
@@ -165,7 +172,7 @@ fn parse_right(given: api::RightSpec) -> Result<Right, Problem> {
     Ok(Right { bucket, prefix, may })
 }
 
-fn document(view: &AccountView) -> api::Account {
+pub(super) fn document(view: &AccountView) -> api::Account {
     let AccountSettings {
         rights,
         limits,

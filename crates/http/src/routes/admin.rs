@@ -9,7 +9,7 @@ use annulus_api::{
 use annulus_coordinator::{Answer, LinkRequest, Request};
 use http::{StatusCode, request::Parts};
 
-use super::{accounts, buckets, certificates, consumers, inspect, links, regions, ring_changes, unexpected};
+use super::{accounts, backup, buckets, certificates, consumers, inspect, links, regions, ring_changes, unexpected};
 use crate::{
     body::RequestBody,
     parameters,
@@ -47,6 +47,7 @@ pub(crate) async fn handle<S: Service>(
         (Resource::Bucket, Named::Bucket(bucket)) => return buckets::one(connection, bucket, verb, head, body).await,
         (Resource::Consumer, Named::Consumer(name)) => return consumers::one(connection, name, verb, head, body).await,
         (Resource::Link, Named::Link(name)) => return links::one(connection, name, verb, head, body).await,
+        (Resource::Backup, _) => return backup::whole(connection, verb, head, body).await,
         (Resource::Accounts, _) => return accounts::all(connection, head).await,
         (Resource::Account, Named::Account(name)) => return accounts::one(connection, name, verb, head, body).await,
         (Resource::Revocations, _) => return certificates::revoked(connection, head).await,

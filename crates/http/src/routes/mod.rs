@@ -2,6 +2,7 @@
 
 mod accounts;
 pub(crate) mod admin;
+pub(crate) mod backup;
 pub(crate) mod batch;
 pub(crate) mod buckets;
 mod certificates;

@@ -91,7 +91,9 @@ fn differs(page: &ChangesPage, key: &Key, conditions: &ReadConditions) -> Option
     events.find_map(|event| match event {
         Event::Key(event) if event.key == *key => Some(match event.state {
             KeyState::Present { etag, .. } => !conditions.know(etag),
-            KeyState::Absent { .. } | KeyState::Exported(_) | KeyState::Digest(_) => !conditions.know_absence(),
+            KeyState::Absent { .. } | KeyState::Exported(_) | KeyState::Digest(_) | KeyState::Object(_) => {
+                !conditions.know_absence()
+            }
         }),
         _ => None,
     })

@@ -266,7 +266,9 @@ impl Fake {
                 },
             ])),
             Request::Access(_) | Request::WithRights(_) => unreachable!("the tests with real nodes have accounts"),
-            Request::Links(_) | Request::Follow(_) => unreachable!("the tests with real nodes have links"),
+            Request::Links(_) | Request::Follow(_) | Request::Backup(_) => {
+                unreachable!("the tests with real nodes have links and backups")
+            }
             Request::Traffic => Ok(Answer::Traffic(TrafficView {
                 node: "n1".to_owned(),
                 region: "eu".to_owned(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use annulus_coordinator::Failure;
-use annulus_protocol::{CHECKS_SINCE, GROUPS_SINCE, LINKS_SINCE, PINS_SINCE, RANKS_SINCE};
+use annulus_protocol::{BACKUPS_SINCE, CHECKS_SINCE, GROUPS_SINCE, LINKS_SINCE, PINS_SINCE, RANKS_SINCE};
 use annulus_ring::NodeId;
 
 use crate::cluster::Cluster;
@@ -71,6 +71,13 @@ impl Cluster {
         let mut older = self.nodes_before(GROUPS_SINCE);
         older.extend((self.settings.newest_protocol < GROUPS_SINCE).then_some(self.me));
         self.check_upgraded(&older, "strong buckets need this version on all nodes")
+    }
+
+    /// Fails while any node may not know the requests of a backup.
+    pub(crate) fn check_all_know_backups(&self) -> Result<(), Failure> {
+        let mut older = self.nodes_before(BACKUPS_SINCE);
+        older.extend((self.settings.newest_protocol < BACKUPS_SINCE).then_some(self.me));
+        self.check_upgraded(&older, "backups need this version on all nodes")
     }
 
     /// Fails while any node would end a [hold](crate::catalog::Hold) after some seconds, and take writes that a late declaration hides.

@@ -1,9 +1,10 @@
 //! Lists the buckets, also those that hold keys without a declaration. Each node that can be reached names those of its own keys.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_coordinator::{Answer, BucketView, BucketsView, Level, Mode};
+use annulus_coordinator::{Answer, BackupSurvey, BucketView, BucketsView, Level, Mode, Reply};
 use annulus_protocol::Message;
 use annulus_ring::{Bucket, NodeId};
 
@@ -31,15 +32,26 @@ pub(crate) struct BucketsPart {
     pub(crate) has_more: bool,
     /// Whether the node has all keys that it should have.
     pub(crate) is_complete: bool,
+    /// See [`catalog_fingerprint`].
+    pub(crate) catalog: u64,
+}
+
+/// Who wants the buckets.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Purpose {
+    Listing,
+    /// It needs the accounts too, and must be sure that this node knows all declarations.
+    Backup,
 }
 
 #[derive(Debug)]
 struct BucketsWork {
+    purpose: Purpose,
     found: BTreeSet<Bucket>,
     /// Nodes that have not named all of their buckets yet. This node may be one of them.
     waiting: BTreeSet<NodeId>,
-    /// Nodes that have named all of their buckets, and have all keys that they should have.
-    complete: BTreeSet<NodeId>,
+    /// Nodes that have named all of their buckets, and have all keys that they should have. With the fingerprint of each one's catalog.
+    complete: BTreeMap<NodeId, u64>,
     /// The last of this node's own buckets so far.
     own_last: Option<Bucket>,
 }
@@ -52,7 +64,7 @@ impl BucketsWork {
         if last.is_none() {
             self.waiting.remove(&from);
             if part.is_complete {
-                self.complete.insert(from);
+                self.complete.insert(from, part.catalog);
             }
         }
         last
@@ -83,7 +95,7 @@ impl Behaviour for Task<BucketsWork> {
     }
 }
 
-pub(crate) fn list_buckets(control: &mut Control<'_>, requester: Requester) {
+pub(crate) fn list_buckets(control: &mut Control<'_>, requester: Requester, purpose: Purpose) {
     if let Err(failure) = control.store.readiness(control.cluster) {
         return control.reply(requester, Err(failure));
     }
@@ -99,9 +111,10 @@ pub(crate) fn list_buckets(control: &mut Control<'_>, requester: Requester) {
     }
     waiting.insert(control.cluster.me());
     let work = BucketsWork {
+        purpose,
         found: BTreeSet::new(),
         waiting,
-        complete: BTreeSet::new(),
+        complete: BTreeMap::new(),
         own_last: None,
     };
     let task = Task::new(
@@ -146,8 +159,39 @@ fn advance_buckets(control: &mut Control<'_>, task: Box<Task<BucketsWork>>) {
 }
 
 fn reply_buckets(control: &mut Control<'_>, task: Task<BucketsWork>) {
-    let view = buckets_view(control.cluster, control.catalog, task.work);
-    control.reply(task.requester, Ok(Answer::Buckets(view)));
+    let (cluster, catalog) = (&*control.cluster, &*control.catalog);
+    let reply = match task.work.purpose {
+        Purpose::Listing => Ok(Answer::Buckets(buckets_view(cluster, catalog, task.work))),
+        Purpose::Backup => survey(
+            cluster,
+            catalog,
+            cluster.now().saturating_duration_since(task.started),
+            task.work,
+        ),
+    };
+    control.reply(task.requester, reply);
+}
+
+/// The nodes were asked `took` ago.
+fn survey(cluster: &Cluster, catalog: &Catalog, took: Duration, mut work: BucketsWork) -> Reply {
+    // A node with other declarations has not named the buckets that only it knows to be declared.
+    work.complete
+        .retain(|_, theirs| *theirs == catalog_fingerprint(catalog));
+    let is_majority = cluster.count_members(|member| work.complete.contains_key(&member)) >= cluster.majority();
+    let BucketsView { buckets, is_complete } = buckets_view(cluster, catalog, work);
+    Ok(Answer::Surveyed(Box::new(BackupSurvey {
+        cluster: cluster.formed()?.id.to_string(),
+        wall_ms: cluster.wall_millis(),
+        complete_until_ms: (is_complete && is_majority).then(|| cluster.wall_millis_before(took)),
+        buckets,
+        access: Arc::clone(catalog.shown_access()),
+        access_fingerprint: catalog.access().fingerprint(),
+    })))
+}
+
+/// Nodes with the same declarations and accounts have the same one.
+fn catalog_fingerprint(catalog: &Catalog) -> u64 {
+    catalog.buckets().fingerprint() ^ catalog.access().fingerprint()
 }
 
 pub(crate) fn on_list_buckets(control: &mut Control<'_>, from: NodeId, request: u64, after: Option<&Bucket>) {
@@ -155,12 +199,14 @@ pub(crate) fn on_list_buckets(control: &mut Control<'_>, from: NodeId, request: 
         buckets,
         has_more,
         is_complete,
+        catalog,
     } = undeclared_buckets(control, after);
     let message = Message::BucketsListed {
         request,
         buckets,
         has_more,
         is_complete,
+        catalog,
     };
     control.outbox.send(from, message);
 }
@@ -180,6 +226,7 @@ fn undeclared_buckets(control: &Control<'_>, after: Option<&Bucket>) -> BucketsP
         buckets,
         has_more,
         is_complete: is_readable && may_list(cluster, control.store, Mode::Strict),
+        catalog: catalog_fingerprint(control.catalog),
     }
 }
 
@@ -200,7 +247,7 @@ fn buckets_view(cluster: &Cluster, catalog: &Catalog, work: BucketsWork) -> Buck
 }
 
 /// Whether these nodes include a quorum of the owners of each partition of undeclared buckets.
-fn are_quorums_in(cluster: &Cluster, nodes: &BTreeSet<NodeId>) -> bool {
+fn are_quorums_in(cluster: &Cluster, nodes: &BTreeMap<NodeId, u64>) -> bool {
     let Some(topology) = cluster.topology() else {
         return false;
     };
@@ -209,7 +256,7 @@ fn are_quorums_in(cluster: &Cluster, nodes: &BTreeSet<NodeId>) -> bool {
         let owners = ring
             .preference_list(ring.partitions().id(ring.usual_placement(), index))
             .owners;
-        let answered = owners.iter().filter(|&owner| nodes.contains(owner)).count();
+        let answered = owners.iter().filter(|&owner| nodes.contains_key(owner)).count();
         let n = u8::try_from(owners.len()).unwrap_or(u8::MAX);
         Level::Quorum
             .required(n)

@@ -6,9 +6,11 @@
 //! A page has reached the present unless it says `has_more`. So the last log entry of a key always gets an event (`read.rs`), and a request
 //! does not share a page that was read before it arrived, unless it only waits for the next change (`page.rs`).
 
+mod backup;
 mod combine;
 mod follow;
 mod keys;
+pub(crate) mod majority;
 mod page;
 mod read;
 mod sources;
@@ -20,12 +22,13 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::ChangesRequest;
+use annulus_coordinator::{ChangesRequest, Values};
 use annulus_protocol::{Message, Pull, PullFrom, Pulled, Refusal};
 use annulus_ring::NodeId;
 use annulus_storage::LogPosition;
 use bytes::Bytes;
 
+use self::majority::Majorities;
 use self::read::{place_in_log, read_changes};
 use crate::cluster::Cluster;
 use crate::data::Context;
@@ -74,8 +77,9 @@ pub(crate) struct Feeds {
     /// When to look for changes. `None` if there is nothing new in the log.
     look_at: Option<Instant>,
     last_look: Instant,
-    /// Requests about strong buckets for which this node is behind: when to look again, and when to give up.
+    /// Requests of backups, and those about strong buckets, for which this node is behind: when to look again, and when to give up.
     behind: BTreeMap<Asker, (Waiting, Instant, Instant)>,
+    pub(crate) majorities: Majorities,
 }
 
 pub(crate) type Answer = (Asker, Result<Pulled, Refusal>);
@@ -115,10 +119,18 @@ impl Feeds {
             .behind
             .remove(&asker)
             .map_or(now + strong::PATIENCE, |(.., give_up)| give_up);
-        match read_changes(cx, &pull) {
+        let may_wait = now < give_up && self.behind.len() < MAX_WAITING;
+        // In a strong bucket, the leaders have said what the page must have.
+        let needs_lag =
+            pull.values == Values::Objects && !pull.placement.is_strong() && matches!(pull.from, PullFrom::Log(_));
+        let is_probing = needs_lag && self.majorities.should_wait(cx, pull.placement) && may_wait;
+        let read = if is_probing {
             Err(Refusal::Recovering)
-                if pull.placement.is_strong() && now < give_up && self.behind.len() < MAX_WAITING =>
-            {
+        } else {
+            read_changes(cx, &pull)
+        };
+        match read {
+            Err(Refusal::Recovering) if is_probing || (pull.placement.is_strong() && may_wait) => {
                 self.behind
                     .insert(asker, (Waiting { pull, deadline }, now + strong::LOOK_AGAIN, give_up));
             }
@@ -128,6 +140,9 @@ impl Feeds {
                 let is_logged = pulled.is_complete && !matches!(pull.from, PullFrom::Keys(_));
                 let until = is_logged.then_some(pulled.until);
                 pulled.covered = catch_up.covers(cx.cluster, cx.store, pull.placement, until);
+                if needs_lag && is_logged {
+                    pulled.lag = self.majorities.lag(cx.cluster, cx.store, pull.placement);
+                }
                 self.answer(cx.store, asker, Ok(pulled));
             }
             Ok(_) if self.waiting.len() >= MAX_WAITING => self.answer(cx.store, asker, Err(Refusal::Overloaded)),

@@ -7,11 +7,12 @@ use annulus_ring::Address;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::control::access::on_access;
+use crate::control::backup::on_backup_request;
 use crate::control::bucket::{drop_bucket, read_bucket};
 use crate::control::consumer::{check_consumer_rights, consumer_views, delete_consumer, put_consumer, read_consumer};
 use crate::control::declaring::{Asked, Declaring};
 use crate::control::links::operator::on_link_request;
-use crate::control::list_buckets::list_buckets;
+use crate::control::list_buckets::{Purpose, list_buckets};
 use crate::control::ring_change::plan::plan_change;
 use crate::control::ring_change::view::{change_view, change_views};
 use crate::control::views::{cluster_view, locate, recording_view, ring_view};
@@ -64,6 +65,7 @@ impl Node {
                 let (data, cx) = &mut control.data_path();
                 return data.start_follow(cx, requester, *request);
             }
+            Request::Backup(request) => return on_backup_request(control, requester, *request),
             Request::DeclareBucket(bucket, spec) => {
                 let declaring = Declaring::new(control.cluster, requester, bucket, Asked::Whole(spec));
                 return plane.ring_changes.declare(control, declaring);
@@ -77,7 +79,7 @@ impl Node {
                 .store
                 .readiness(control.cluster)
                 .and_then(|()| read_bucket(control.cluster, control.catalog, bucket)),
-            Request::ListBuckets => return list_buckets(control, requester),
+            Request::ListBuckets => return list_buckets(control, requester, Purpose::Listing),
             Request::PutConsumer(name, spec) => return put_consumer(control, requester, name, spec),
             Request::DeleteConsumer(name) => return delete_consumer(control, requester, name),
             Request::GetConsumer(name) => control

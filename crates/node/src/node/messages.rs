@@ -12,6 +12,7 @@ use crate::control::holding::{on_hold, on_still_held};
 use crate::control::list_buckets::{BucketsPart, on_buckets_listed, on_list_buckets};
 use crate::control::merging::{compare_records, merge_link_progress, merge_records, on_declare};
 use crate::control::topology::{advertise, confirm_epoch, on_topology};
+use crate::data::feeds::majority::on_probe;
 use crate::data::replication::handoff::{on_hint, on_hints_wait};
 use crate::data::request::list::on_peer_list;
 use crate::data::request::peer_write::{on_peer_write, on_relay};
@@ -82,6 +83,13 @@ impl Node {
             } => data.feeds.pull(cx, &mut data.catch_up, (from, request), deadline, pull),
             Message::Changed { request, result } => data.on_pulled(cx, request, from, result),
             Message::ChangesNow { request } => data.feeds.make_due(cx.cluster, (from, request)),
+            Message::Probe {
+                request,
+                epoch,
+                placement,
+                hash,
+            } => on_probe(cx, from, request, (epoch, placement), hash),
+            Message::Probed { request, clocks } => data.feeds.majorities.on_probed(from, request, clocks),
 
             // Replication.
             Message::HintsWait { offers } => on_hints_wait(cx, from, offers),
@@ -184,11 +192,13 @@ impl Node {
                 buckets,
                 has_more,
                 is_complete,
+                catalog,
             } => {
                 let part = BucketsPart {
                     buckets,
                     has_more,
                     is_complete,
+                    catalog,
                 };
                 on_buckets_listed(&mut self.control(), from, request, part);
             }

@@ -78,7 +78,9 @@ impl Reader {
                 Event::Key(event) => {
                     let key = name(event);
                     let value = match &event.state {
-                        KeyState::Exported(_) | KeyState::Digest(_) => panic!("only links get exports"),
+                        KeyState::Exported(_) | KeyState::Digest(_) | KeyState::Object(_) => {
+                            panic!("only links get exports")
+                        }
                         KeyState::Present { versions, .. } => versions
                             .iter()
                             .map(|version| String::from_utf8_lossy(&version.value).into_owned())
@@ -94,7 +96,9 @@ impl Reader {
                     self.events.push(format!("{key}={value}"));
                     match &event.state {
                         KeyState::Present { .. } => self.keys.insert(key, value),
-                        KeyState::Absent { .. } | KeyState::Exported(_) | KeyState::Digest(_) => self.keys.remove(&key),
+                        KeyState::Absent { .. } | KeyState::Exported(_) | KeyState::Digest(_) | KeyState::Object(_) => {
+                            self.keys.remove(&key)
+                        }
                     };
                 }
             }

@@ -37,7 +37,8 @@ wire_struct!(Pulled {
     is_complete,
     covered,
     gaps,
-    siblings_shown_by since 11
+    siblings_shown_by since 11,
+    lag since 11
 });
 
 wire_struct!(Place {
@@ -51,6 +52,7 @@ wire_enum!(Values {
     1 => LeftOut,
     2 => Exported { receiver, held, follower since 11 },
     3 => Digests { from },
+    4 => Objects,
 });
 
 wire_struct!(HeldKeys { keys, until, asked since 11 });
@@ -70,6 +72,7 @@ wire_enum!(KeyState {
     1 => Absent { reason },
     2 => Exported(export),
     3 => Digest(digest),
+    4 => Object(object),
 });
 
 wire_enum!(Removal {

@@ -9,7 +9,9 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 
-use crate::strategies::{bucket, bytes, context, instant, key, node, number, placement, result, text, version};
+use crate::strategies::{
+    bucket, bytes, context, instant, key, node, number, partition, placement, result, text, version,
+};
 
 pub(crate) fn samples(deadline: Instant, bucket: annulus_ring::Bucket, event: KeyEvent) -> [Message; 5] {
     let place = Place {
@@ -38,6 +40,7 @@ pub(crate) fn samples(deadline: Instant, bucket: annulus_ring::Bucket, event: Ke
         covered: vec![(NodeId(7), Some(place))],
         gaps: vec![3, 1000],
         siblings_shown_by: None,
+        lag: Some(std::time::Duration::from_millis(3)),
     };
     let record = ConsumerRecord {
         name: ConsumerName::parse("search-index").unwrap(),
@@ -79,6 +82,14 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
         }),
         (number(), result(pulled())).prop_map(|(request, result)| Message::Changed { request, result }),
         number().prop_map(|request| Message::ChangesNow { request }),
+        (number(), number(), placement(), number()).prop_map(|(request, epoch, placement, hash)| Message::Probe {
+            request,
+            epoch,
+            placement,
+            hash
+        }),
+        (number(), option::of(vec((partition(), context()), 0..3)))
+            .prop_map(|(request, clocks)| Message::Probed { request, clocks }),
         vec(consumer(), 0..3).prop_map(Message::Consumers),
         (number(), consumer()).prop_map(|(request, record)| Message::DeclareConsumer { request, record }),
     ]
@@ -119,7 +130,7 @@ fn pull() -> impl Strategy<Value = Pull> {
         place().prop_map(PullFrom::Log),
         bytes(8).prop_map(PullFrom::Keys)
     ];
-    let values = prop_oneof![Just(Values::Included), Just(Values::LeftOut)];
+    let values = prop_oneof![Just(Values::Included), Just(Values::LeftOut), Just(Values::Objects)];
     let before = vec(node(), 0..3);
     (
         number(),
@@ -161,6 +172,7 @@ fn pulled() -> impl Strategy<Value = Pulled> {
             covered,
             gaps,
             siblings_shown_by: None,
+            lag: is_complete.then_some(std::time::Duration::from_millis(3)),
         },
     )
 }
@@ -170,6 +182,7 @@ fn key_event() -> impl Strategy<Value = KeyEvent> {
     let state = prop_oneof![
         (any::<u128>(), vec(version(), 1..3)).prop_map(|(etag, versions)| KeyState::Present { etag, versions }),
         removal.prop_map(|reason| KeyState::Absent { reason }),
+        Just(KeyState::Object(Box::new(crate::samples::object()))),
     ];
     (key(), any::<u128>(), text(), state, option::of(number())).prop_map(|(key, id, token, state, revision)| KeyEvent {
         key,

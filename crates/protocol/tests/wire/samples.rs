@@ -362,6 +362,7 @@ pub(crate) fn messages() -> Vec<Message> {
         },
         Message::BucketsListed {
             request: 5,
+            catalog: 77,
             buckets: vec![bucket()],
             has_more: true,
             is_complete: false,
@@ -394,6 +395,21 @@ pub(crate) fn messages() -> Vec<Message> {
     messages.push(Message::StillHeld {
         bucket: bucket(),
         rank: RANK,
+    });
+    let placement = Placement::anywhere(3);
+    messages.push(Message::Probe {
+        request: 6,
+        epoch: 9,
+        placement,
+        hash: 1 << 60,
+    });
+    let clock = (
+        annulus_ring::Partitions::default().id(placement, 7),
+        object().context().clone(),
+    );
+    messages.push(Message::Probed {
+        request: 6,
+        clocks: Some(vec![clock]),
     });
     messages
 }

@@ -117,7 +117,7 @@ pub(crate) fn placement() -> impl Strategy<Value = Placement> {
     (1..=127u8).prop_filter_map("a placement has this number", Placement::numbered)
 }
 
-fn partition() -> impl Strategy<Value = PartitionId> {
+pub(crate) fn partition() -> impl Strategy<Value = PartitionId> {
     (placement(), 1..2 * MAX_PARTITIONS).prop_filter_map("a partition has this number", |(placement, number)| {
         PartitionId::numbered(placement, number)
     })
@@ -639,6 +639,7 @@ fn requests() -> impl Strategy<Value = Message> {
         (number(), option::of(bucket())).prop_map(|(request, after)| Message::ListBuckets { request, after }),
         (number(), vec(bucket(), 0..4), any::<bool>(), any::<bool>()).prop_map(
             |(request, buckets, has_more, is_complete)| Message::BucketsListed {
+                catalog: request,
                 request,
                 buckets,
                 has_more,

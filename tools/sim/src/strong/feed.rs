@@ -120,7 +120,7 @@ impl Reader {
                 [Some(Seen::Value { value, revision: own })] if own == revision => Some(value),
                 _ => return None,
             },
-            KeyState::Exported(_) | KeyState::Digest(_) => return None,
+            KeyState::Exported(_) | KeyState::Digest(_) | KeyState::Object(_) => return None,
         };
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.insert(key.clone());

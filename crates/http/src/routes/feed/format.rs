@@ -182,7 +182,7 @@ impl<'e> Line<'e> {
                 versions: (versions.len() > 1)
                     .then(|| versions.iter().map(|version| State::of(version, values)).collect()),
             },
-            KeyState::Exported(_) | KeyState::Digest(_) => {
+            KeyState::Exported(_) | KeyState::Digest(_) | KeyState::Object(_) => {
                 unreachable!("only links ask for exports, and they get no lines")
             }
             KeyState::Absent { reason } => Line::Delete {
@@ -241,6 +241,7 @@ mod tests {
             token: "t".to_owned(),
             has_more: false,
             is_unanimous: false,
+            complete_until_ms: None,
             is_whole: false,
             lines: Rendered::default(),
             server_sent: Rendered::default(),

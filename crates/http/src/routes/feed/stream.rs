@@ -234,6 +234,7 @@ mod tests {
             token: "t".to_owned(),
             has_more,
             is_unanimous: false,
+            complete_until_ms: None,
             is_whole: false,
             lines: Rendered::default(),
             server_sent: Rendered::default(),

@@ -141,6 +141,7 @@ impl Changes {
             token: format!("{}:{end}", request.bucket),
             has_more,
             is_unanimous: false,
+            complete_until_ms: None,
             lines: Rendered::default(),
             server_sent: Rendered::default(),
         }

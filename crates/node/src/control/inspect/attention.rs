@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_api as api;
-use annulus_coordinator::{ConsumerView, LinkView, RegionView};
+use annulus_coordinator::{BACKUP_CONSUMER_PREFIX, ConsumerView, LinkView, RegionView};
 
 use self::Urgency::{Critical, Note, Warning};
 use crate::control::inspect::{and, counted, roughly};
@@ -18,9 +18,13 @@ const FAR_BEHIND_WRITES: u64 = 50_000;
 /// A smaller lag of a region is not mentioned.
 const FAR_BEHIND: Duration = Duration::from_secs(10);
 
+/// A backup renews its consumer after a point, every ten seconds.
+const BACKUP_STOPPED: Duration = Duration::from_secs(60);
+
 /// What the answering node knows beside the reports.
 #[derive(Debug, Default)]
 pub(super) struct Facts {
+    pub(super) now_ms: u64,
     /// The nodes that were asked, and have not answered in time.
     pub(super) late: BTreeSet<String>,
     /// The members of the ring that this node does not reach.
@@ -82,6 +86,7 @@ pub(super) fn attention(overview: &api::Overview, facts: &Facts) -> Vec<api::Att
     groups(&overview.node, facts, &mut items);
     ring(overview, facts, &mut items);
     consumers(&overview.node, facts, &mut items);
+    backups(facts, &mut items);
     links(facts, &mut items);
     items.0.sort_by_key(|(urgency, _)| *urgency);
     shortened(items.0.into_iter().map(|(_, item)| item))
@@ -365,6 +370,23 @@ fn consumers(node: &str, facts: &Facts, items: &mut Items) {
         );
         let advice = "If no other owner has them, the consumer must begin again with the present state. Remove consumers that nobody uses.";
         items.add(Note, "consumer-behind", &[], what, advice);
+    }
+}
+
+fn backups(facts: &Facts, items: &mut Items) {
+    for ConsumerView { name, updated_ms, .. } in &facts.consumers {
+        let silence = Duration::from_millis(facts.now_ms.saturating_sub(*updated_ms));
+        if let Some(id) = name
+            .as_str()
+            .strip_prefix(BACKUP_CONSUMER_PREFIX)
+            .filter(|_| silence >= BACKUP_STOPPED)
+        {
+            let what = format!("Backup {id} has made no point for {}.", roughly(silence));
+            let advice = format!(
+                "Check that `annulus backup run` is running, and read its log. If you no longer want this backup, run `annulus consumer delete {BACKUP_CONSUMER_PREFIX}{id}`."
+            );
+            items.add(Warning, "backup-stopped", &[], what, advice);
+        }
     }
 }
 

@@ -188,6 +188,7 @@ fn overview(control: &Control<'_>, mut findings: BTreeMap<NodeId, Finding>, late
     let mut older = cluster.reachable_peers();
     older.retain(|peer| !cluster.speaks(*peer, INSPECT_SINCE));
     let facts = Facts {
+        now_ms: cluster.wall_millis(),
         older: older.into_iter().map(|peer| cluster.name_of(peer)).collect(),
         late: late.iter().map(|node| cluster.name_of(*node)).collect(),
         unreached: unreached_names(cluster),

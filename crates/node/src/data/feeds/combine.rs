@@ -2,7 +2,9 @@
 
 use super::strong::drop_outdated;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use annulus_causality::Instant;
 use annulus_coordinator::{ChangesPage, Event, Failure, FeedPosition, KeyState, Place, Rendered, SiblingsSeen, Values};
 use annulus_protocol::{CHECKS_SINCE, PullFrom, Pulled};
 use annulus_ring::NodeId;
@@ -12,8 +14,8 @@ use crate::cluster::Cluster;
 use crate::data::feeds::page::ChangesWork;
 use crate::data::feeds::sources::{Sources, other_conflicts};
 
-/// Combines the answers of all sources.
-pub(super) fn page_of(cluster: &Cluster, work: &mut ChangesWork) -> Result<ChangesPage, Failure> {
+/// Combines the answers of all sources. None of them was asked before `started`.
+pub(super) fn page_of(cluster: &Cluster, work: &mut ChangesWork, started: Instant) -> Result<ChangesPage, Failure> {
     let formed = cluster.formed()?;
     let answers = std::mem::take(&mut work.answers);
     let siblings = siblings_seen(cluster, work, &answers)?;
@@ -29,6 +31,9 @@ pub(super) fn page_of(cluster: &Cluster, work: &mut ChangesWork) -> Result<Chang
     let in_snapshot = asked.values().any(|from| matches!(from, PullFrom::Keys(_)));
     let next_key: Option<Bytes> = answers.values().filter_map(|answer| answer.next_key.clone()).min();
     let has_more = in_snapshot || answers.values().any(|answer| !answer.is_complete);
+    let complete_until_ms = (request.values == Values::Objects && !has_more)
+        .then(|| complete_until(cluster, work, &answers, started))
+        .flatten();
     let is_unanimous = request.values.needs_all_owners()
         && !cluster.is_ring_changing()
         && answers.values().all(|answer| answer.is_complete)
@@ -109,9 +114,28 @@ pub(super) fn page_of(cluster: &Cluster, work: &mut ChangesWork) -> Result<Chang
         has_more,
         is_whole: work.placement.is_strong() && !has_more,
         is_unanimous,
+        complete_until_ms,
         lines: Rendered::default(),
         server_sent: Rendered::default(),
     })
+}
+
+/// See [`ChangesPage::complete_until_ms`].
+fn complete_until(
+    cluster: &Cluster,
+    work: &ChangesWork,
+    answers: &BTreeMap<NodeId, Pulled>,
+    started: Instant,
+) -> Option<u64> {
+    let lag = if work.placement.is_strong() {
+        // The sources have all that the leaders had committed when they were asked.
+        work.committed.as_ref().map(|_| Duration::ZERO)?
+    } else {
+        answers
+            .values()
+            .try_fold(Duration::ZERO, |most, answer| Some(most.max(answer.lag?)))?
+    };
+    Some(cluster.wall_millis_before(cluster.now().saturating_duration_since(started) + lag))
 }
 
 /// The rule by which the client has got all keys with siblings, in this page and before it.

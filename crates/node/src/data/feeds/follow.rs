@@ -12,6 +12,7 @@ use annulus_mutants::{Mutant, planted};
 use annulus_ring::Bucket;
 use bytes::Bytes;
 
+use super::backup::backup_reply;
 use crate::catalog::Record;
 use crate::catalog::origins::{origin, source_origins};
 use crate::cluster::Cluster;
@@ -57,6 +58,9 @@ pub(super) fn changes_reply(
     page: Result<Arc<ChangesPage>, Failure>,
     is_place_known: bool,
 ) -> Reply {
+    if request.values == Values::Objects {
+        return backup_reply(cx, &request.bucket, page);
+    }
     let cluster = cx.cluster;
     let Values::Exported {
         receiver, ref follower, ..
@@ -70,12 +74,7 @@ pub(super) fn changes_reply(
     let facts = follower
         .as_ref()
         .map(|follower| source_facts(cx, request, (receiver, follower), page.as_deref().ok(), is_place_known));
-    let mut page = match page {
-        Ok(page) => Ok(followed_page(Arc::unwrap_or_clone(page), waited.unwrap_or_default())),
-        Err(Failure::FeedTokenTooOld { .. } | Failure::InvalidFeedToken { .. }) => Err(NoPage::CopyAgain),
-        Err(Failure::FeedRestored) => Err(NoPage::Restored),
-        Err(failure) => return Err(failure),
-    };
+    let mut page = page_or_why_not(page)?.map(|page| followed_page(page, waited.unwrap_or_default()));
     let bucket = &request.bucket;
     let conflicts = cx.catalog.bucket_config(cluster, bucket).conflicts;
     if let (Ok(page), None, ConflictPolicy::Counter) = (&mut page, follower, conflicts) {
@@ -95,6 +94,16 @@ pub(super) fn changes_reply(
         page,
         facts: facts.transpose()?,
     })))
+}
+
+/// Sets apart the failures after which a link or a backup must begin again.
+pub(super) fn page_or_why_not(page: Result<Arc<ChangesPage>, Failure>) -> Result<Result<ChangesPage, NoPage>, Failure> {
+    match page {
+        Ok(page) => Ok(Ok(Arc::unwrap_or_clone(page))),
+        Err(Failure::FeedTokenTooOld { .. } | Failure::InvalidFeedToken { .. }) => Ok(Err(NoPage::CopyAgain)),
+        Err(Failure::FeedRestored) => Ok(Err(NoPage::Restored)),
+        Err(failure) => Err(failure),
+    }
 }
 
 fn source_facts(

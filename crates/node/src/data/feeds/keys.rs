@@ -14,7 +14,8 @@ use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
 use crate::data::Context;
 use crate::data::feeds::read::{
-    MAX_BYTES, empty_pull, export_event, place_in_log, read_for_feed, serves_pull, siblings_shown_by, size, state_event,
+    MAX_BYTES, bare_event, empty_pull, export_event, object_event, place_in_log, read_for_feed, serves_pull,
+    siblings_shown_by, size, state_event,
 };
 use crate::data::store::Store;
 
@@ -68,7 +69,7 @@ fn list_for(cluster: &Cluster, store: &Store, pull: &Pull, start: &[u8]) -> Resu
     match &pull.values {
         Values::Exported { held, .. } if held.asked == Asked::Named => Ok(with_held(Page::default(), held, start)),
         Values::Exported { held, .. } => stored().map(|page| with_held(page, held, start)),
-        Values::Digests { .. } => stored(),
+        Values::Digests { .. } | Values::Objects => stored(),
         Values::Included | Values::LeftOut if placement.is_strong() => {
             store
                 .replica
@@ -104,13 +105,8 @@ fn present_event(
     };
     match &pull.values {
         Values::Included | Values::LeftOut => Ok(state_event(cluster, catalog, pull, address, &object)),
-        Values::Digests { .. } => Ok(digest()?.map(|digest| KeyEvent {
-            key: address.key.clone(),
-            id: 0,
-            token: String::new(),
-            revision: None,
-            state: KeyState::Digest(digest),
-        })),
+        Values::Digests { .. } => Ok(digest()?.map(|digest| bare_event(address, KeyState::Digest(digest)))),
+        Values::Objects => Ok(Some(object_event(cluster, catalog, address, object))),
         Values::Exported { held, .. } if held.asked == Asked::Named => {
             export_event(cluster, catalog, address, object, Origin::NOBODY).map(Some)
         }

@@ -245,7 +245,7 @@ impl DataPath {
             return;
         };
         self.feeds.pages.remove(&task.work.request);
-        let work = &mut task.work;
+        let (work, started) = (&mut task.work, task.started);
         if !work.awaits(from) {
             return self.keep_page(task.deadline, task);
         }
@@ -286,7 +286,7 @@ impl DataPath {
         // Even if this round cannot make a page, each source is heard. One of them may know that the cluster was restored.
         work.unheard.remove(&from);
         if work.is_complete() {
-            let page = page_of(cluster, work);
+            let page = page_of(cluster, work, started);
             self.end_page(cx, *task, page.map(Arc::new));
         } else if work.unheard.is_empty() {
             self.ask_sources(cx, task);
@@ -370,7 +370,7 @@ fn open_position(cluster: &Cluster, store: &Store, request: &ChangesRequest) -> 
     };
     let invalid = |detail: String| Failure::InvalidFeedToken { detail };
     let position = cluster.open_feed_token(&request.bucket, token)?;
-    if matches!(request.values, Values::Exported { .. }) && store.is_position_ahead_of_log(cluster, &position) {
+    if request.values.are_joined() && store.is_position_ahead_of_log(cluster, &position) {
         return Err(Failure::FeedRestored);
     }
     if !request.part.is_within(position.part) {

@@ -53,10 +53,12 @@ pub(super) fn read_changes(cx: &mut Context<'_>, pull: &Pull) -> Result<Pulled, 
         return Err(Refusal::Recovering);
     }
     strong::check_present(cx, pull)?;
-    let is_for_link = matches!(pull.values, Values::Exported { .. });
+
     match &pull.from {
         PullFrom::End => Ok(empty_pull(place_in_log(cluster, cx.store.replica.log_end()))),
-        PullFrom::Log(place) if is_for_link && cx.store.is_ahead_of_log(cluster, *place) => Err(Refusal::Restored),
+        PullFrom::Log(place) if pull.values.are_joined() && cx.store.is_ahead_of_log(cluster, *place) => {
+            Err(Refusal::Restored)
+        }
         PullFrom::Log(place) if !cx.store.knows_place(cluster, *place) => Err(Refusal::TooOld),
         PullFrom::Log(place) => match gaps_in_log(cluster, cx.store, pull, *place) {
             Some(gaps) => Ok(Pulled {
@@ -94,6 +96,7 @@ pub(super) fn empty_pull(until: Place) -> Pulled {
         covered: Vec::new(),
         gaps: Vec::new(),
         siblings_shown_by: None,
+        lag: None,
     }
 }
 
@@ -189,6 +192,9 @@ pub(super) fn event_of(
     if let Values::Exported { receiver, .. } = pull.values {
         return export_event(cluster, catalog, &change.address, object, receiver);
     }
+    if pull.values == Values::Objects {
+        return Ok(object_event(cluster, catalog, &change.address, object));
+    }
     let event = state_event(cluster, catalog, pull, &change.address, &object);
     Ok(event.unwrap_or_else(|| {
         let reason = match change.done {
@@ -263,7 +269,7 @@ fn token_of(cluster: &Cluster, address: &Address, object: &Object) -> String {
     }
 }
 
-/// The event for a linked cluster, which needs neither an ID nor a token.
+/// The event for a linked cluster.
 pub(super) fn export_event(
     cluster: &Cluster,
     catalog: &Catalog,
@@ -274,13 +280,24 @@ pub(super) fn export_event(
     let own = origin(cluster, &address.bucket, address.partition.placement);
     let object = catalog.without_expired_owned(cluster, &address.bucket, object);
     let export = object.export(own.map_err(|_| Refusal::NotOwner)?, receiver);
-    Ok(KeyEvent {
+    Ok(bare_event(address, KeyState::Exported(Box::new(export))))
+}
+
+/// The event for a backup.
+pub(super) fn object_event(cluster: &Cluster, catalog: &Catalog, address: &Address, object: Object) -> KeyEvent {
+    let object = catalog.without_expired_owned(cluster, &address.bucket, object);
+    bare_event(address, KeyState::Object(Box::new(object)))
+}
+
+/// Links and backups need neither an ID nor a token.
+pub(super) fn bare_event(address: &Address, state: KeyState) -> KeyEvent {
+    KeyEvent {
         key: address.key.clone(),
         id: 0,
         token: String::new(),
         revision: None,
-        state: KeyState::Exported(Box::new(export)),
-    })
+        state,
+    }
 }
 
 pub(super) fn read_for_feed(cx: &mut Context<'_>, address: &Address) -> Result<Object, Refusal> {
@@ -300,6 +317,11 @@ pub(super) fn size(event: &KeyEvent) -> usize {
     let values: usize = match &event.state {
         KeyState::Present { versions, .. } => versions.iter().map(|version| version.value.len() + EVENT_BYTES).sum(),
         KeyState::Exported(export) => export
+            .versions()
+            .iter()
+            .map(|(_, version)| version.value.len() + EVENT_BYTES)
+            .sum(),
+        KeyState::Object(object) => object
             .versions()
             .iter()
             .map(|(_, version)| version.value.len() + EVENT_BYTES)

@@ -132,7 +132,7 @@ impl Names {
                 Ok(pulled) => list(pulled.events.iter().map(|event| quoted(event.key.as_bytes()))),
                 Err(refusal) => refused(refusal),
             },
-            Message::ChangesNow { .. } => String::new(),
+            Message::ChangesNow { .. } | Message::Probe { .. } | Message::Probed { .. } => String::new(),
             Message::Hint { delta, .. } => self.delta(delta),
             Message::ClockHashes { ranges, .. } => format!("of {} ranges", ranges.len()),
             Message::Clocks { clocks, .. } => {

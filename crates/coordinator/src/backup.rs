@@ -1,0 +1,141 @@
+//! What a backup asks of a cluster, and the answers.
+
+use std::sync::Arc;
+
+use annulus_causality::{ConflictPolicy, DecodeError, Object, Origin, Reader, put_bytes, put_u8, put_varint};
+use annulus_ring::{Bucket, Key};
+use bytes::Bytes;
+
+use crate::access::Access;
+use crate::consumer::ConsumerName;
+use crate::fields::{self, flag, key};
+use crate::follow::{Losses, NoPage};
+use crate::request::BucketView;
+
+/// The media type of [`BackedUp`].
+pub const BACKUP_MEDIA_TYPE: &str = "application/vnd.annulus.backup";
+
+/// The name of a backup's consumer begins like this.
+pub const BACKUP_CONSUMER_PREFIX: &str = "annulus-backup-";
+
+/// The name and the version of the encoding.
+const HEADER: &[u8] = b"annulus-backup-1";
+
+/// A request of a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BackupRequest {
+    /// `GET /v1/backup`: which buckets and accounts there are.
+    Survey,
+    /// `GET /v1/backup/{bucket}`: the next page. Without a token, it begins with the present state.
+    Page(Bucket, Option<String>),
+    /// `PUT /v1/backup`: stores a consumer that keeps the log for the readers of all these tokens.
+    KeepLog(ConsumerName, Vec<(Bucket, String)>),
+}
+
+/// The answer to [`BackupRequest::Survey`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct BackupSurvey {
+    /// The ID of the cluster.
+    pub cluster: String,
+    /// Its time, in milliseconds since the Unix epoch.
+    pub wall_ms: u64,
+    /// The survey has every bucket, declaration and account that a majority had at this time. `None` if too few nodes have answered.
+    pub complete_until_ms: Option<u64>,
+    /// The buckets that are declared or hold keys.
+    pub buckets: Vec<BucketView>,
+    /// The accounts and the revoked certificates.
+    pub access: Arc<Access>,
+    /// It changes whenever `access` does.
+    pub access_fingerprint: u64,
+}
+
+/// The answer to [`BackupRequest::Page`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackedUp {
+    /// The ID of the cluster.
+    pub cluster: String,
+    /// Its time after the page was read, in milliseconds since the Unix epoch.
+    pub wall_ms: u64,
+    /// The origin of the bucket's own writes.
+    pub origin: Origin,
+    /// The bucket's `conflicts`.
+    pub conflicts: ConflictPolicy,
+    /// Whether the bucket is strong.
+    pub is_strong: bool,
+    /// When the cluster's nodes have lost data.
+    pub losses: Losses,
+    /// The page, or why there is none.
+    pub page: Result<BackupPage, NoPage>,
+}
+
+/// Some keys of a bucket, as its replicas have them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupPage {
+    /// The objects are filled, so they can be joined in any order.
+    pub keys: Vec<(Key, Object)>,
+    /// The next page begins here.
+    pub token: String,
+    /// Whether the next page can follow at once.
+    pub has_more: bool,
+    /// See [`ChangesPage::complete_until_ms`](crate::ChangesPage::complete_until_ms).
+    pub complete_until_ms: Option<u64>,
+}
+
+impl BackedUp {
+    /// The body.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut body = HEADER.to_vec();
+        let out = &mut body;
+        put_bytes(out, self.cluster.as_bytes());
+        put_varint(out, self.wall_ms);
+        put_varint(out, self.origin.0);
+        fields::put_conflicts(out, self.conflicts);
+        put_u8(out, u8::from(self.is_strong));
+        fields::put_losses(out, self.losses);
+        fields::put_page(out, &self.page, BackupPage::encode);
+        body
+    }
+
+    /// Reads a body. Keys and values are slices of it.
+    pub fn decode(body: Bytes) -> Result<BackedUp, DecodeError> {
+        let reader = &mut Reader::new(body);
+        if reader.take(HEADER.len(), "header")? != HEADER {
+            return Err(reader.malformed("header"));
+        }
+        let answer = BackedUp {
+            cluster: fields::cluster_id(reader)?,
+            wall_ms: reader.varint("time")?,
+            origin: Origin(reader.varint("origin")?),
+            conflicts: fields::conflicts(reader)?,
+            is_strong: flag(reader)?,
+            losses: fields::losses(reader)?,
+            page: fields::page(reader, BackupPage::decode)?,
+        };
+        reader.finish("answer")?;
+        Ok(answer)
+    }
+}
+
+impl BackupPage {
+    fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.keys.len() as u64);
+        for (key, object) in &self.keys {
+            put_bytes(out, key.as_bytes());
+            object.encode(out);
+        }
+        put_bytes(out, self.token.as_bytes());
+        put_u8(out, u8::from(self.has_more));
+        put_varint(out, self.complete_until_ms.unwrap_or(0));
+    }
+
+    fn decode(reader: &mut Reader) -> Result<BackupPage, DecodeError> {
+        const LEAST_KEY_BYTES: usize = 4;
+        let keys = (0..reader.count(LEAST_KEY_BYTES, "keys")?).map(|_| Ok((key(reader)?, Object::decode(reader)?)));
+        Ok(BackupPage {
+            keys: keys.collect::<Result<_, DecodeError>>()?,
+            token: reader.string("token")?,
+            has_more: flag(reader)?,
+            complete_until_ms: Some(reader.varint("time")?).filter(|time| *time > 0),
+        })
+    }
+}
