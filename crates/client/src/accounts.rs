@@ -23,6 +23,15 @@ impl Client {
         settings: &AccountSettings,
         condition: &Condition,
     ) -> Result<AccountChange, Error> {
+        self.send_account(name, settings, condition).await
+    }
+
+    pub(crate) async fn send_account(
+        &self,
+        name: &str,
+        settings: &impl serde::Serialize,
+        condition: &Condition,
+    ) -> Result<AccountChange, Error> {
         let operation = format!("put account {name}");
         let body = serde_json::to_vec(settings).map_err(|error| Error::invalid(&operation, error.to_string()))?;
         let mut headers = guard_headers(None, condition).map_err(|why| Error::invalid(&operation, why))?;
