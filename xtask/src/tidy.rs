@@ -6,7 +6,7 @@ use std::path::Path;
 use walkdir::WalkDir;
 
 /// The allowed dependencies of each crate within this workspace.
-const MAY_USE: [(&str, &[&str]); 18] = [
+const MAY_USE: [(&str, &[&str]); 19] = [
     ("api", &[]),
     ("consensus", &["mutants"]),
     ("mutants", &[]),
@@ -41,12 +41,14 @@ const MAY_USE: [(&str, &[&str]); 18] = [
         "http",
         &["api", "causality", "ring", "coordinator", "metrics", "security"],
     ),
+    ("backup", &["causality", "ring", "coordinator", "mutants"]),
     ("client", &["api"]),
     ("connect", &["client"]),
     (
         "sim",
         &[
             "api",
+            "backup",
             "causality",
             "ring",
             "coordinator",

@@ -1,0 +1,39 @@
+//! A backup is a replica that lives in files. A [`Shipper`] stores the objects that the change feeds read, and a [`Backup`] joins them.
+//!
+//! Joins ignore order and repetition, so failovers and retries need no care. The cluster, the storage and the clock are traits, so the
+//! simulator runs the same code as `annulus backup run`. ADR 41 has the reasons, and `docs/internals.md` the format.
+//!
+//! - A *point* is a file after which every bucket was read to its end. It has every write that a majority had at its `complete_until`.
+//! - A *generation* of a bucket is a snapshot with the changes after it. Two generations are never joined.
+//! - A *range* is a span of time in which no point was late.
+#![allow(
+    async_fn_in_trait,
+    reason = "one thread runs a backup, so no future needs to be `Send`"
+)]
+
+mod backup;
+mod body;
+mod error;
+mod file;
+mod files;
+mod header;
+mod keys;
+mod place;
+mod retention;
+mod shipper;
+mod sort;
+mod source;
+mod timeline;
+mod verify;
+mod writer;
+
+pub use backup::{Backup, Moment, Point};
+pub use error::{Error, Time};
+pub use file::{Cipher, Part, Salt};
+pub use header::{Facts, Generation, Kind, Mark, Range};
+pub use keys::{Keys, Selection, Span, Wanted};
+pub use place::{Creation, InMemory, Place, PlaceError};
+pub use shipper::{Round, Schedule, Shipper};
+pub use source::{Machine, Source, SourceError, Survey};
+pub use timeline::{Change, StoredKey};
+pub use verify::Verified;

@@ -1,0 +1,367 @@
+//! The rounds of `annulus backup run`. Each lists the buckets, reads every feed to its end, and stores a point.
+//!
+//! After any failure of the storage, the next round begins again with the newest file. So a round may also be dropped at any moment.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use crate::error::Error;
+use crate::file::Cipher;
+use crate::files::{Files, unless_flawed};
+use crate::header::Mark;
+use crate::place::{Creation, Place};
+use crate::retention::{sweep, trim};
+use crate::source::{Machine, Source, SourceError, Survey};
+use crate::writer::{LATE_MS, Reached, Stop, Which, Writer};
+
+/// Buckets that are read at the same time.
+const BUCKETS_AT_ONCE: usize = 8;
+/// A round that has not reached the present by then ends, so that one large bucket does not hold back the others.
+const LONGEST_ROUND: Duration = Duration::from_secs(3);
+/// The pause after a round without a point.
+const RETRY: Duration = Duration::from_millis(250);
+/// How often the consumer is renewed, and `latest` while files are being written.
+const RENEWAL: Duration = Duration::from_secs(10);
+/// A process that stands by takes over when the other one is so late. The next point then still belongs to the same range.
+const TAKEOVER: Duration = Duration::from_secs(2);
+/// Old points are looked for at least this often.
+const LONGEST_TRIM_PAUSE: Duration = Duration::from_secs(60);
+
+/// When things are done.
+#[derive(Clone, Copy, Debug)]
+pub struct Schedule {
+    /// The time between two points.
+    pub interval: Duration,
+    /// The time between two snapshots. There is none while nothing changes.
+    pub snapshot_every: Duration,
+    /// How long points stay.
+    pub keep: Duration,
+}
+
+/// What a round has done.
+#[derive(Debug, Default)]
+pub struct Round {
+    /// The point that it has stored.
+    pub point: Option<Mark>,
+    /// What went wrong, or why there is no point.
+    pub trouble: Option<String>,
+    /// Whether another process writes the backup.
+    pub stands_by: bool,
+    /// The size of its new files.
+    pub stored_bytes: u64,
+    /// The time until the next round.
+    pub pause: Duration,
+}
+
+/// What a process has last seen of another one that writes the backup.
+#[derive(Clone, Copy, Debug)]
+struct Watch {
+    /// The newest file, and the time in `latest`.
+    seen: (u64, u64),
+    since: Duration,
+}
+
+/// Writes a backup.
+pub struct Shipper<S, P, M> {
+    source: S,
+    files: Files<P>,
+    machine: M,
+    schedule: Schedule,
+    /// `None` if it must be read from the newest file.
+    writer: Option<Writer>,
+    /// The ID of the backup, once a file has it.
+    id: Option<String>,
+    watch: Option<Watch>,
+    /// When each of these is due next, by [`Machine::elapsed`].
+    renew_consumer_at: Duration,
+    renew_latest_at: Duration,
+    trim_at: Duration,
+}
+
+impl<S: Source, P: Place, M: Machine> Shipper<S, P, M> {
+    /// Checks that the place can hold a backup, and that its files can be read. `cipher` is `None` for a backup without a secret.
+    pub async fn start(
+        source: S,
+        place: P,
+        cipher: Option<Box<dyn Cipher>>,
+        machine: M,
+        schedule: Schedule,
+    ) -> Result<Self, Error> {
+        let mut shipper = Shipper {
+            source,
+            files: Files { place, cipher },
+            machine,
+            schedule,
+            writer: None,
+            id: None,
+            watch: None,
+            renew_consumer_at: Duration::ZERO,
+            renew_latest_at: Duration::ZERO,
+            trim_at: Duration::ZERO,
+        };
+        shipper.writer = shipper.load().await?;
+        let (place, random) = (&shipper.files.place, shipper.machine.random());
+        let name = format!("probe-{}", &blake3::Hash::from(random).to_hex()[..16]);
+        place.create(&name, "1".into()).await?;
+        let second = place.create(&name, "2".into()).await?;
+        place.delete(vec![name]).await?;
+        if second == Creation::Exists {
+            Ok(shipper)
+        } else {
+            Err(Error::Overwrites)
+        }
+    }
+
+    /// Runs one round.
+    ///
+    /// # Errors
+    /// Only if further rounds are of no use.
+    pub async fn round(&mut self) -> Result<Round, Error> {
+        let mut round = Round {
+            pause: RETRY.min(self.schedule.interval),
+            ..Round::default()
+        };
+        match self.try_round(&mut round).await {
+            Ok(()) => {}
+            Err(Stop::Overtaken) => {
+                let since = self.machine.elapsed();
+                self.watch = Some(Watch { seen: (0, 0), since });
+            }
+            Err(Stop::Failed(error @ (Error::Place(_) | Error::Vanished | Error::Missing(_)))) => {
+                (round.trouble, round.pause) = (Some(error.to_string()), Duration::from_secs(1));
+            }
+            Err(Stop::Failed(error)) => return Err(error),
+        }
+        round.stands_by = self.watch.is_some();
+        Ok(round)
+    }
+
+    async fn try_round(&mut self, round: &mut Round) -> Result<(), Stop> {
+        if self.stands_by().await? {
+            round.pause = self.schedule.interval.min(TAKEOVER / 4);
+            return Ok(());
+        }
+        let began = self.machine.elapsed();
+        let writer = match self.writer.take() {
+            Some(writer) => Some(writer),
+            None => self.load().await?,
+        };
+        let Some(survey) = answered(self.source.survey().await, round)? else {
+            self.writer = writer;
+            return Ok(());
+        };
+        let mut writer = writer.unwrap_or_else(|| Writer::first(&survey, self.machine.random()));
+        writer.check_cluster(&survey.cluster)?;
+        writer.add_survey(&survey, self.schedule.snapshot_every);
+        match self.read_to_present(&mut writer, &survey, round).await? {
+            Some(complete_until_ms) => self.store_point(&mut writer, complete_until_ms, round).await?,
+            None if writer.has_news() => writer.create(&self.files, None, self.machine.random()).await?,
+            None => {}
+        }
+        self.id = Some(writer.header.id.clone());
+        self.renew(&mut writer, round).await?;
+        if round.point.is_some() {
+            let next = began + self.schedule.interval;
+            self.take_snapshots(&mut writer, next, round).await?;
+            round.pause = next.saturating_sub(self.machine.elapsed());
+        }
+        round.stored_bytes = std::mem::take(&mut writer.stored_bytes);
+        self.writer = Some(writer);
+        Ok(())
+    }
+
+    /// `None` if the place is empty.
+    async fn load(&mut self) -> Result<Option<Writer>, Error> {
+        let mut newest = match self.files.newest().await {
+            Err(Error::Empty) if self.id.is_none() => return Ok(None),
+            Err(Error::Empty) => return Err(Error::Vanished),
+            newest => newest?,
+        };
+        self.id = Some(newest.header.id.clone());
+        newest.damage.take().map_or(Ok(Some(Writer::after(newest))), Err)
+    }
+
+    /// Whether the other process is still at work.
+    async fn stands_by(&mut self) -> Result<bool, Error> {
+        let Some(Watch { seen, mut since }) = self.watch else {
+            return Ok(false);
+        };
+        let latest = unless_flawed(self.files.latest().await)?.map(|head| head.header);
+        let (named, time_ms) = latest.map_or((0, 0), |latest| (latest.number, latest.time_ms));
+        let mut number = named.max(seen.0);
+        while self.files.exists(number + 1).await? {
+            number += 1;
+        }
+        let now = self.machine.elapsed();
+        if (number, time_ms) != seen {
+            since = now;
+        }
+        let seen = (number, time_ms);
+        self.watch = (now < since + self.schedule.interval + TAKEOVER).then_some(Watch { seen, since });
+        Ok(self.watch.is_some())
+    }
+
+    /// Reads every bucket to the end of its feed. Returns the `complete_until` of the point, if that makes one.
+    async fn read_to_present(
+        &self,
+        writer: &mut Writer,
+        survey: &Survey,
+        round: &mut Round,
+    ) -> Result<Option<u64>, Stop> {
+        let give_up = self.machine.elapsed() + LONGEST_ROUND;
+        let mut complete_until_ms = survey.complete_until_ms;
+        let mut unfinished: Vec<String> = writer.header.buckets.keys().cloned().collect();
+        while !unfinished.is_empty() {
+            if self.machine.elapsed() > give_up {
+                round
+                    .trouble
+                    .get_or_insert_with(|| format!("bucket {} is still being copied", unfinished[0]));
+                round.pause = Duration::ZERO;
+                return Ok(None);
+            }
+            for buckets in std::mem::take(&mut unfinished).chunks(BUCKETS_AT_ONCE) {
+                let asked: Vec<_> = buckets.iter().map(|bucket| (bucket, writer.urgent(bucket))).collect();
+                let pages = asked
+                    .iter()
+                    .map(|(bucket, (_, token))| self.source.page(bucket, token.as_deref()));
+                for ((bucket, (which, _)), answer) in asked.iter().zip(join_all(pages).await) {
+                    let Some(answer) = answered(answer, round)? else {
+                        complete_until_ms = None;
+                        continue;
+                    };
+                    writer.check_cluster(&answer.cluster)?;
+                    match writer.add_page(bucket, *which, &answer) {
+                        Reached::More => unfinished.push((*bucket).clone()),
+                        Reached::End(until_ms) => {
+                            // Otherwise the catalog has the declaration from before a change.
+                            let kind = survey.buckets.get(*bucket).copied().unwrap_or_default();
+                            let fits = (kind.conflicts, kind.is_strong) == (answer.conflicts, answer.is_strong);
+                            complete_until_ms = complete_until_ms.min(until_ms.filter(|_| fits));
+                        }
+                    }
+                }
+                if writer.is_full() {
+                    writer.create(&self.files, None, self.machine.random()).await?;
+                }
+            }
+        }
+        let recent = complete_until_ms.filter(|until_ms| until_ms + LATE_MS >= writer.time_ms());
+        if recent.is_none() {
+            let why = "the nodes cannot confirm that they have what a majority has, in each region";
+            round.trouble.get_or_insert_with(|| why.to_owned());
+        }
+        Ok(recent.map(|until_ms| until_ms.min(writer.time_ms())))
+    }
+
+    /// Also gives up old points, and deletes their files.
+    async fn store_point(
+        &mut self,
+        writer: &mut Writer,
+        complete_until_ms: u64,
+        round: &mut Round,
+    ) -> Result<(), Stop> {
+        let Schedule {
+            interval,
+            snapshot_every,
+            keep,
+        } = self.schedule;
+        let now = self.machine.elapsed();
+        if now >= self.trim_at
+            && let Some(newest) = writer.header.point
+        {
+            self.trim_at = now + (snapshot_every / 4).min(LONGEST_TRIM_PAUSE);
+            // One wrong clock must not delete a backup.
+            let now_ms = writer.wall_ms.min(self.machine.wall_ms());
+            let cutoff_ms = now_ms.saturating_sub(millis(keep)).min(newest.time_ms);
+            match trim(&self.files, &mut writer.header, cutoff_ms, millis(snapshot_every)).await {
+                Ok(frees_files) => writer.is_changed |= frees_files,
+                Err(error) => round.trouble = Some(format!("cannot give up old points: {error}")),
+            }
+        }
+        round.point = Some(
+            writer
+                .store_point(&self.files, complete_until_ms, interval, self.machine.random())
+                .await?,
+        );
+        if let Err(error) = sweep(&self.files, &mut writer.header).await {
+            round.trouble = Some(format!("cannot delete old files: {error}"));
+        }
+        Ok(())
+    }
+
+    /// Renews `latest` and the consumer. Everything must be stored.
+    ///
+    /// The consumer's age says how long there has been no point. Without a point, it is renewed only for a snapshot that needs it.
+    async fn renew(&mut self, writer: &mut Writer, round: &mut Round) -> Result<(), Stop> {
+        let now = self.machine.elapsed();
+        if now >= self.renew_latest_at {
+            writer.store_latest(&self.files, self.machine.random()).await?;
+            self.renew_latest_at = now + RENEWAL;
+        }
+        if writer.needs_log || (round.point.is_some() && now >= self.renew_consumer_at) {
+            // A snapshot's token stays where the snapshot began.
+            let earliest = |bucket: &String| {
+                writer
+                    .token(bucket, Which::Next)
+                    .or_else(|| writer.token(bucket, Which::Current))
+            };
+            let tokens = writer
+                .header
+                .buckets
+                .keys()
+                .filter_map(|bucket| Some((bucket.clone(), earliest(bucket)?)));
+            let tokens: BTreeMap<String, String> = tokens.collect();
+            if answered(self.source.keep_log(&writer.header.id, tokens).await, round)?.is_some() {
+                (writer.needs_log, self.renew_consumer_at) = (false, now + RENEWAL);
+            }
+        }
+        Ok(())
+    }
+
+    /// Goes on with the snapshots that are due, for half of the time until the next round. The other half is left to the clients.
+    async fn take_snapshots(&self, writer: &mut Writer, next_round: Duration, round: &mut Round) -> Result<(), Stop> {
+        let now = self.machine.elapsed();
+        let end = now + next_round.saturating_sub(now) / 2;
+        let due = writer
+            .header
+            .buckets
+            .iter()
+            .filter(|(_, both)| both.is_due || both.next.is_some());
+        for bucket in due.map(|(bucket, _)| bucket.clone()).collect::<Vec<_>>() {
+            let mut reached = Reached::More;
+            while reached == Reached::More {
+                let token = writer.token(&bucket, Which::Next);
+                let Some(answer) = answered(self.source.page(&bucket, token.as_deref()).await, round)? else {
+                    return Ok(());
+                };
+                writer.check_cluster(&answer.cluster)?;
+                reached = writer.add_page(&bucket, Which::Next, &answer);
+                if writer.is_full() {
+                    writer.create(&self.files, None, self.machine.random()).await?;
+                }
+                if self.machine.elapsed() >= end {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// `None` if the cluster is away. The round then says so.
+fn answered<T>(result: Result<T, SourceError>, round: &mut Round) -> Result<Option<T>, Error> {
+    match result {
+        Ok(answer) => Ok(Some(answer)),
+        Err(SourceError::Away(why)) => {
+            round.trouble.get_or_insert(why);
+            Ok(None)
+        }
+        Err(SourceError::Refused(why)) => Err(Error::Refused(why)),
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

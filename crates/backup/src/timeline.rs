@@ -1,0 +1,166 @@
+//! Replays the records of a key, to find what it was at each point.
+
+use std::collections::BTreeMap;
+
+use annulus_causality::{Object, Version};
+use bytes::Bytes;
+
+use crate::header::{Header, Kind};
+
+/// A key that differs from what it was at the point before.
+#[derive(Debug)]
+pub struct Change<'a> {
+    /// The time of the point.
+    pub time_ms: u64,
+    /// The key at that point.
+    pub object: &'a Object,
+    /// Its bucket at that point.
+    pub kind: Kind,
+}
+
+/// What a backup has of a key.
+#[derive(Debug, Default)]
+pub struct StoredKey {
+    /// Its name.
+    pub key: Bytes,
+    /// What it was at the point that was asked for. It may have no value.
+    pub object: Object,
+    /// What it was at the last point that was read.
+    pub newest: Object,
+    /// When it was last written, or the time of the point that stored its last removal. Expiry is no change.
+    pub changed_ms: Option<u64>,
+}
+
+/// From the point with this index on, a bucket has this generation. `None` if the points lack the bucket.
+type Switch = (usize, Option<(u64, Kind)>);
+
+/// Some consecutive points.
+#[derive(Debug, Default)]
+pub(crate) struct Timeline {
+    /// The file and the time of each.
+    points: Vec<(u64, u64)>,
+    switches: BTreeMap<String, Vec<Switch>>,
+}
+
+impl Timeline {
+    /// Adds a point. `is_wanted` selects the buckets.
+    pub(crate) fn add(&mut self, header: &Header, is_wanted: impl Fn(&str) -> bool) {
+        for (bucket, _) in header.current().filter(|(bucket, _)| is_wanted(bucket)) {
+            if !self.switches.contains_key(bucket) {
+                self.switches.insert(bucket.clone(), Vec::new());
+            }
+        }
+        for (bucket, switches) in &mut self.switches {
+            let current = header
+                .buckets
+                .get(bucket)
+                .and_then(|generations| generations.current.as_ref());
+            let current = current.map(|current| (current.id, current.facts.kind));
+            if switches.last().is_none_or(|(_, before)| *before != current) {
+                switches.push((self.points.len(), current));
+            }
+        }
+        self.points.push((header.number, header.time_ms));
+    }
+
+    pub(crate) fn replay<F: FnMut(Change<'_>)>(&self, bucket: &str, key: Bytes, on_change: F) -> Replay<'_, F> {
+        Replay {
+            points: &self.points,
+            switches: self.switches.get(bucket).map_or(&[], Vec::as_slice),
+            current: None,
+            joined: BTreeMap::new(),
+            pending: None,
+            stored: StoredKey {
+                key,
+                ..StoredKey::default()
+            },
+            on_change,
+        }
+    }
+}
+
+/// Looks at a key only at those points at which it may have changed.
+pub(crate) struct Replay<'a, F> {
+    points: &'a [(u64, u64)],
+    /// Those that are still to come.
+    switches: &'a [Switch],
+    current: Option<(u64, Kind)>,
+    /// The join of the records so far, by generation.
+    joined: BTreeMap<u64, Object>,
+    /// The first point that has the last record, unless it was looked at.
+    pending: Option<usize>,
+    stored: StoredKey,
+    on_change: F,
+}
+
+impl<F: FnMut(Change<'_>)> Replay<'_, F> {
+    /// Records must come in the order of their files.
+    pub(crate) fn add(&mut self, file: u64, generation: u64, object: Object) {
+        let point = self.points.partition_point(|(of_point, _)| *of_point < file);
+        self.look_before(point);
+        let joined = match self.joined.remove(&generation) {
+            Some(known) => known.join(object),
+            None => object,
+        };
+        self.joined.insert(generation, joined);
+        self.pending = Some(point);
+    }
+
+    pub(crate) fn finish(mut self) -> StoredKey {
+        self.look_before(self.points.len());
+        self.stored
+    }
+
+    fn look_before(&mut self, end: usize) {
+        loop {
+            let switch = self.switches.first().map(|(point, _)| *point);
+            let Some(point) = switch
+                .into_iter()
+                .chain(self.pending)
+                .min()
+                .filter(|point| *point < end)
+            else {
+                return;
+            };
+            self.pending.take_if(|pending| *pending == point);
+            if switch == Some(point) {
+                self.current = self.switches.split_off_first().and_then(|(_, current)| *current);
+            }
+            self.look_at(point);
+        }
+    }
+
+    fn look_at(&mut self, point: usize) {
+        let (time_ms, kind) = (
+            self.points[point].1,
+            self.current.map(|(_, kind)| kind).unwrap_or_default(),
+        );
+        let object = self.current.and_then(|(generation, _)| self.joined.get(&generation));
+        let object = object.cloned().unwrap_or_default();
+        let object = if kind.is_strong {
+            object.with_latest_only()
+        } else {
+            object
+        };
+        if point == 0 {
+            self.stored.object = object.clone();
+        }
+        let before = std::mem::replace(&mut self.stored.newest, object);
+        let object = &self.stored.newest;
+        if !before.dots().eq(object.dots()) {
+            let written_ms = only_in(object, &before).map(|version| version.modified.millis).max();
+            let is_removed = only_in(&before, object).any(|version| !version.is_expired(time_ms));
+            let changed_ms = written_ms.or(is_removed.then_some(time_ms));
+            self.stored.changed_ms = self.stored.changed_ms.max(changed_ms);
+            (self.on_change)(Change { time_ms, object, kind });
+        }
+    }
+}
+
+fn only_in<'a>(one: &'a Object, other: &'a Object) -> impl Iterator<Item = &'a Version> {
+    let lacks = |dot| other.versions().binary_search_by_key(dot, |(dot, _)| *dot).is_err();
+    one.versions()
+        .iter()
+        .filter(move |(dot, _)| lacks(dot))
+        .map(|(_, version)| version)
+}

@@ -1,0 +1,271 @@
+//! The rounds of a backup, with a cluster that is a list of writes and with clocks that the tests set. The simulator has real nodes.
+#![allow(clippy::unwrap_used)]
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use annulus_backup::{
+    Backup, Error, InMemory, Kind, Machine, Moment, Round, Salt, Schedule, Selection, Shipper, Source, SourceError,
+    Span, Survey, Wanted,
+};
+use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Origin, Timestamp, Version};
+use annulus_coordinator::{BackedUp, BackupPage, Losses, NoPage};
+use annulus_ring::Key;
+use futures_util::FutureExt as _;
+
+const START_MS: u64 = 1_800_000_000_000;
+const HOUR_MS: u64 = 3_600_000;
+
+#[derive(Default)]
+struct State {
+    elapsed_ms: u64,
+    /// How far the cluster's clock and the machine's are ahead.
+    ahead_ms: [i64; 2],
+    objects: BTreeMap<u8, Object>,
+    clock: CausalContext,
+    /// The key of each write. A token is an index.
+    log: Vec<u8>,
+    /// The log no longer has the entries before this one.
+    trimmed: usize,
+}
+
+#[derive(Clone, Default)]
+struct World(Rc<RefCell<State>>);
+
+impl World {
+    fn time_ms(&self, clock: usize) -> u64 {
+        let state = self.0.borrow();
+        (START_MS + state.elapsed_ms).saturating_add_signed(state.ahead_ms[clock])
+    }
+
+    fn write(&self, key: u8, value: Option<u8>) {
+        let state = &mut *self.0.borrow_mut();
+        state.log.push(key);
+        let dot = Dot::new(
+            Actor {
+                node: 1,
+                incarnation: 1,
+            },
+            state.log.len() as u64,
+        );
+        let version = value.map(|value| Version::new(vec![value].into(), None, Vec::new(), Timestamp::default(), None));
+        let known = state.objects.remove(&key).unwrap_or_default().fill(&state.clock);
+        state.clock.insert(dot);
+        let object = known.write(dot, version, None, ConflictPolicy::Siblings);
+        state.objects.extend(value.map(|_| (key, object)));
+    }
+}
+
+impl Source for World {
+    async fn survey(&self) -> Result<Survey, SourceError> {
+        Ok(Survey {
+            cluster: "c".to_owned(),
+            wall_ms: self.time_ms(0),
+            complete_until_ms: Some(self.time_ms(0)),
+            buckets: [("b".to_owned(), Kind::default())].into(),
+            catalog: "catalog".into(),
+        })
+    }
+
+    async fn page(&self, _: &str, since: Option<&str>) -> Result<BackedUp, SourceError> {
+        let (state, since) = (self.0.borrow(), since.map(|token| token.parse::<usize>().unwrap()));
+        let keys = since.map_or_else(
+            || state.objects.keys().copied().collect(),
+            |since| state.log[since..].to_vec(),
+        );
+        let stored = |key: u8| {
+            (
+                Key::parse(vec![key]).unwrap(),
+                state.objects.get(&key).cloned().unwrap_or_default().fill(&state.clock),
+            )
+        };
+        let page = BackupPage {
+            keys: keys.into_iter().map(stored).collect(),
+            token: state.log.len().to_string(),
+            has_more: since.is_none(),
+            complete_until_ms: since.map(|_| self.time_ms(0)),
+        };
+        Ok(BackedUp {
+            cluster: "c".to_owned(),
+            wall_ms: self.time_ms(0),
+            origin: Origin(1),
+            conflicts: ConflictPolicy::Siblings,
+            is_strong: false,
+            losses: Losses::default(),
+            page: if since.is_some_and(|since| since < state.trimmed) {
+                Err(NoPage::CopyAgain)
+            } else {
+                Ok(page)
+            },
+        })
+    }
+
+    async fn keep_log(&self, _: &str, _: BTreeMap<String, String>) -> Result<(), SourceError> {
+        Ok(())
+    }
+}
+
+impl Machine for World {
+    fn elapsed(&self) -> Duration {
+        Duration::from_millis(self.0.borrow().elapsed_ms)
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.time_ms(1)
+    }
+
+    fn random(&self) -> Salt {
+        [7; 32]
+    }
+}
+
+struct Test {
+    world: World,
+    files: InMemory,
+    shipper: Shipper<World, InMemory, World>,
+}
+
+impl Test {
+    /// Snapshots are 20 seconds apart, and points stay for 30.
+    fn new() -> Test {
+        let (world, files) = (World::default(), InMemory::default());
+        let [interval, snapshot_every, keep] = [1, 20, 30].map(Duration::from_secs);
+        let started = Shipper::start(
+            world.clone(),
+            files.clone(),
+            None,
+            world.clone(),
+            Schedule {
+                interval,
+                snapshot_every,
+                keep,
+            },
+        );
+        let shipper = started.now_or_never().unwrap().unwrap();
+        Test { world, files, shipper }
+    }
+
+    fn round(&mut self) -> Round {
+        self.world.0.borrow_mut().elapsed_ms += 1000;
+        self.shipper.round().now_or_never().unwrap().unwrap()
+    }
+
+    /// Writes a key, and returns the time of the next point.
+    fn write(&mut self, key: u8, value: Option<u8>) -> u64 {
+        self.world.write(key, value);
+        self.round().point.unwrap().time_ms
+    }
+
+    fn backup(&self) -> Backup<InMemory> {
+        Backup::open(self.files.clone(), None).now_or_never().unwrap().unwrap()
+    }
+
+    fn file_count(&self) -> usize {
+        self.files.0.borrow().len()
+    }
+
+    /// The values at a time, in the order of their keys.
+    fn restore(&self, time_ms: u64) -> Result<Vec<u8>, Error> {
+        let (backup, all) = (
+            self.backup(),
+            Selection {
+                bucket: None,
+                keys: Wanted::ALL,
+            },
+        );
+        let point = backup.point(Moment::Point(Some(time_ms))).now_or_never().unwrap()?;
+        let keys = backup
+            .keys(&point, &all, Span::OnePoint, &|_, _| {})
+            .now_or_never()
+            .unwrap()?;
+        let versions = keys
+            .of_bucket("b", b"")?
+            .flat_map(|key| key.unwrap().object.versions().to_vec());
+        Ok(versions.map(|(_, version)| version.value[0]).collect())
+    }
+}
+
+#[test]
+fn an_idle_cluster_gets_points_but_no_files() {
+    let mut test = Test::new();
+    test.write(1, Some(1));
+    let (count, last) = (
+        test.file_count(),
+        (0..500).map(|_| test.round().point.unwrap()).last().unwrap(),
+    );
+    assert_eq!(test.file_count(), count);
+    assert_eq!(test.backup().newest(), Some(last));
+    assert_eq!(test.restore(last.time_ms - 10_500).unwrap(), [1]);
+}
+
+#[test]
+fn points_stay_for_keep_and_at_most_two_snapshots_longer() {
+    let (mut test, mut points) = (Test::new(), Vec::new());
+    for value in 0..200 {
+        let now_ms = test.write(1, Some(value));
+        points.push((now_ms, value));
+        let from_ms = test.backup().ranges()[0].from_ms;
+        assert!(from_ms <= points[0].0.max(now_ms - 30_000) && from_ms >= now_ms - 70_000);
+        assert!(test.file_count() < 75);
+        for (time_ms, value) in points.iter().filter(|(time_ms, _)| *time_ms >= from_ms).step_by(9) {
+            assert_eq!(test.restore(*time_ms).unwrap(), [*value]);
+        }
+    }
+}
+
+#[test]
+fn a_key_that_was_deleted_during_a_gap_stays_deleted() {
+    let mut test = Test::new();
+    test.world.write(1, Some(1));
+    let before_ms = test.write(2, Some(2));
+    test.world.write(1, None);
+    test.world.0.borrow_mut().trimmed = 3;
+    test.world.0.borrow_mut().elapsed_ms += 6000;
+    let after_ms = test.round().point.unwrap().time_ms;
+    assert_eq!(test.restore(before_ms).unwrap(), [1, 2]);
+    assert!(matches!(test.restore(before_ms + 1), Err(Error::OutOfRange(_, ranges)) if ranges.len() == 2));
+    assert_eq!(test.restore(after_ms).unwrap(), [2]);
+}
+
+#[test]
+fn one_clock_that_is_ahead_gives_up_no_point() {
+    for clock in [0, 1] {
+        let mut test = Test::new();
+        let first_ms = test.write(1, Some(0));
+        test.world.0.borrow_mut().ahead_ms[clock] = 1000 * HOUR_MS as i64;
+        (1..25).for_each(|value| _ = test.write(1, Some(value)));
+        assert_eq!(test.restore(first_ms).unwrap(), [0]);
+    }
+}
+
+#[test]
+fn points_and_retention_go_on_after_the_clock_was_set_back() {
+    let mut test = Test::new();
+    test.world.0.borrow_mut().ahead_ms[0] = HOUR_MS as i64;
+    let future_ms = test.write(1, Some(0));
+    test.world.0.borrow_mut().ahead_ms[0] = 0;
+    let now_ms = test.write(1, Some(1));
+    assert_eq!(
+        [future_ms, now_ms].map(|time_ms| test.restore(time_ms).unwrap()),
+        [[0], [1]]
+    );
+    (2..100).for_each(|value| _ = test.write(1, Some(value)));
+    assert_eq!(test.backup().ranges().len(), 1);
+}
+
+#[test]
+fn files_that_have_vanished_are_not_replaced_by_a_new_backup() {
+    let mut test = Test::new();
+    test.write(1, Some(1));
+    let away = test.files.0.take();
+    test.world.write(2, Some(2));
+    for _ in 0..3 {
+        assert!(test.round().trouble.unwrap().contains("vanished"));
+    }
+    assert_eq!(test.file_count(), 0);
+    test.files.0.replace(away);
+    let back_ms = test.round().point.unwrap().time_ms;
+    assert_eq!(test.restore(back_ms).unwrap(), [1, 2]);
+}
