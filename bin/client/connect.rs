@@ -41,6 +41,9 @@ pub(crate) struct Kafka {
     /// Whether each record contains its schema
     #[arg(long, value_enum, default_value_t)]
     schema: Schema,
+    /// Give each record the key's previous state as `before`. These states are kept beside the position, in FILE.before
+    #[arg(long)]
+    before: bool,
     /// The file that keeps the position in the changes. Default: BUCKET-TOPIC.position in the current directory
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
@@ -59,10 +62,14 @@ impl Connect {
             brokers: kafka.brokers,
             schema: kafka.schema,
         };
+        let mut sink = target.sink(topic, bucket);
+        if kafka.before {
+            sink = sink.with_before(file.with_added_extension("before"));
+        }
         let connector = Connector::new(
             kafka.nodes.client()?,
             bucket,
-            target.sink(topic, bucket),
+            sink,
             &format!("Kafka topic {topic}"),
             file,
             Arc::default(),
@@ -73,7 +80,7 @@ impl Connect {
 }
 
 /// A channel that closes on Ctrl-C and SIGTERM.
-fn interrupted() -> Result<watch::Receiver<()>, Failure> {
+pub(super) fn interrupted() -> Result<watch::Receiver<()>, Failure> {
     let failed = |error| Failure::new(format!("cannot handle signals: {error}"));
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;

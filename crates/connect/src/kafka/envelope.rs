@@ -4,14 +4,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use annulus_client::{KeyState, Version};
 use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
 
 use super::schema;
 use crate::sink::{Change, Origin};
 
 #[derive(Serialize)]
 struct Envelope<'a> {
-    /// annulus does not keep old values.
-    before: Option<State<'a>>,
+    before: Option<&'a RawValue>,
     after: Option<State<'a>>,
     source: Source<'a>,
     op: &'static str,
@@ -41,33 +41,56 @@ struct Source<'a> {
     revision: Option<u64>,
 }
 
+/// A record that was read back.
+#[derive(Deserialize)]
+struct Found {
+    source: Option<Db>,
+    after: Option<Box<RawValue>>,
+    /// A record with a schema has the rest in here.
+    payload: Option<Box<Found>>,
+}
+
+#[derive(Deserialize)]
+struct Db {
+    connector: String,
+    db: String,
+}
+
+/// The `after` of a record. `None` unless it holds a change of this bucket.
+pub(super) fn after_in(bucket: &str, value: &[u8]) -> Option<Option<Box<RawValue>>> {
+    let mut found: Found = serde_json::from_slice(value).ok()?;
+    let Found { source, after, .. } = found.payload.take().map_or(found, |payload| *payload);
+    source
+        .filter(|source| source.connector == "annulus" && source.db == bucket)
+        .map(|_| after)
+}
+
 /// Whether a record holds a change of this bucket.
 pub(super) fn is_of(bucket: &str, value: &[u8]) -> bool {
-    #[derive(Deserialize)]
-    struct Found {
-        source: Option<Db>,
-        /// A record with a schema has the rest in here.
-        payload: Option<Payload>,
-    }
-    #[derive(Deserialize)]
-    struct Payload {
-        source: Db,
-    }
-    #[derive(Deserialize)]
-    struct Db {
-        connector: String,
-        db: String,
-    }
-    let found: Option<Found> = serde_json::from_slice(value).ok();
-    let source = found.and_then(|found| found.source.or(found.payload.map(|payload| payload.source)));
-    source.is_some_and(|source| source.connector == "annulus" && source.db == bucket)
+    after_in(bucket, value).is_some()
 }
 
+/// The `after` that the record of a change has.
+pub(super) fn after_of(change: &Change) -> Option<Box<RawValue>> {
+    let (versions, context) = (change.event.versions(), context_of(change));
+    (!versions.is_empty()).then(|| raw(&State { versions, context }))
+}
+
+fn raw(state: &State<'_>) -> Box<RawValue> {
+    to_raw_value(state).expect("all keys of these maps are strings")
+}
+
+/// A record that does not say what the key was before.
 pub(super) fn encode(bucket: &str, change: &Change) -> Vec<u8> {
-    encode_after(bucket, change, None)
+    encode_after(bucket, change, None, "u")
 }
 
-/// The same with a [schema], for Kafka Connect and Debezium's transformations.
+/// A record with the `after` of the key's previous one.
+pub(super) fn encode_with_before(bucket: &str, change: &Change, before: Option<&RawValue>) -> Vec<u8> {
+    encode_after(bucket, change, before, if before.is_some() { "u" } else { "c" })
+}
+
+/// Like [`encode`], with a [schema], for Kafka Connect and Debezium's transformations.
 pub(super) fn encode_with_schema(bucket: &str, change: &Change) -> Vec<u8> {
     // Debezium takes a delete of nothing for a `TRUNCATE`, and ignores it.
     let unknown = State {
@@ -75,7 +98,12 @@ pub(super) fn encode_with_schema(bucket: &str, change: &Change) -> Vec<u8> {
         context: context_of(change),
     };
     let is_delete = matches!(change.event.state, KeyState::Absent { .. });
-    schema::attach(&encode_after(bucket, change, is_delete.then_some(unknown)))
+    schema::attach(&encode_after(
+        bucket,
+        change,
+        is_delete.then(|| raw(&unknown)).as_deref(),
+        "u",
+    ))
 }
 
 fn context_of(change: &Change) -> &str {
@@ -83,14 +111,15 @@ fn context_of(change: &Change) -> &str {
     if context.is_strong() { "" } else { context.as_str() }
 }
 
-fn encode_after(bucket: &str, change: &Change, before: Option<State<'_>>) -> Vec<u8> {
+/// `write` is the `op` of a value that is not from a snapshot.
+fn encode_after(bucket: &str, change: &Change, before: Option<&RawValue>, write: &'static str) -> Vec<u8> {
     let is_snapshot = change.origin == Origin::Snapshot;
     let (op, after, modified) = match &change.event.state {
         KeyState::Absent { .. } => ("d", None, None),
         KeyState::Present { versions, .. } => {
             let context = context_of(change);
             let modified = versions.last().and_then(|latest| latest.modified.as_deref());
-            let op = if is_snapshot { "r" } else { "u" };
+            let op = if is_snapshot { "r" } else { write };
             (op, Some(State { versions, context }), modified)
         }
     };

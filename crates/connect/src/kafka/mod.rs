@@ -2,6 +2,7 @@
 
 mod connection;
 mod envelope;
+mod images;
 mod partition;
 mod partitioner;
 mod schema;
@@ -11,6 +12,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
     ops::Range,
+    path::PathBuf,
     sync::Arc,
 };
 
@@ -20,7 +22,11 @@ use tokio::task::JoinSet;
 
 use crate::sink::{Change, Sink, SinkError};
 use connection::{Connection, Failure};
+use images::{Afters, Images};
 use partition::{Partition, Record, Stored};
+
+/// No bucket has a longer key.
+const MAX_KEY_BYTES: usize = 1024;
 
 /// A Kafka topic.
 ///
@@ -32,6 +38,9 @@ pub struct KafkaSink {
     topic: String,
     bucket: String,
     has_schema: bool,
+    /// The directory of the before-images, if records have them. They are opened with the first write.
+    images_in: Option<PathBuf>,
+    images: Option<Images>,
     /// The topic's partitions, by number. Empty without a connection.
     partitions: Vec<Arc<Partition>>,
     /// Whether the topic has been seen. A broker that is starting may not know it yet.
@@ -54,6 +63,8 @@ impl KafkaSink {
             topic: topic.to_owned(),
             bucket: bucket.to_owned(),
             has_schema: false,
+            images_in: None,
+            images: None,
             partitions: Vec::new(),
             is_known: false,
             id: None,
@@ -68,6 +79,93 @@ impl KafkaSink {
             has_schema: true,
             ..self
         }
+    }
+
+    /// The `before` of each record is the `after` of its key's previous one. The sink keeps these in a directory, which takes as much space
+    /// as the bucket.
+    #[must_use]
+    pub fn with_before(self, directory: PathBuf) -> Self {
+        Self {
+            images_in: Some(directory),
+            ..self
+        }
+    }
+
+    /// Reads the records that the before-images lack: those of a write with an unknown outcome, or of a run without them.
+    async fn catch_up(&mut self, images: &mut Images) -> Result<(), SinkError> {
+        let id = topic::id(self.partitions[0].leader(), &self.topic).await;
+        let id = self.checked(id)?;
+        let mut ranges = Vec::new();
+        for partition in self.partitions.clone() {
+            ranges.push((self.stored(&partition, i64::MAX).await?, partition));
+        }
+        let is_beyond =
+            |(number, offset): (&usize, &i64)| ranges.get(*number).is_none_or(|(stored, _)| stored.end < *offset);
+        let is_other = id.is_some() && images.place.topic_id.is_some() && images.place.topic_id != id;
+        if is_other || images.place.offsets.iter().any(is_beyond) {
+            images.clear()?;
+        }
+        images.place.topic_id = id;
+        for (number, (stored, partition)) in ranges.into_iter().enumerate() {
+            let mut next = stored
+                .start
+                .max(images.place.offsets.get(&number).copied().unwrap_or(0));
+            while next < stored.end {
+                let records = partition.read(next, 1).await;
+                let records = self.checked(records)?;
+                // Compaction can leave an offset without a record.
+                next = records.last().map_or(next, |record| record.offset) + 1;
+                images.advance(afters(&self.bucket, records), [(number, next)])?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_with_before(&mut self, images: &mut Images, changes: &[Change]) -> Result<(), SinkError> {
+        if !mem::take(&mut images.is_current) {
+            self.catch_up(images).await?;
+        }
+        let (mut afters, mut values) = (Afters::new(), Vec::new());
+        for change in changes {
+            let after = envelope::after_of(change);
+            let has_value = after.is_some();
+            let before = match afters.insert(change.event.key.clone(), after) {
+                Some(before) => before,
+                None => images.get(&change.event.key)?,
+            };
+            // A key may be deleted before the feed has shown its value. Then only its tombstone is written.
+            let value = (has_value || before.is_some())
+                .then(|| envelope::encode_with_before(&self.bucket, change, before.as_deref()));
+            values.push(value.map(|value| if self.has_schema { schema::attach(&value) } else { value }));
+        }
+        let ends = self.produce(changes, values).await?;
+        images.advance(afters, ends)?;
+        images.is_current = true;
+        Ok(())
+    }
+
+    /// Writes the record of each change, and a tombstone after each delete. Returns the offsets after them.
+    async fn produce(&mut self, changes: &[Change], values: Vec<Option<Vec<u8>>>) -> Result<Offsets, SinkError> {
+        let mut records = vec![Vec::new(); self.partitions.len()];
+        for (change, value) in changes.iter().zip(values) {
+            let key = &change.event.key;
+            let record = |value| Record {
+                key: key.clone(),
+                value,
+            };
+            let partition = &mut records[partitioner::partition(key, self.partitions.len())];
+            partition.extend(value.map(|value| record(Some(value))));
+            if matches!(change.event.state, KeyState::Absent { .. }) {
+                // If the last record of a key has no value, compaction removes the key.
+                partition.push(record(None));
+            }
+        }
+        let mut writes = JoinSet::new();
+        for (number, (partition, records)) in self.partitions.iter().cloned().zip(records).enumerate() {
+            writes.spawn(async move { Ok(partition.write(&records).await?.map(|end| (number, end))) });
+        }
+        let ends: Result<Vec<_>, Failure> = writes.join_all().await.into_iter().collect();
+        Ok(self.checked(ends)?.into_iter().flatten().collect())
     }
 
     async fn connect(&mut self) -> Result<(), SinkError> {
@@ -175,39 +273,29 @@ impl KafkaSink {
 impl Sink for KafkaSink {
     async fn write(&mut self, changes: &[Change]) -> Result<(), SinkError> {
         self.connect().await?;
-        let mut records = vec![Vec::new(); self.partitions.len()];
-        for change in changes {
-            let key = &change.event.key;
-            let record = |value| Record {
-                key: key.clone(),
-                value,
-            };
-            let partition = &mut records[partitioner::partition(key, self.partitions.len())];
-            let value = if self.has_schema {
-                envelope::encode_with_schema(&self.bucket, change)
-            } else {
-                envelope::encode(&self.bucket, change)
-            };
-            partition.push(record(Some(value)));
-            if matches!(change.event.state, KeyState::Absent { .. }) {
-                // If the last record of a key has no value, compaction removes the key.
-                partition.push(record(None));
-            }
+        if let Some(directory) = &self.images_in {
+            let mut images = self.images.take().map_or_else(|| Images::open(directory), Ok)?;
+            let written = self.write_with_before(&mut images, changes).await;
+            self.images = Some(images);
+            return written;
         }
-        let mut writes = JoinSet::new();
-        for (partition, records) in self.partitions.iter().cloned().zip(records) {
-            writes.spawn(async move { partition.write(&records).await });
-        }
-        let mut result = Ok(());
-        while let Some(written) = writes.join_next().await {
-            result = result.and(written.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic())));
-        }
-        self.checked(result)
+        let encode = if self.has_schema {
+            envelope::encode_with_schema
+        } else {
+            envelope::encode
+        };
+        let values = changes
+            .iter()
+            .map(|change| Some(encode(&self.bucket, change)))
+            .collect();
+        self.produce(changes, values).await.map(drop)
     }
 
     async fn end(&mut self) -> Result<Option<String>, SinkError> {
         self.connect().await?;
         self.read.clear();
+        // The connector begins again, perhaps because the topic is a new one.
+        self.images.iter_mut().for_each(|images| images.is_current = false);
         let mut ends = Offsets::new();
         for (number, partition) in self.partitions.clone().into_iter().enumerate() {
             let stored = self.stored(&partition, i64::MAX).await?;
@@ -259,6 +347,18 @@ impl Sink for KafkaSink {
         }
         Ok(id)
     }
+}
+
+/// The `after` of each key's last record here. Records of other programs are ignored.
+fn afters(bucket: &str, records: Vec<Stored>) -> Afters {
+    let after = |Stored { key, value, .. }| {
+        let key = key.filter(|key| (1..=MAX_KEY_BYTES).contains(&key.len()))?;
+        Some((
+            key,
+            value.map_or(Some(None), |value| envelope::after_in(bucket, &value))?,
+        ))
+    };
+    records.into_iter().filter_map(after).collect()
 }
 
 /// The keys whose last record here has a value from this bucket. Records of other programs stay.

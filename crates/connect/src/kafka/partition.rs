@@ -72,13 +72,14 @@ impl Partition {
         &self.leader
     }
 
-    /// Writes all records in order. Returns when all in-sync replicas have them.
-    pub(super) async fn write(&self, mut records: &[Record]) -> Result<(), Failure> {
+    /// Writes all records in order. Returns the offset after the last one, when all in-sync replicas have them.
+    pub(super) async fn write(&self, mut records: &[Record]) -> Result<Option<i64>, Failure> {
+        let mut end = None;
         while !records.is_empty() {
             let limit = self.batch_bytes.load(Ordering::Relaxed);
             let (batch, rest) = records.split_at(fitting(records, limit));
             match self.produce(batch).await {
-                Ok(()) => records = rest,
+                Ok(first) => (records, end) = (rest, Some(first + batch.len() as i64)),
                 Err(Failure::TooLarge { .. }) if batch.len() > 1 => {
                     let bytes: usize = batch.iter().map(Record::size).sum();
                     self.batch_bytes.store(bytes / 2, Ordering::Relaxed);
@@ -86,10 +87,11 @@ impl Partition {
                 Err(other) => return Err(other),
             }
         }
-        Ok(())
+        Ok(end)
     }
 
-    async fn produce(&self, records: &[Record]) -> Result<(), Failure> {
+    /// Returns the offset of the first record.
+    async fn produce(&self, records: &[Record]) -> Result<i64, Failure> {
         let request = ProduceRequest {
             transactional_id: NullableString(None),
             // All in-sync replicas.
@@ -114,7 +116,7 @@ impl Partition {
         match partition.error {
             Some(ProtocolError::MessageTooLarge) => too_large("max.message.bytes"),
             Some(ProtocolError::RecordListTooLarge) => too_large("segment.bytes"),
-            other => accept(other),
+            other => accept(other).map(|()| partition.base_offset.0),
         }
     }
 

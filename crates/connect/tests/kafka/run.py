@@ -34,7 +34,7 @@ class Run:
         cleanup.callback(self.broker.end)
         self.position = folder / "position"
         command = [ANNULUS, "connect", "kafka", "--bucket", BUCKET, "--topic", TOPIC, "--brokers", self.broker.address]
-        command += ["--state", str(self.position), "--url", self.cluster.urls()]
+        command += ["--before", "--state", str(self.position), "--url", self.cluster.urls()]
         refused = subprocess.run(command, capture_output=True, text=True, timeout=HUNG_SECONDS)
         assert refused.returncode == 1 and "--create" in refused.stderr, refused
         self.broker.create_topic(TOPIC, PARTITIONS)
@@ -150,7 +150,7 @@ def main(changes: int) -> None:
         restarts = run.connector.log.read_text().count("no longer knows all changes")
         report(f"the connector had to begin again {restarts} times")
 
-        topic = Topic(run.broker.address, TOPIC, PARTITIONS)
+        topic = Topic(run.broker.address, TOPIC, PARTITIONS, has_before=True)
         run.await_equal(topic)
         report(f"the topic equals the bucket: {len(topic.state)} keys")
         report(f"{topic.records} records, {topic.repeats} of them repeated")

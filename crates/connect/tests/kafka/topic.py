@@ -11,13 +11,14 @@ from kafka.partitioner.default import murmur2
 class Topic:
     """A topic, folded by key: as Kafka's compaction does, it keeps the last record of each key."""
 
-    def __init__(self, broker: str, name: str, partitions: int):
+    def __init__(self, broker: str, name: str, partitions: int, *, has_before: bool = False):
         self.consumer = KafkaConsumer(bootstrap_servers=broker, enable_auto_commit=False, auto_offset_reset="earliest")
         self.partitions = [TopicPartition(name, number) for number in range(partitions)]
         self.consumer.assign(self.partitions)
         self.consumer.seek_to_beginning(*self.partitions)
         # `None` after the record of a delete, until the one without a value follows.
         self.state: dict[str, State | None] = {}
+        self.afters: dict[str, object] | None = {} if has_before else None
         self.seen: set[str] = set()
         self.records = self.repeats = 0
 
@@ -38,6 +39,10 @@ class Topic:
         event = json.loads(value)
         after = event["after"]
         assert (after is None) == (event["op"] == "d"), event
+        if self.afters is not None:
+            before, self.afters[key] = self.afters.get(key), after
+            assert event["before"] == before, f"{key} was {before}, but its next record is {event}"
+            assert event["op"] in ("cr" if before is None else "udr"), event
         self.state[key] = after and state_of(after["versions"])
         # The connector gives no ID to the deletes that it finds by itself.
         if identity := event["source"].get("id"):

@@ -193,3 +193,45 @@ async fn brokers_that_know_no_ids_get_changes_too() {
     eventually("the position", || stored(&position).contains("\"t1\"")).await;
     running.stop().await;
 }
+
+/// The `op` of each record, and the sizes of the values before and after. Tombstones are left out.
+fn transitions(broker: &Broker) -> Vec<String> {
+    let records = broker.state().topic.as_ref().unwrap().partitions.concat();
+    let size = |state: &serde_json::Value| {
+        state["versions"][0]["value"]
+            .as_str()
+            .map_or(0, |value| value.len() / 4 * 3)
+    };
+    let shown = |value: Vec<u8>| {
+        let record: serde_json::Value = serde_json::from_slice(&value).unwrap();
+        format!(
+            "{} {} {}",
+            record["op"].as_str().unwrap(),
+            size(&record["before"]),
+            size(&record["after"])
+        )
+    };
+    records.into_iter().filter_map(|(_, value)| value).map(shown).collect()
+}
+
+#[tokio::test]
+async fn before_is_the_previous_after_whoever_has_written_that() {
+    let (broker, folder) = (Broker::start(1).await, tempfile::tempdir().unwrap());
+    let with_before = || sink(&broker).with_before(folder.path().join("images"));
+    let mut delete = put("k", 0);
+    delete.event.state = KeyState::Absent {
+        reason: annulus_client::Removal::Deleted,
+    };
+    with_before().write(&[put("k", 3), put("k", 6)]).await.unwrap();
+    // The images lack this record, as they would after a crash.
+    sink(&broker).write(&[put("k", 9)]).await.unwrap();
+    let mut last = with_before();
+    last.write(&[delete.clone(), delete]).await.unwrap();
+    last.write(&[put("k", 12)]).await.unwrap();
+    assert_eq!(transitions(&broker), ["c 0 3", "u 3 6", "u 0 9", "d 9 0", "c 0 12"]);
+
+    drop(last);
+    broker.state().topic = Some(Topic::new(9, 1));
+    with_before().write(&[put("k", 15)]).await.unwrap();
+    assert_eq!(transitions(&broker), ["c 0 15"]);
+}

@@ -6,7 +6,11 @@ use std::{
     time::Duration,
 };
 
-use rskafka::protocol::{primitives::Records, record::ControlBatchOrRecords, traits::ReadType as _};
+use rskafka::protocol::{
+    primitives::Records,
+    record::{ControlBatchOrRecords, Record, RecordBatch, RecordBatchCompression, RecordBatchTimestampType},
+    traits::{ReadType as _, WriteType as _},
+};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
@@ -191,6 +195,7 @@ impl Broker {
         let bytes = request.get_ref().len() - request.position() as usize;
         let records = pairs(request);
         let mut state = self.state();
+        let first = state.topic.as_ref().map_or(0, |topic| topic.partitions[number].len());
         let error = match &mut state.topic {
             None => UNKNOWN_TOPIC,
             Some(topic) if bytes > topic.max_batch => MESSAGE_TOO_LARGE,
@@ -201,7 +206,7 @@ impl Broker {
         };
         state.refused += usize::from(error == MESSAGE_TOO_LARGE);
         response.int(1).text(TOPIC).int(1).int(number as i32);
-        response.short(error).long(0).long(-1).long(0);
+        response.short(error).long(first as i64).long(-1).long(0);
         response.int(state.pause.as_millis() as i32);
     }
 
@@ -219,13 +224,48 @@ impl Broker {
             .long(if is_latest { stored as i64 } else { 0 });
     }
 
-    /// Always at the end of the partition.
     fn fetch(&self, request: &mut Cursor<Vec<u8>>, response: &mut Response) {
         request.set_position(request.position() + 17);
         let number = partition(request);
-        let end = long(request);
+        let from = long(request);
+        let stored = self
+            .state()
+            .topic
+            .as_ref()
+            .map(|topic| topic.partitions[number].clone())
+            .unwrap_or_default();
+        let end = stored.len() as i64;
         response.int(0).int(1).text(TOPIC).int(1).int(number as i32);
-        response.short(0).long(end).long(end).int(0).int(0);
+        response.short(0).long(end).long(end).int(0);
+        let batches = (0..)
+            .zip(stored)
+            .skip(from as usize)
+            .map(|(offset, pair)| batch(offset, pair));
+        Records(batches.collect()).write(&mut response.0).unwrap();
+    }
+}
+
+fn batch(offset: i64, (key, value): Pair) -> RecordBatch {
+    let record = Record {
+        timestamp_delta: 0,
+        offset_delta: 0,
+        key: Some(key),
+        value,
+        headers: Vec::new(),
+    };
+    RecordBatch {
+        base_offset: offset,
+        partition_leader_epoch: 0,
+        last_offset_delta: 0,
+        first_timestamp: 0,
+        max_timestamp: 0,
+        producer_id: -1,
+        producer_epoch: -1,
+        base_sequence: -1,
+        records: ControlBatchOrRecords::Records(vec![record]),
+        compression: RecordBatchCompression::NoCompression,
+        is_transactional: false,
+        timestamp_type: RecordBatchTimestampType::CreateTime,
     }
 }
 
