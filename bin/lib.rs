@@ -11,6 +11,7 @@ mod kafka;
 mod logs;
 mod migrate;
 mod otlp;
+mod outgoing;
 mod runtime;
 mod security;
 mod serve;

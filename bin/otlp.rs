@@ -11,14 +11,13 @@ use annulus_http::{Finished, Telemetry};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::{Client, connect::HttpConnector};
-use hyper_util::rt::TokioExecutor;
+
 use serde_json::Value;
 use tokio::sync::mpsc;
 
 pub(crate) use self::endpoint::{OtlpEndpoint, headers_from_environment};
 pub(crate) use self::spans::Resource;
+use crate::outgoing::{self, Connections};
 
 /// Traces that wait to be sent. More are dropped.
 pub(crate) const QUEUE: usize = 8192;
@@ -38,8 +37,6 @@ pub(crate) struct Exporter {
     pub(crate) resource: Resource,
     pub(crate) telemetry: Arc<Telemetry>,
 }
-
-type Connections = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 
 /// Why a batch was not taken.
 enum Refusal {
@@ -146,28 +143,12 @@ impl Exporter {
 
     /// Trusts the system's authorities, or those in `SSL_CERT_FILE`.
     fn connections(&self) -> Result<Connections, String> {
-        let mut authorities = rustls::RootCertStore::empty();
-        if self.endpoint.has_tls() {
-            let found = rustls_native_certs::load_native_certs();
-            authorities.add_parsable_certificates(found.certs);
-            if authorities.is_empty() {
-                let cause = found
-                    .errors
-                    .first()
-                    .map(|error| format!(" ({error})"))
-                    .unwrap_or_default();
-                return Err(format!(
-                    "--otlp-endpoint has https, but no authority is trusted{cause}; install ca-certificates, or set SSL_CERT_FILE"
-                ));
-            }
-        }
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let tls = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let tls = tls.expect("the default provider has the default versions");
-        let tls = tls.with_root_certificates(authorities).with_no_client_auth();
-        let mut connector = HttpConnector::new();
-        connector.enforce_http(false);
-        Ok(Client::builder(TokioExecutor::new()).build(HttpsConnector::from((connector, tls))))
+        let authorities = if self.endpoint.has_tls() {
+            outgoing::system_authorities().map_err(|why| format!("--otlp-endpoint has https, but {why}"))?
+        } else {
+            rustls::RootCertStore::empty()
+        };
+        Ok(outgoing::connections(authorities))
     }
 }
 

@@ -5,6 +5,7 @@ mod support;
 
 mod addresses;
 mod archives;
+mod backup;
 mod cli;
 mod client;
 mod damage;

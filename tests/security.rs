@@ -22,7 +22,7 @@ impl Cluster {
     }
 
     /// Sends a request with a token. `line` is the method and the path.
-    fn with_token(&self, node: usize, token: &str, line: &str, body: &str) -> Response {
+    pub(crate) fn with_token(&self, node: usize, token: &str, line: &str, body: &str) -> Response {
         let (method, path) = line.split_once(' ').unwrap();
         let header = [("authorization", &*format!("Bearer {token}"))];
         let response = self

@@ -49,15 +49,16 @@ impl BucketCopy {
         let source = exported.map_err(|failure| failure.and(NOTHING))?;
         let load = Load {
             client,
-            bucket: Some(self.to.clone()),
+            selection: archive::Selection::of(self.to.clone()),
+            concurrency: self.transfer.concurrency.into(),
+            now_ms: super::when::now_ms(),
             options: self.options.options(),
             patience: Patience::new(self.transfer.deadline),
         };
         let mut report = Report::new("copy", "copied", None);
         report.advise(INCOMPLETE);
         // A second run would refuse the keys of this one, so an interruption needs other advice than usual.
-        let import =
-            until_interrupted(async { Ok(load.run(source, self.transfer.concurrency.into(), &mut report).await) });
+        let import = until_interrupted(async { Ok(load.run(source, &mut report).await) });
         import.await.map_err(|_| Failure::Failed {
             message: "interrupted".to_owned(),
             advice: Some(INCOMPLETE),

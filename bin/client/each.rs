@@ -27,33 +27,64 @@ pub(crate) async fn each_within<Job, Done: Send + 'static, Work>(
 where
     Work: Future<Output = Done> + Send + 'static,
 {
-    let (mut running, mut total) = (JoinSet::new(), 0);
-    let mut done = |(result, size): (Done, usize), total: &mut usize| {
-        *total -= size;
-        done(result);
-    };
+    let mut pool = Pool::new(at_a_time, most);
     for job in jobs {
         let size = size(&job);
-        while running.len() >= at_a_time.max(1) || (!running.is_empty() && size > most - total.min(most)) {
-            take(&mut running, &mut |finished| done(finished, &mut total)).await?;
-        }
-        total += size;
-        let work = work(job);
-        running.spawn(async move { (work.await, size) });
+        pool.make_room(size, &mut done).await?;
+        pool.start(size, work(job));
     }
-    while !running.is_empty() {
-        take(&mut running, &mut |finished| done(finished, &mut total)).await?;
-    }
-    Ok(())
+    pool.finish(&mut done).await
 }
 
-async fn take<Done: 'static>(running: &mut JoinSet<Done>, done: &mut impl FnMut(Done)) -> Result<(), Failure> {
-    match running.join_next().await {
-        Some(Ok(result)) => done(result),
-        Some(Err(error)) => return Err(Failure::new(format!("a task failed: {error}"))),
-        None => {}
+/// The jobs that are running.
+pub(crate) struct Pool<Done> {
+    running: JoinSet<(Done, usize)>,
+    at_a_time: usize,
+    /// The total size of the jobs, and its limit.
+    total: usize,
+    most: usize,
+}
+
+impl<Done: Send + 'static> Pool<Done> {
+    pub(crate) fn new(at_a_time: usize, most: usize) -> Self {
+        Pool {
+            running: JoinSet::new(),
+            at_a_time: at_a_time.max(1),
+            total: 0,
+            most,
+        }
     }
-    Ok(())
+
+    /// Waits until a job of this size may start.
+    pub(crate) async fn make_room(&mut self, size: usize, done: &mut impl FnMut(Done)) -> Result<(), Failure> {
+        while self.running.len() >= self.at_a_time
+            || (!self.running.is_empty() && size > self.most.saturating_sub(self.total))
+        {
+            self.take(done).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn start(&mut self, size: usize, work: impl Future<Output = Done> + Send + 'static) {
+        self.total += size;
+        self.running.spawn(async move { (work.await, size) });
+    }
+
+    pub(crate) async fn finish(mut self, done: &mut impl FnMut(Done)) -> Result<(), Failure> {
+        while !self.running.is_empty() {
+            self.take(done).await?;
+        }
+        Ok(())
+    }
+
+    async fn take(&mut self, done: &mut impl FnMut(Done)) -> Result<(), Failure> {
+        if let Some(finished) = self.running.join_next().await {
+            let (result, size) = finished.map_err(|error| Failure::new(format!("a task failed: {error}")))?;
+            self.total -= size;
+            done(result);
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -21,15 +21,8 @@ use crate::files;
 pub(crate) struct Get {
     #[command(flatten)]
     place: Place,
-    /// Write the value to this file
-    #[arg(long, short, value_name = "FILE", conflicts_with = "json")]
-    output: Option<PathBuf>,
-    /// If there are concurrent values, take this one (counted from 1)
-    #[arg(long, value_name = "N", conflicts_with = "json")]
-    sibling: Option<usize>,
-    /// Also print the type, metadata, expiry, context, entity tag, revision, replicas and region of the value, to stderr
-    #[arg(long, short)]
-    verbose: bool,
+    #[command(flatten)]
+    output: Output,
     /// Let the nearest copy answer alone, also without a majority; it may lack the latest writes
     #[arg(long, conflicts_with = "r")]
     stale: bool,
@@ -39,6 +32,20 @@ pub(crate) struct Get {
     waterfall: Waterfall,
     #[command(flatten)]
     target: Target,
+}
+
+// Not a doc comment: clap would show it instead of the command's description.
+#[derive(clap::Args)]
+pub(super) struct Output {
+    /// Write the value to this file
+    #[arg(long, short, value_name = "FILE", conflicts_with = "json")]
+    output: Option<PathBuf>,
+    /// If there are concurrent values, take this one (counted from 1)
+    #[arg(long, value_name = "N", conflicts_with = "json")]
+    sibling: Option<usize>,
+    /// Also print the type, metadata, expiry, context, entity tag, revision, replicas and region of the value, to stderr
+    #[arg(long, short)]
+    verbose: bool,
 }
 
 impl Get {
@@ -52,10 +59,17 @@ impl Get {
         if self.target.json {
             return print_json(&read);
         }
-        if self.verbose && !read.context().is_strong() {
+        self.output.write(&self.place, &read)
+    }
+}
+
+impl Output {
+    /// A read from a backup has an empty context.
+    pub(super) fn write(&self, place: &Place, read: &Read) -> Result<(), Failure> {
+        if self.verbose && !read.context().is_strong() && !read.context().as_str().is_empty() {
             eprintln!("context: {}", read.context());
         }
-        let value = self.chosen(&read)?;
+        let value = self.chosen(place, read)?;
         if self.verbose {
             describe(value);
         }
@@ -67,39 +81,40 @@ impl Get {
         }
     }
 
-    fn chosen<'a>(&self, read: &'a Read) -> Result<&'a Value, Failure> {
+    fn chosen<'a>(&self, place: &Place, read: &'a Read) -> Result<&'a Value, Failure> {
         let values = read.values();
         match (values, self.sibling) {
-            ([], _) => Err(Failure::Missing(Some(format!("{}: no such key", self.place.shown())))),
+            ([], _) => Err(Failure::Missing(Some(format!("{}: no such key", place.shown())))),
             ([one], None | Some(1)) => Ok(one),
             (_, Some(number)) => values.get(number.wrapping_sub(1)).ok_or_else(|| {
                 Failure::new(format!(
                     "{}: there is no sibling {number}; the key has {}",
-                    self.place.shown(),
+                    place.shown(),
                     values.len()
                 ))
             }),
-            (_, None) => Err(self.undecided(read)),
+            (_, None) => Err(Self::undecided(place, read)),
         }
     }
 
-    fn undecided(&self, read: &Read) -> Failure {
+    fn undecided(place: &Place, read: &Read) -> Failure {
         let list: String = read
             .values()
             .iter()
             .enumerate()
             .map(|(index, value)| sibling_line(index, value))
             .collect();
-        Failure::new(format!(
-            "{}: the key has {} concurrent values (siblings):\n{list}\
-            \n  Use --sibling N or --json to read them. To replace all of them with a merged value:\
-             \n  annulus put {} {} VALUE --context {}",
-            self.place.shown(),
-            read.values().len(),
-            self.place.bucket,
-            output::key(&self.place.key()),
-            read.context(),
-        ))
+        let (shown, count) = (place.shown(), read.values().len());
+        let mut message = format!(
+            "{shown}: the key has {count} concurrent values (siblings):\n{list}\n  Use --sibling N or --json to read them."
+        );
+        if !read.context().as_str().is_empty() {
+            let (bucket, key, context) = (&place.bucket, output::key(&place.key()), read.context());
+            message += &format!(
+                " To replace all of them with a merged value:\n  annulus put {bucket} {key} VALUE --context {context}"
+            );
+        }
+        Failure::new(message)
     }
 }
 
@@ -161,7 +176,7 @@ fn print(value: &Value) -> Result<(), Failure> {
     Ok(stdout.flush()?)
 }
 
-fn print_json(read: &Read) -> Result<(), Failure> {
+pub(super) fn print_json(read: &Read) -> Result<(), Failure> {
     let first = read.values().first();
     let mut document = json!({
         "context": read.context(),

@@ -27,6 +27,7 @@ use super::{
     report::{Outcome, Report},
     target::{AllOptions, Target},
     tree, until_interrupted,
+    when::now_ms,
 };
 use crate::{config::LARGEST_VALUE_BYTES, files::read_at_most};
 
@@ -43,6 +44,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// An archive is a file that `annulus export --archive` wrote. Its keys replace those in the cluster, and other keys stay. Buckets that
 /// are not declared get the archived declaration. An interrupted import can be repeated. If a key cannot come back exactly as it was, nothing is
 /// written.
+/// The options under "Selection" restore only some of its keys.
 /// From stdin, the archive is first copied to a temporary file, because all of it is checked before anything is written.
 ///
 /// For a directory:
@@ -63,6 +65,8 @@ pub(crate) struct Import {
     /// The bucket to store it in, needed for a directory; of an archive of all buckets, only this one is restored
     #[arg(long, short)]
     bucket: Option<String>,
+    #[command(flatten)]
+    selection: archive::SelectionArgs,
     #[command(flatten)]
     transfer: TransferOptions,
     #[command(flatten)]
@@ -102,10 +106,13 @@ impl Import {
         let client = self.target.client_with(Client::builder().attempts(u32::MAX))?;
         if archive::is_stream(&self.path) || fs::metadata(&self.path).is_ok_and(|found| found.is_file()) {
             // Before this command handles signals: they still end it while it waits for stdin.
-            let source = archive::Source::open(&self.path)?;
+            let source = archive::Source::open(&self.path).map_err(|failure| failure.and("nothing was restored"))?;
+            let now_ms = now_ms();
             let load = archive::Load {
                 client,
-                bucket: self.bucket,
+                selection: self.selection.resolve(self.bucket, now_ms)?,
+                concurrency: self.transfer.concurrency.into(),
+                now_ms,
                 options: self.options.options(),
                 patience: Patience::new(self.transfer.deadline),
             };
@@ -114,10 +121,16 @@ impl Import {
                 report.advise(
                     "After the cause is gone, run the same command again. It restores all keys, also those that have changed since.",
                 );
-                load.run(source, self.transfer.concurrency.into(), &mut report).await?;
+                if load.selection.is_dry { report.only_pretend("would store"); }
+ load.run(source, &mut report).await?;
                 report.finish(self.target.json)
             })
             .await;
+        }
+        if self.selection.is_given() {
+            return Err(Failure::Usage(
+                "a selection, --into and --dry-run are only for archives, and this is no file".to_owned(),
+            ));
         }
         let Survey {
             files,

@@ -1,4 +1,4 @@
-//! The client commands. They use only the public HTTP API, except for `annulus export --data-dir` and those that make certificates.
+//! The client commands. They use only the public HTTP API, except for `annulus export --data-dir` and those that make certificates or read backups.
 //!
 //! Exit status: 0 for success, 1 for a failure (stderr says why and what to do), 2 for wrong arguments, 4 if `get` finds no
 //! value. `lock` has the status of its command.
@@ -7,6 +7,7 @@ mod absent;
 mod account;
 mod advise;
 mod archive;
+mod backup;
 mod bench;
 mod bucket;
 mod bucket_copy;
@@ -44,6 +45,7 @@ mod target;
 mod touch;
 mod tree;
 mod waterfall;
+mod when;
 
 use std::process::ExitCode;
 
@@ -125,6 +127,11 @@ pub(crate) enum Command {
     Bench(bench::Bench),
     Import(import::Import),
     Export(export::Export),
+    /// Back up the cluster continuously, or look into a backup
+    #[command(subcommand)]
+    Backup(backup::Command),
+    // The help of this is longer, and is defined in its module.
+    Restore(backup::Restore),
 }
 
 /// Runs one command and returns its exit status.
@@ -166,6 +173,8 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
         Command::Bench(bench) => bench.run().await,
         Command::Import(import) => import.run().await,
         Command::Export(export) => export.run().await,
+        Command::Backup(backup) => backup.run().await,
+        Command::Restore(restore) => restore.run().await,
     }
 }
 

@@ -17,6 +17,8 @@ pub(crate) enum Outcome {
     Done,
     /// Already up to date.
     Unchanged,
+    /// Deleted, because it had no value at the time that is restored.
+    Deleted,
     /// Deleted since it was listed.
     Gone,
     /// Expired since it was archived.
@@ -37,12 +39,16 @@ pub(crate) struct Report {
     /// Whether the summary goes to stderr, because stdout has the data.
     #[serde(skip)]
     on_stderr: bool,
+    #[serde(skip)]
+    is_dry: bool,
     /// What to do after a failure.
     #[serde(skip)]
     advice: &'static str,
     done: u64,
     /// Total size of the files in `done`.
     bytes: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    deleted: u64,
     unchanged: u64,
     gone: u64,
     #[serde(skip_serializing_if = "is_zero")]
@@ -60,6 +66,16 @@ pub(crate) struct Report {
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 fn is_zero(count: &u64) -> bool {
     *count == 0
+}
+
+#[derive(Serialize)]
+pub(crate) struct Counts<'a> {
+    done: u64,
+    deleted: u64,
+    unchanged: u64,
+    failed: &'a [Failed],
+    #[serde(skip_serializing_if = "is_zero")]
+    more_failed: u64,
 }
 
 #[derive(Serialize)]
@@ -91,9 +107,11 @@ impl Report {
             verb,
             bar,
             on_stderr: false,
+            is_dry: false,
             advice: "After the cause is gone, run the same command again to continue; finished files are skipped.",
             done: 0,
             bytes: 0,
+            deleted: 0,
             unchanged: 0,
             gone: 0,
             expired: 0,
@@ -107,6 +125,11 @@ impl Report {
     /// Replaces the usual advice after a failure.
     pub(crate) fn advise(&mut self, advice: &'static str) {
         self.advice = advice;
+    }
+
+    /// Words the summary as what would happen. `verb` replaces the usual one.
+    pub(crate) fn only_pretend(&mut self, verb: &'static str) {
+        (self.is_dry, self.verb) = (true, verb);
     }
 
     /// Keeps the summary out of stdout.
@@ -135,6 +158,7 @@ impl Report {
                 self.bytes += size;
             }
             Outcome::Unchanged => self.unchanged += 1,
+            Outcome::Deleted => self.deleted += 1,
             Outcome::Gone => self.gone += 1,
             Outcome::Expired => self.expired += 1,
             Outcome::Misfit => self.leave_out(&name),
@@ -142,8 +166,8 @@ impl Report {
         }
         self.bar.inc(size);
         self.bar.set_message(format!(
-            "{} files, {} failed",
-            self.done + self.unchanged,
+            "{} done, {} failed",
+            self.done + self.deleted + self.unchanged,
             self.failures()
         ));
     }
@@ -184,8 +208,24 @@ impl Report {
 
     /// Prints the summary, and returns a failure if any file failed.
     pub(crate) fn finish(self, json: bool) -> Result<(), Failure> {
-        self.bar.finish_and_clear();
         let summary = if json { output::to_json(&self)? } else { self.summary() };
+        self.finish_with(&summary)
+    }
+
+    /// The numbers that `annulus restore --json` prints.
+    pub(crate) fn counts(&self) -> Counts<'_> {
+        Counts {
+            done: self.done + self.expired,
+            deleted: self.deleted,
+            unchanged: self.unchanged,
+            failed: &self.failed,
+            more_failed: self.more_failed,
+        }
+    }
+
+    /// Like [`Report::finish`], with another summary.
+    pub(crate) fn finish_with(self, summary: &str) -> Result<(), Failure> {
+        self.bar.finish_and_clear();
         if self.on_stderr {
             eprintln!("{summary}");
         } else {
@@ -200,20 +240,22 @@ impl Report {
         }
     }
 
-    fn summary(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         let mut parts = vec![format!("{} {} ({})", self.verb, self.done, output::bytes(self.bytes))];
         let mut counted = |count: u64, what: &str| {
             if count > 0 {
                 parts.push(format!("{count} {what}"));
             }
         };
+        counted(self.deleted, if self.is_dry { "to delete" } else { "deleted" });
         counted(self.unchanged, "unchanged");
         counted(self.gone, "deleted meanwhile");
         counted(self.expired, "expired meanwhile");
-        match self.declared {
-            1 => counted(1, "bucket declared"),
-            declared => counted(declared, "buckets declared"),
-        }
+        let (buckets, declared) = (
+            if self.declared == 1 { "bucket" } else { "buckets" },
+            if self.is_dry { "to declare" } else { "declared" },
+        );
+        counted(self.declared, &format!("{buckets} {declared}"));
         for (what, count) in &self.skipped {
             counted(*count, &format!("{what} skipped"));
         }

@@ -71,7 +71,7 @@ impl Nodes {
         self.client_with(Client::builder().attempts(attempts))
     }
 
-    fn client_with(&self, mut builder: Builder) -> Result<Client, Error> {
+    pub(crate) fn client_with(&self, mut builder: Builder) -> Result<Client, Error> {
         if let Some(path) = &self.certificate {
             builder = builder.certificate(path);
         }

@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error,
     path::{Path, PathBuf},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use annulus_causality::{ConflictPolicy, DecodeError, Reader, Version};
@@ -33,6 +33,7 @@ use crate::{
         output,
         partial::Partial,
         report::{Outcome, Report},
+        when::now_ms,
     },
     engine::{EngineKind, EngineSizes},
     files::folder_of,
@@ -192,34 +193,30 @@ fn add(
             output::key(address.key.as_bytes())
         )
     };
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+
     // In a strong bucket, only a write ends a value.
-    let now = if placement.is_strong() { 0 } else { now };
-    let versions = object.shown(now, policy);
-    match (&versions[..], damage.first()) {
+    let now = if placement.is_strong() { 0 } else { now_ms() };
+    let bucket = names_bucket.then(|| address.bucket.as_str().to_owned());
+    let entry = Entry::of_object(bucket, address.key.as_bytes(), &object, policy, now);
+    match (&entry.values[..], damage.first()) {
         ([], Some(damage)) => {
             report.add(name(), 0, Outcome::Failed(damage.to_string()));
             Ok(())
         }
         // It was deleted, or has expired.
         ([], None) => Ok(()),
-        (versions, _) => {
-            let size = versions.iter().map(|version| version.value.len() as u64).sum();
-            let values: Vec<Stored> = versions.iter().map(Stored::from).collect();
-            if has_ordinary_value(conflicts(policy), &values) {
-                report.add(name(), 0, Outcome::Misfit);
-                return Ok(());
-            }
-            report.add(name(), size, Outcome::Done);
-            let bucket = names_bucket.then(|| address.bucket.as_str().to_owned());
-            let parts = object.parts(now, policy).iter().map(Stored::from).collect();
-            writer.add(Entry::new(bucket, address.key.as_bytes().to_vec(), values, parts))
+        (values, _) if has_ordinary_value(conflicts(policy), values) => {
+            report.add(name(), 0, Outcome::Misfit);
+            Ok(())
+        }
+        _ => {
+            report.add(name(), entry.size(), Outcome::Done);
+            writer.add(entry)
         }
     }
 }
 
-fn conflicts(policy: ConflictPolicy) -> Conflicts {
+pub(super) fn conflicts(policy: ConflictPolicy) -> Conflicts {
     match policy {
         ConflictPolicy::Siblings => Conflicts::Siblings,
         ConflictPolicy::LastWriteWins => Conflicts::Lww,

@@ -2,17 +2,18 @@
 //!
 //! Values are sent with their time of expiry, so the cluster's clock decides what has expired. Such a value still replaces what the key has now.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use annulus_client::{Answer, Client, Conflicts, Error, Options, Problem, Put};
+use annulus_client::{Answer, Client, Conflicts, Error, Options, Problem, Put, Quorum};
 
 use super::{
-    Entry, Stored,
-    plan::{Plan, Target},
+    Contents, Entry, Selection, Stored,
+    compare::Dating,
+    pipeline::{Batch, Job, Mode, Pipeline, Restored},
+    plan::{Inventory, NOTHING, Plan, Target},
     reader::{Checked, Source},
 };
 use crate::client::{
-    each::each_within,
     failure::Failure,
     output,
     patience::{Patience, until},
@@ -20,62 +21,85 @@ use crate::client::{
     target::without_quorums,
 };
 
-/// A batch ends when it has so many keys, or so many bytes.
-const KEYS: usize = 200;
-const BYTES: usize = 1 << 20;
-
-/// The most bytes of values that are sent at the same time. Their requests take a few times as much memory.
-const IN_PROGRESS: usize = 32 << 20;
-
-/// What became of a key: its name, its size and the outcome.
-type Restored = (String, u64, Outcome);
-
 pub(crate) struct Load {
     pub(crate) client: Client,
-    /// The only bucket to restore. If the archive has only one, it may have had another name. `None` for all buckets of the archive.
-    pub(crate) bucket: Option<String>,
+    pub(crate) selection: Selection,
     pub(crate) options: Options,
     pub(crate) patience: Patience,
+    /// The number of batches at a time.
+    pub(crate) concurrency: usize,
+    /// The cluster's time when the command began, in milliseconds since the Unix epoch.
+    pub(crate) now_ms: u64,
 }
 
 impl Load {
-    /// Writes all keys of the archive. Keys that are not in the archive stay as they are. `report` gets what has become of each key.
-    pub(crate) async fn run(self, archive: Source, concurrency: usize, report: &mut Report) -> Result<(), Failure> {
-        let archive = Checked::read(archive)?;
-        let plan = Plan::make(&self.client, &archive, self.bucket.as_deref()).await?;
-        plan.declare(&self.client, report).await?;
-        let targets = plan.targets;
-        let entries = archive.entries().filter_map(|entry| match entry {
-            Ok(mut entry) => {
-                // The keys of an archive of one bucket do not name it.
-                let bucket = entry.bucket.take().or_else(|| targets.keys().next().cloned())?;
-                targets.contains_key(&bucket).then_some(Ok((bucket, entry)))
-            }
-            Err(why) => Some(Err(why)),
+    /// Writes the selected keys of the archive. Keys that are not in the archive stay as they are. `report` gets what has become of each key.
+    pub(crate) async fn run(self, archive: Source, report: &mut Report) -> Result<(), Failure> {
+        let archive = Checked::read(archive, &self.selection.keys).map_err(|failure| failure.and(NOTHING))?;
+        let (contents, needs) = (&archive.contents, &archive.needs);
+        let plan = Plan::make(
+            &self.client,
+            Inventory {
+                contents,
+                needs,
+                is_backup: false,
+            },
+            &self.selection,
+        )
+        .await?;
+        plan.declare(&self.client, self.mode(), report).await?;
+        // The keys of an archive of one bucket do not name it.
+        let only = plan
+            .targets
+            .keys()
+            .next()
+            .filter(|_| matches!(contents, Contents::One { .. }));
+        let (load, done) = (&Arc::new(self), &mut |(name, size, outcome)| {
+            report.add(name, size, outcome)
         });
-        let load = Arc::new(self);
-        let work = |batch: Result<Batch, String>| {
-            let load = Arc::clone(&load);
-            let batch = batch.map(|batch| (targets[&batch.bucket], batch));
-            async move {
-                match batch {
-                    Ok((target, batch)) => load.restore(batch, target).await,
-                    Err(why) => vec![("archive".to_owned(), 0, Outcome::Failed(why))],
+        let (selection, mut pipeline) = (&load.selection, Pipeline::new(load, load.mode(), &plan.targets, done));
+        for entry in archive.entries() {
+            let mut entry = match entry {
+                Ok(entry) => entry,
+                Err(why) => {
+                    pipeline.report(("archive".to_owned(), 0, Outcome::Failed(why)));
+                    break;
                 }
+            };
+            let named = entry.bucket.take();
+            let named = named.filter(|name| selection.bucket.as_ref().is_none_or(|wanted| wanted == name));
+            let target = named.as_ref().or(only).map(|name| selection.target_of(name));
+            if let Some(target) = target.filter(|_| selection.keys.has(&entry.key.0)) {
+                let job = match selection.changed {
+                    Some(_) => {
+                        let newest = entry.values.clone();
+                        Job::Compare(
+                            entry,
+                            Dating::Live {
+                                changed_ms: None,
+                                newest,
+                            },
+                        )
+                    }
+                    None => Job::Write(entry),
+                };
+                pipeline.add(target, job).await?;
             }
-        };
-        let done = |restored: Vec<Restored>| {
-            for (name, size, outcome) in restored {
-                report.add(name, size, outcome);
-            }
-        };
-        let size = |batch: &Result<Batch, String>| batch.as_ref().map_or(0, |batch| batch.bytes);
-        each_within(batches(entries), (concurrency, IN_PROGRESS), size, work, done).await
+        }
+        pipeline.finish().await
+    }
+
+    pub(super) fn mode(&self) -> Mode {
+        if self.selection.is_dry { Mode::Dry } else { Mode::Write }
     }
 
     /// The options of a request that begins now.
     pub(super) fn options(&self, target: Target) -> Options {
-        let options = until(self.patience.end(), &self.options);
+        let mut options = until(self.patience.end(), &self.options);
+        // The same options serve all buckets.
+        if options.r == Some(Quorum::LocalQuorum) && !target.has_regions {
+            options.r = Some(Quorum::Majority);
+        }
         if target.is_strong {
             without_quorums(&options)
         } else {
@@ -89,7 +113,24 @@ impl Load {
         result.map_err(|error| error.to_string())
     }
 
-    async fn restore(&self, Batch { bucket, entries, .. }: Batch, target: Target) -> Vec<Restored> {
+    pub(super) async fn restore(&self, Batch { bucket, jobs, .. }: Batch, target: Target, mode: Mode) -> Vec<Restored> {
+        let (mut entries, mut compared) = (Vec::new(), Vec::new());
+        for job in jobs {
+            match job {
+                Job::Write(entry) => entries.push(entry),
+                Job::Compare(entry, dating) => compared.push((entry, dating)),
+            }
+        }
+        let mut restored = self.compare(&bucket, compared, target, mode).await;
+        match mode {
+            Mode::Write => restored.extend(self.write(&bucket, entries, target).await),
+            Mode::Dry => restored.extend(entries.iter().map(|entry| written(&bucket, entry, Ok(())))),
+            Mode::FindPresent => {}
+        }
+        restored
+    }
+
+    async fn write(&self, bucket: &str, entries: Vec<Entry>, target: Target) -> Vec<Restored> {
         let has_values = matches!(target.conflicts, Conflicts::Siblings | Conflicts::Lww);
         let is_single = |entry: &Entry| has_values && puts(entry, target).count() == 1;
         let (singles, others): (Vec<Entry>, Vec<Entry>) = entries.into_iter().partition(is_single);
@@ -97,27 +138,17 @@ impl Load {
             .iter()
             .flat_map(|entry| puts(entry, target).map(|put| (entry.key.0.clone(), put)));
         let lines: Vec<(Vec<u8>, Put)> = lines.collect();
-        let answers = self.client.put_many(&bucket, &lines, &self.options(target)).await;
+        let answers = self.client.put_many(bucket, &lines, &self.options(target)).await;
         let mut answers = answers.unwrap_or_default().into_iter();
         let mut restored = Vec::new();
         for entry in singles.into_iter().chain(others) {
             // What a batch could not write is tried again alone, for as long as the user wants.
             let result = match answers.next() {
                 Some(Answer::Written { .. }) => Ok(()),
-                _ if has_values => self.replace(&bucket, &entry, target).await,
-                _ => self.merge(&bucket, &entry, target).await,
+                _ if has_values => self.replace(bucket, &entry, target).await,
+                _ => self.merge(bucket, &entry, target).await,
             };
-            let has_expired = |value: &Stored| value.lifetime() == Some(Duration::ZERO);
-            let outcome = match result {
-                Ok(()) if entry.values.iter().chain(&entry.parts).all(has_expired) => Outcome::Expired,
-                Ok(()) => Outcome::Done,
-                Err(why) => Outcome::Failed(why),
-            };
-            restored.push((
-                format!("key {bucket}/{}", output::key(&entry.key.0)),
-                entry.size(),
-                outcome,
-            ));
+            restored.push(written(bucket, &entry, result));
         }
         restored
     }
@@ -126,7 +157,7 @@ impl Load {
     async fn replace(&self, bucket: &str, entry: &Entry, target: Target) -> Result<(), String> {
         let (key, puts): (_, Vec<Put>) = (&entry.key.0, puts(entry, target).collect());
         let context = match &puts[..] {
-            [put] if target.is_strong => return self.overwrite(bucket, key, put.clone(), target).await,
+            [put] if target.is_strong => return self.learn(self.overwrite(bucket, key, put.clone(), target).await),
             [Put { expires: None, .. }] => None,
             _ => Some(
                 self.learn(self.client.head(bucket, key, &self.options(target)).await)?
@@ -144,20 +175,23 @@ impl Load {
     }
 
     /// Writes a key of a strong bucket, or deletes it if the node finds that the value has expired.
-    async fn overwrite(&self, bucket: &str, key: &[u8], put: Put, target: Target) -> Result<(), String> {
+    pub(super) async fn overwrite(&self, bucket: &str, key: &[u8], put: Put, target: Target) -> Result<(), Error> {
+        let context = put.context.clone();
         let is_too_late = |problem: &Problem| problem.facts.get("parameter").is_some_and(|name| name == "expires");
         let written = match self.client.put(bucket, key, put, &self.options(target)).await {
             Err(error) if error.problem().is_some_and(is_too_late) => {
-                self.client.delete(bucket, key, None, &self.options(target)).await
+                self.client
+                    .delete(bucket, key, context.as_ref(), &self.options(target))
+                    .await
             }
             written => written,
         };
-        self.learn(written).map(drop)
+        written.map(drop)
     }
 }
 
 /// The writes that restore a key with values, the oldest first.
-fn puts(entry: &Entry, target: Target) -> impl Iterator<Item = Put> {
+pub(super) fn puts(entry: &Entry, target: Target) -> impl Iterator<Item = Put> {
     let all = || entry.values.iter().chain(&entry.parts);
     // The parts equal the value, but expire later. A strong bucket keeps only the one that lasts longest.
     let longest = all().max_by_key(|stored| (stored.expires.is_none(), &stored.expires));
@@ -174,94 +208,17 @@ fn puts(entry: &Entry, target: Target) -> impl Iterator<Item = Put> {
         })
 }
 
-/// Keys of one bucket that are restored together.
-struct Batch {
-    bucket: String,
-    entries: Vec<Entry>,
-    bytes: usize,
+/// How reports name a key.
+pub(super) fn name_of(bucket: &str, key: &[u8]) -> String {
+    format!("key {bucket}/{}", output::key(key))
 }
 
-/// About how many bytes of memory a key takes. Its values may be the smallest part.
-fn memory_of(entry: &Entry) -> usize {
-    let of_value = |value: &Stored| {
-        let meta = value
-            .meta
-            .iter()
-            .map(|(name, text)| name.len() + text.len() + 2 * size_of::<String>());
-        size_of::<Stored>() + value.value.len() + meta.sum::<usize>()
+fn written(bucket: &str, entry: &Entry, result: Result<(), String>) -> Restored {
+    let has_expired = |value: &Stored| value.lifetime() == Some(Duration::ZERO);
+    let outcome = match result {
+        Ok(()) if entry.values.iter().chain(&entry.parts).all(has_expired) => Outcome::Expired,
+        Ok(()) => Outcome::Done,
+        Err(why) => Outcome::Failed(why),
     };
-    entry.key.0.len() + entry.values.iter().chain(&entry.parts).map(of_value).sum::<usize>()
-}
-
-fn batches(
-    entries: impl Iterator<Item = Result<(String, Entry), String>>,
-) -> impl Iterator<Item = Result<Batch, String>> {
-    let mut entries = entries;
-    // An archive from data directories mixes the buckets, so each of them has a batch that grows.
-    let (mut growing, mut held): (BTreeMap<String, Batch>, usize) = (BTreeMap::new(), 0);
-    std::iter::from_fn(move || {
-        loop {
-            let (bucket, entry) = match entries.next() {
-                Some(Ok(next)) => next,
-                Some(Err(why)) => return Some(Err(why)),
-                None => return growing.pop_first().map(|(_, batch)| Ok(batch)),
-            };
-            let batch = growing.entry(bucket.clone()).or_insert_with(|| Batch {
-                bucket: bucket.clone(),
-                entries: Vec::new(),
-                bytes: 0,
-            });
-            let bytes = memory_of(&entry);
-            batch.bytes += bytes;
-            held += bytes;
-            batch.entries.push(entry);
-            let full = if batch.entries.len() >= KEYS || batch.bytes >= BYTES {
-                growing.remove(&bucket)
-            } else if held > IN_PROGRESS {
-                // With very many buckets, their batches together must stay small, too.
-                growing.pop_first().map(|(_, batch)| batch)
-            } else {
-                None
-            };
-            if let Some(batch) = full {
-                held -= batch.bytes;
-                return Some(Ok(batch));
-            }
-        }
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn batches_have_one_bucket_and_end_at_their_limits() {
-        let entry = |bucket: &str, size: usize| {
-            let value = Stored {
-                value: vec![0; size].into(),
-                content_type: None,
-                meta: BTreeMap::new(),
-                expires: None,
-                modified: None,
-            };
-            let entry = Entry::new(None, vec![1], vec![value], Vec::new());
-            Ok((bucket.to_owned(), entry))
-        };
-        let sizes = |entries: Vec<Result<(String, Entry), String>>| -> Vec<Result<(String, usize), String>> {
-            batches(entries.into_iter())
-                .map(|batch| batch.map(|batch| (batch.bucket, batch.entries.len())))
-                .collect()
-        };
-        let of = |bucket: &str, keys: usize| Ok((bucket.to_owned(), keys));
-        assert_eq!(
-            sizes((0..=KEYS).map(|_| entry("b", 1)).collect()),
-            [of("b", KEYS), of("b", 1)]
-        );
-        assert_eq!(sizes(vec![entry("b", BYTES), entry("b", 1)]), [of("b", 1), of("b", 1)]);
-        let mixed = vec![entry("b", 1), entry("a", 1), entry("b", 1)];
-        assert_eq!(sizes(mixed), [of("a", 1), of("b", 2)]);
-        let broken = vec![entry("b", 1), Err("cut".to_owned())];
-        assert_eq!(sizes(broken), [Err("cut".to_owned()), of("b", 1)]);
-    }
+    (name_of(bucket, &entry.key.0), entry.size(), outcome)
 }

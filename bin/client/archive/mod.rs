@@ -3,14 +3,18 @@
 //! An archive has one JSON document per line: first the declarations, then each key with its values, and at the end the number of keys
 //! and a checksum of all earlier lines. So a file that was cut short or altered is recognised before anything is restored.
 
+mod compare;
 mod difference;
 mod disks;
 mod load;
 mod merged;
 mod needs;
+mod pipeline;
 mod plan;
+mod point;
 mod reader;
 mod save;
+mod selection;
 mod writer;
 
 use std::{
@@ -19,6 +23,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use annulus_causality::{ConflictPolicy, Object};
 use annulus_client::{Bucket, Conflicts, JsonKey, Value};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -27,8 +32,10 @@ use super::bucket::is_strong;
 pub(crate) use disks::Disks;
 pub(crate) use load::Load;
 pub(crate) use plan::has_keys;
+pub(crate) use point::{FromBackup, values_at};
 pub(crate) use reader::Source;
 pub(crate) use save::Save;
+pub(crate) use selection::{Selection, SelectionArgs};
 pub(crate) use writer::Destination;
 
 /// The format of an archive of one bucket. All versions can read it.
@@ -151,6 +158,13 @@ impl Entry {
             values,
             parts,
         }
+    }
+
+    /// What a reader of this object would get at this time. It has no values if the key is deleted or has expired.
+    fn of_object(bucket: Option<String>, key: &[u8], object: &Object, policy: ConflictPolicy, now_ms: u64) -> Self {
+        let [values, parts] = [object.shown(now_ms, policy), object.parts(now_ms, policy)]
+            .map(|versions| versions.iter().map(Stored::from).collect());
+        Self::new(bucket, key.to_vec(), values, parts)
     }
 
     /// The parts of a counter.

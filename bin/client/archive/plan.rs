@@ -1,15 +1,16 @@
-//! Decides what an import does with each bucket. It refuses an archive that would not come back exactly, and changes nothing while it checks.
+//! Decides what an import or a restore does with each bucket. It refuses keys that would not come back exactly, and changes nothing while it checks.
 //!
 //! Only the nodes know their limits, the rights of the account, and which buckets are standbys. So this sends them *trials*: writes that need
 //! more replicas than any key has. A node checks everything else before it refuses such a write for its `w`.
 
 use std::{collections::BTreeMap, num::NonZeroU8};
 
+use annulus_backup::Wanted;
 use annulus_client::{
     Answer, Bucket, Client, Condition, Conflicts, Link, LinkState, Options, Page, Problem, Put, Quorum,
 };
 
-use super::{Contents, conflicts_of, needs::Needs, reader::Checked};
+use super::{Contents, Selection, conflicts_of, needs::Needs, pipeline::Mode};
 use crate::{
     client::{
         bucket::{declaration_of, is_strong},
@@ -23,7 +24,7 @@ use crate::{
 /// The `max_siblings` of a bucket that is not declared.
 const USUAL_SIBLINGS: u32 = 64;
 
-const NOTHING: &str = "nothing was restored";
+pub(super) const NOTHING: &str = "nothing was restored";
 
 /// A bucket of the cluster that keys are restored to.
 #[derive(Clone, Copy)]
@@ -32,6 +33,7 @@ pub(super) struct Target {
     /// Whether values that do not name their expiry get one.
     pub(super) has_ttl: bool,
     pub(super) is_strong: bool,
+    pub(super) has_regions: bool,
 }
 
 pub(super) struct Plan {
@@ -41,8 +43,18 @@ pub(super) struct Plan {
     declarations: Vec<(String, Bucket)>,
 }
 
+/// What an archive or a backup has.
+#[derive(Clone, Copy)]
+pub(super) struct Inventory<'a> {
+    pub(super) contents: &'a Contents,
+    /// By bucket. The keys of an archive of one bucket do not name it.
+    pub(super) needs: &'a BTreeMap<Option<String>, Needs>,
+    pub(super) is_backup: bool,
+}
+
 /// A bucket of the archive, under the name that it gets.
 struct Archived<'a> {
+    is_backup: bool,
     name: &'a str,
     declaration: Option<&'a Bucket>,
     /// `None` if it has no keys.
@@ -50,9 +62,8 @@ struct Archived<'a> {
 }
 
 impl Plan {
-    /// `only` is the only bucket to restore. If the archive has only one, it may have had another name.
-    pub(super) async fn make(client: &Client, archive: &Checked, only: Option<&str>) -> Result<Self, Failure> {
-        let checked = async { Self::check(client, &wanted(archive, only)?).await };
+    pub(super) async fn make(client: &Client, archive: Inventory<'_>, selection: &Selection) -> Result<Self, Failure> {
+        let checked = async { Self::check(client, &wanted(archive, selection)?).await };
         checked.await.map_err(|failure| failure.and(NOTHING))
     }
 
@@ -80,6 +91,7 @@ impl Plan {
                 conflicts,
                 has_ttl: declaration.is_some_and(|declaration| declaration.ttl.is_some()),
                 is_strong: is_strong(declaration),
+                has_regions: declaration.is_some_and(|declaration| declaration.regions.is_some()),
             };
             if is_strong(bucket.declaration) && !target.is_strong {
                 eprintln!(
@@ -101,9 +113,11 @@ impl Plan {
         Ok(Self { targets, declarations })
     }
 
-    pub(super) async fn declare(&self, client: &Client, report: &mut Report) -> Result<(), Failure> {
+    pub(super) async fn declare(&self, client: &Client, mode: Mode, report: &mut Report) -> Result<(), Failure> {
         for (done, (name, declaration)) in self.declarations.iter().enumerate() {
-            if let Err(error) = client.declare_bucket(name, declaration).await {
+            if mode == Mode::Write
+                && let Err(error) = client.declare_bucket(name, declaration).await
+            {
                 let declared: Vec<&str> = self.declarations[..done]
                     .iter()
                     .map(|(name, _)| name.as_str())
@@ -123,36 +137,50 @@ impl Plan {
     }
 }
 
-fn wanted<'a>(archive: &'a Checked, only: Option<&'a str>) -> Result<Vec<Archived<'a>>, Failure> {
-    match &archive.contents {
+fn wanted<'a>(archive: Inventory<'a>, selection: &'a Selection) -> Result<Vec<Archived<'a>>, Failure> {
+    let only = selection.bucket.as_deref();
+    let archived = |name: &'a str, declaration, named: Option<String>| Archived {
+        name: selection.target_of(name),
+        declaration,
+        needs: archive.needs.get(&named).filter(|needs| needs.keys.is_some()),
+        is_backup: archive.is_backup,
+    };
+    let lacks = |only| Err(Failure::new(format!("the archive has no bucket {only}")));
+    match archive.contents {
         Contents::One { bucket, declaration } => {
-            let name = only.or(bucket.as_deref()).ok_or_else(|| {
-                Failure::Usage("the archive does not say which bucket it has; name one with --bucket".to_owned())
-            })?;
-            Ok(vec![Archived {
-                name,
-                declaration: declaration.as_ref(),
-                needs: archive.needs.get(&None),
-            }])
+            // Without --into, --bucket is the new name.
+            if let (Some(only), Some(bucket), Some(_)) = (only, bucket, &selection.into)
+                && only != bucket
+            {
+                return lacks(only);
+            }
+            let name = only
+                .or(bucket.as_deref())
+                .or(selection.into.as_deref())
+                .ok_or_else(|| {
+                    Failure::Usage("the archive does not say which bucket it has; name one with --bucket".to_owned())
+                })?;
+            Ok(vec![archived(name, declaration.as_ref(), None)])
         }
         Contents::All { declarations } => {
+            let is_whole = matches!(&selection.keys, Wanted::Prefix(prefix) if prefix.is_empty());
+            if only.is_none() && (selection.into.is_some() || !is_whole) {
+                return Err(Failure::Usage(
+                    "the archive has all buckets, so --prefix, --key and --into need --bucket".to_owned(),
+                ));
+            }
             let undeclared = archive
                 .needs
                 .keys()
                 .flatten()
                 .filter(|name| !declarations.contains_key(*name));
             let names = declarations.keys().chain(undeclared);
-            let archived = |name: &'a String| Archived {
-                name,
-                declaration: declarations.get(name),
-                needs: archive.needs.get(&Some(name.clone())),
-            };
             let buckets: Vec<_> = names
                 .filter(|name| only.is_none_or(|only| only == *name))
-                .map(archived)
+                .map(|name| archived(name, declarations.get(name), Some(name.clone())))
                 .collect();
             match only {
-                Some(only) if buckets.is_empty() => Err(Failure::new(format!("the archive has no bucket {only}"))),
+                Some(only) if buckets.is_empty() => lacks(only),
                 _ => Ok(buckets),
             }
         }
@@ -170,11 +198,16 @@ impl Archived<'_> {
     /// Checks that a bucket with this declaration can hold the keys.
     fn check_fits(&self, declaration: Option<&Bucket>) -> Result<(), Failure> {
         let (is, was) = (conflicts_of(declaration), conflicts_of(self.declaration));
-        if is != was && (is_merged(is) || is_merged(was)) {
+        if is != was && (self.is_backup || is_merged(is) || is_merged(was)) {
             return Err(Failure::Failed {
                 message: format!(
-                    "bucket {} has another type than the archive: {} instead of {}",
+                    "bucket {} has {}: {} instead of {}",
                     self.name,
+                    if self.is_backup {
+                        "other `conflicts` than in the backup"
+                    } else {
+                        "another type than the archive"
+                    },
                     name(is),
                     name(was)
                 ),
@@ -191,7 +224,11 @@ impl Archived<'_> {
             return self.refuse(
                 key,
                 why,
-                "Correct the key at its source, and export again. With --bucket, you can restore the other buckets.",
+                if self.is_backup {
+                    "Select the other keys with --bucket and --prefix. `annulus backup get` shows this one."
+                } else {
+                    "Correct the key at its source, and export again. With --bucket, you can restore the other buckets."
+                },
             );
         }
         let most = declaration
@@ -227,8 +264,12 @@ impl Archived<'_> {
     async fn check_can_declare(&self, client: &Client, new: &Bucket, copies: u8) -> Result<(), Failure> {
         let refuse = |why: String| {
             Err(Failure::Failed {
-                message: format!("bucket {} cannot get its archived declaration: {why}", self.name),
-                advice: Some("Declare it as it should be here. The import then keeps that declaration."),
+                message: format!(
+                    "bucket {} cannot get its {} declaration: {why}",
+                    self.name,
+                    if self.is_backup { "stored" } else { "archived" }
+                ),
+                advice: Some("Declare it as it should be here. That declaration then stays."),
             })
         };
         if let Some(wanted) = &new.regions {

@@ -7,6 +7,7 @@ use std::{
     path::Path,
 };
 
+use annulus_backup::Wanted;
 use annulus_http::text::{Foreign, without_mark};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -34,6 +35,11 @@ impl Source {
         Ok(Self { file, name })
     }
 
+    /// Reads all of it, and returns the number of its keys.
+    pub(crate) fn verify(self) -> Result<u64, Failure> {
+        Ok(Checked::read(self, &Wanted::ALL)?.keys)
+    }
+
     /// An archive that this process has written.
     pub(crate) fn temporary(file: File) -> Self {
         let name = "the temporary archive".to_owned();
@@ -55,7 +61,7 @@ fn copy_stdin() -> Result<File, String> {
 }
 
 fn flawed(name: &str, why: &str) -> Failure {
-    Failure::new(format!("{name}: {why}; nothing was restored"))
+    Failure::new(format!("{name}: {why}"))
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "`map_err` passes it so")]
@@ -114,17 +120,17 @@ pub(super) struct Checked {
     file: BufReader<File>,
     keys: u64,
     pub(super) contents: Contents,
-    /// What the keys of each bucket need. The keys of an archive of one bucket do not name it.
+    /// What the wanted keys of each bucket need. The keys of an archive of one bucket do not name it.
     pub(super) needs: BTreeMap<Option<String>, Needs>,
 }
 
 impl Checked {
     /// Reads the whole archive once, and compares its checksum.
-    pub(super) fn read(Source { file, name }: Source) -> Result<Self, Failure> {
-        Self::try_read(BufReader::new(file)).map_err(|why| flawed(&name, &why))
+    pub(super) fn read(Source { file, name }: Source, wanted: &Wanted) -> Result<Self, Failure> {
+        Self::try_read(BufReader::new(file), wanted).map_err(|why| flawed(&name, &why))
     }
 
-    fn try_read(mut file: BufReader<File>) -> Result<Self, String> {
+    fn try_read(mut file: BufReader<File>, wanted: &Wanted) -> Result<Self, String> {
         file.rewind().map_err(unreadable)?;
         let (first, contents) = read_first(&mut file)?;
         let start = file.stream_position().map_err(unreadable)?;
@@ -148,7 +154,10 @@ impl Checked {
                 ));
             }
             let conflicts = conflicts_of(contents.declaration(entry.bucket.as_deref()));
-            needs.entry(entry.bucket.clone()).or_default().add(&entry, conflicts);
+            let needs = needs.entry(entry.bucket.clone()).or_default();
+            if wanted.has(&entry.key.0) {
+                needs.add(&entry, conflicts);
+            }
         };
         let last = last.starts_with(br#"{"keys":"#).then(|| serde_json::from_slice(&last));
         let Some(Ok(Line::Last {
@@ -206,7 +215,7 @@ mod tests {
     }
 
     fn check(path: &Path) -> Result<Checked, Failure> {
-        Source::open(path).and_then(Checked::read)
+        Source::open(path).and_then(|source| Checked::read(source, &Wanted::ALL))
     }
 
     fn archive(path: &Path) -> Vec<u8> {

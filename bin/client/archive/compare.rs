@@ -1,0 +1,209 @@
+//! Restores keys that may exist: reads each one, and writes it only if it is selected and differs.
+//!
+//! A batch of reads settles most keys. The others are read again, exactly, and written with the context of that read. With `--changed-from` or
+//! `--changed-until`, a write that a client makes in between stays: as a sibling, or because the restore's own write is conditional.
+
+use annulus_client::{Answer, Condition, Conflicts, Error, Exact, Operation, Put, Value};
+
+use super::{
+    Entry, Load, Stored,
+    load::{name_of, puts},
+    pipeline::{BYTES, KEYS, Mode, Restored},
+    plan::Target,
+};
+use crate::client::{report::Outcome, when::When};
+
+/// The keys of the first batch of reads. Then it is known how large the values are.
+const FIRST_READS: usize = 8;
+/// How often a key is tried that clients keep changing.
+const ATTEMPTS: usize = 5;
+/// The content type that a batch shows for a value without one.
+const NO_TYPE: &str = "application/octet-stream";
+
+/// How to find out whether the last change of a key is selected.
+pub(super) enum Dating {
+    /// It is, or no span is given.
+    Selected,
+    /// By the cluster, and by what a backup knows of the key: when it last changed, and its values after that.
+    Live {
+        changed_ms: Option<u64>,
+        newest: Vec<Stored>,
+    },
+}
+
+impl Load {
+    pub(super) async fn compare(
+        &self,
+        bucket: &str,
+        jobs: Vec<(Entry, Dating)>,
+        target: Target,
+        mode: Mode,
+    ) -> Vec<Restored> {
+        let (mut restored, mut rest, mut count) = (Vec::new(), &jobs[..], FIRST_READS);
+        while let Some(jobs) = rest.split_off(..count.min(rest.len())).filter(|jobs| !jobs.is_empty()) {
+            let get = |(entry, _): &(Entry, Dating)| Operation::Get {
+                bucket: bucket.to_owned(),
+                key: entry.key.0.clone(),
+            };
+            let gets: Vec<Operation> = jobs.iter().map(get).collect();
+            let mut answers = self
+                .client
+                .batch(&gets, &self.options(target))
+                .await
+                .unwrap_or_default()
+                .into_iter();
+            let mut bytes = 1;
+            for (entry, dating) in jobs {
+                let seen = match answers.next() {
+                    Some(Answer::Read(read)) => Some(stored(read.values())),
+                    _ => None,
+                };
+                bytes += seen.iter().flatten().map(|value| value.value.len()).sum::<usize>();
+                let outcome = match seen {
+                    Some(live) if !self.is_selected(&live, dating) || (live.is_empty() && entry.values.is_empty()) => {
+                        Ok(None)
+                    }
+                    Some(live) if is_surely_same(&live, entry) => Ok(Some(Outcome::Unchanged)),
+                    _ => self.settle(bucket, entry, dating, target, mode).await,
+                };
+                let outcome = outcome.unwrap_or_else(|why| Some(Outcome::Failed(why)));
+                restored.extend(outcome.map(|outcome| (name_of(bucket, &entry.key.0), entry.size(), outcome)));
+            }
+            count = (BYTES * jobs.len() / bytes).clamp(1, KEYS);
+        }
+        restored
+    }
+
+    /// `None` if the key is not selected, or has no value on either side.
+    async fn settle(
+        &self,
+        bucket: &str,
+        entry: &Entry,
+        dating: &Dating,
+        target: Target,
+        mode: Mode,
+    ) -> Result<Option<Outcome>, String> {
+        let outcome = if entry.values.is_empty() {
+            Outcome::Deleted
+        } else {
+            Outcome::Done
+        };
+        for _ in 0..ATTEMPTS {
+            let exact = self.learn(self.client.get_exact(bucket, &entry.key.0, &self.options(target)).await)?;
+            let live = Entry::new(None, Vec::new(), stored(&exact.values), stored(&exact.parts));
+            let is_left_out = live.values.is_empty() && (entry.values.is_empty() || mode == Mode::FindPresent);
+            if is_left_out || !self.is_selected(&live.values, dating) {
+                return Ok(None);
+            }
+            if is_same(&live, entry, target) {
+                return Ok(Some(Outcome::Unchanged));
+            }
+            if mode != Mode::Write {
+                return Ok(Some(outcome));
+            }
+            if !matches!(target.conflicts, Conflicts::Siblings | Conflicts::Lww) && !entry.values.is_empty() {
+                return self.merge(bucket, entry, target).await.map(|()| Some(outcome));
+            }
+            match self.write_over(bucket, entry, &exact, target).await {
+                Err(error) if error.status() == Some(412) => {}
+                written => return self.learn(written).map(|()| Some(outcome)),
+            }
+        }
+        Err("clients keep changing it".to_owned())
+    }
+
+    /// Replaces or deletes what a read has seen.
+    async fn write_over(&self, bucket: &str, entry: &Entry, seen: &Exact, target: Target) -> Result<(), Error> {
+        let (key, is_careful) = (&entry.key.0, self.selection.changed.is_some());
+        // There, a context is a condition.
+        let is_conditional = target.is_strong || target.conflicts == Conflicts::Counter;
+        let context = (is_careful || !is_conditional).then(|| seen.context.clone());
+        let condition = match seen.values.first() {
+            _ if !is_careful || target.conflicts != Conflicts::Lww => Condition::Always,
+            Some(value) => value.etag.clone().map_or(Condition::Always, Condition::Matches),
+            None => Condition::Absent,
+        };
+        if entry.values.is_empty() {
+            let options = self.options(target);
+            return self
+                .client
+                .delete_if(bucket, key, context.as_ref(), &condition, &options)
+                .await
+                .map(drop);
+        }
+        for put in puts(entry, target) {
+            let put = Put {
+                context: context.clone(),
+                condition: condition.clone(),
+                ..put
+            };
+            if target.is_strong {
+                self.overwrite(bucket, key, put, target).await?;
+            } else {
+                self.client.put(bucket, key, put, &self.options(target)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_selected(&self, live: &[Stored], dating: &Dating) -> bool {
+        let (Some(span), Dating::Live { changed_ms, newest }) = (&self.selection.changed, dating) else {
+            return true;
+        };
+        let modified = |value: &Stored| Some(value.modified.as_deref()?.parse::<When>().ok()?.millis(0));
+        let written_ms = live.iter().filter_map(modified).max();
+        // A removal leaves no time in the cluster. If the backup does not have it either, it has only just happened.
+        let is_removed_since = written_ms <= *changed_ms && !are_equal(live, newest, |value| value.value.clone());
+        let last_ms = if is_removed_since {
+            Some(self.now_ms)
+        } else {
+            written_ms.max(*changed_ms)
+        };
+        last_ms.is_some_and(|last_ms| span.contains(&last_ms))
+    }
+}
+
+fn stored(values: &[Value]) -> Vec<Stored> {
+    values.iter().map(Stored::from).collect()
+}
+
+/// Whether both have the same values in any order, as far as `what` shows them.
+fn are_equal<'a, T: Ord>(one: &'a [Stored], other: &'a [Stored], what: impl Fn(&'a Stored) -> T) -> bool {
+    let [one, other] = [one, other].map(|values| {
+        let mut shown: Vec<T> = values.iter().map(&what).collect();
+        shown.sort_unstable();
+        shown
+    });
+    one == other
+}
+
+fn is_same(live: &Entry, wanted: &Entry, target: Target) -> bool {
+    let whole = |value: &Stored| {
+        (
+            value.value.clone(),
+            value.content_type.clone(),
+            value.meta.clone(),
+            value.expires.clone(),
+        )
+    };
+    match target.conflicts {
+        Conflicts::Set | Conflicts::Map => are_equal(&live.values, &wanted.values, |value| &value.value),
+        Conflicts::Counter => are_equal(live.totals(), wanted.totals(), |total| (&total.value, &total.expires)),
+        Conflicts::Siblings | Conflicts::Lww => {
+            are_equal(&live.values, &wanted.values, whole) && are_equal(&live.parts, &wanted.parts, whole)
+        }
+    }
+}
+
+/// A batch shows no parts, and no difference between [`NO_TYPE`] and none. Where those could matter, it must show the very same write.
+fn is_surely_same(live: &[Stored], wanted: &Entry) -> bool {
+    let is_same = are_equal(live, &wanted.values, |value| {
+        let content_type = value.content_type.as_deref().unwrap_or(NO_TYPE);
+        let modified = value
+            .modified
+            .as_ref()
+            .filter(|_| content_type == NO_TYPE || value.expires.is_some());
+        (&value.value, content_type, &value.meta, &value.expires, modified)
+    });
+    is_same && wanted.parts.is_empty()
+}

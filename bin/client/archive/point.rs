@@ -1,0 +1,282 @@
+//! Restores a point of a backup: the selected keys become what they were, and those that did not exist are deleted.
+
+use std::{collections::BTreeMap, sync::Arc, vec};
+
+use annulus_backup::{Keys, Kind, StoredKey, Wanted};
+use annulus_causality::{Object, Version, etag};
+use annulus_client::{Bucket, Context, Page, Value};
+
+use super::{
+    Contents, Entry, Load, Stored,
+    compare::Dating,
+    disks::conflicts,
+    has_ordinary_value,
+    load::name_of,
+    needs::Needs,
+    pipeline::{Job, Mode, Pipeline, Restored},
+    plan::{Inventory, NOTHING, Plan, Target},
+};
+use crate::client::{
+    bucket::{declaration_of, is_strong},
+    failure::Failure,
+    report::{Outcome, Report},
+};
+
+/// Keys per page of a listing.
+const PAGE: usize = 1000;
+
+/// What a backup has of the selected buckets.
+pub(crate) struct FromBackup {
+    pub(crate) keys: Keys,
+    pub(crate) buckets: BTreeMap<String, Kind>,
+    pub(crate) declarations: BTreeMap<String, Bucket>,
+    /// If the keys go back to the buckets that they came from: the backup has every change of these until this time.
+    pub(crate) complete_until_ms: Option<u64>,
+    /// Whether keys that have a value may be selected.
+    pub(crate) may_replace: bool,
+}
+
+impl Load {
+    /// Checks everything first. `report` gets what has become of each key.
+    pub(crate) async fn run_backup(self, backup: &FromBackup, report: &mut Report) -> Result<(), Failure> {
+        let load = &Arc::new(self);
+        let needs = load.needs_of(backup).map_err(|failure| failure.and(NOTHING))?;
+        let contents = &Contents::All {
+            declarations: backup.declarations.clone(),
+        };
+        let plan = Plan::make(
+            &load.client,
+            Inventory {
+                contents,
+                needs: &needs,
+                is_backup: true,
+            },
+            &load.selection,
+        )
+        .await?;
+        if !backup.may_replace
+            && let Some(name) = load
+                .find_present(backup, &plan)
+                .await
+                .map_err(|failure| failure.and(NOTHING))?
+        {
+            return Err(Failure::Failed {
+                message: format!(
+                    "the cluster has keys in the selection, such as {}; {NOTHING}",
+                    name.trim_start_matches("key ")
+                ),
+                advice: Some(
+                    "Add --replace to overwrite and delete them, first with --dry-run. Or restore beside them, with --bucket and --into.",
+                ),
+            });
+        }
+        plan.declare(&load.client, load.mode(), report).await?;
+        load.pass(backup, &plan, load.mode(), &mut |(name, size, outcome)| {
+            report.add(name, size, outcome)
+        })
+        .await
+    }
+
+    fn needs_of(&self, backup: &FromBackup) -> Result<BTreeMap<Option<String>, Needs>, Failure> {
+        let mut all = BTreeMap::new();
+        for (bucket, kind) in &backup.buckets {
+            let mut needs = Needs::default();
+            for stored in backup.keys.of_bucket(bucket, b"")? {
+                let stored = stored?;
+                let (entry, conflicts) = (
+                    self.entry(&stored.key, &stored.object, *kind),
+                    conflicts(kind.conflicts),
+                );
+                if !entry.values.is_empty() && !has_ordinary_value(conflicts, &entry.values) {
+                    needs.add(&entry, conflicts);
+                }
+            }
+            all.insert(Some(bucket.clone()), needs);
+        }
+        Ok(all)
+    }
+
+    /// What has expired by now is left out.
+    fn entry(&self, key: &[u8], object: &Object, kind: Kind) -> Entry {
+        Entry::of_object(None, key, object, kind.conflicts, self.now_ms)
+    }
+
+    /// The name of a selected key that has a value.
+    async fn find_present(self: &Arc<Self>, backup: &FromBackup, plan: &Plan) -> Result<Option<String>, Failure> {
+        if let (None, Wanted::Prefix(prefix)) = (&self.selection.changed, &self.selection.keys) {
+            for bucket in plan.targets.keys() {
+                if let Some(key) = Listing::of(self, bucket, prefix).await?.next().await? {
+                    return Ok(Some(name_of(bucket, &key)));
+                }
+            }
+            return Ok(None);
+        }
+        let (mut present, mut failure) = (None, None);
+        let done = &mut |(name, _, outcome)| match outcome {
+            Outcome::Failed(why) => failure = Some(format!("{name}: {why}")),
+            Outcome::Misfit => {}
+            _ => present = Some(name),
+        };
+        self.pass(backup, plan, Mode::FindPresent, done).await?;
+        failure.map_or(Ok(present), |why| Err(Failure::new(why)))
+    }
+
+    async fn pass(
+        self: &Arc<Self>,
+        backup: &FromBackup,
+        plan: &Plan,
+        mode: Mode,
+        done: &mut dyn FnMut(Restored),
+    ) -> Result<(), Failure> {
+        let mut pipeline = Pipeline::new(self, mode, &plan.targets, done);
+        for (bucket, kind) in &backup.buckets {
+            let target = self.selection.target_of(bucket);
+            self.add_bucket(&mut pipeline, backup, (bucket, *kind), (target, plan.targets[target]))
+                .await?;
+        }
+        pipeline.finish().await
+    }
+
+    /// Goes through the keys of the backup and those of the cluster together. Both are in order.
+    async fn add_bucket(
+        &self,
+        pipeline: &mut Pipeline<'_>,
+        backup: &FromBackup,
+        (bucket, kind): (&str, Kind),
+        (name, target): (&str, Target),
+    ) -> Result<(), Failure> {
+        // If the backup has all changes of the span, it alone names the keys, and no other key is read.
+        let known_span = self
+            .selection
+            .changed
+            .as_ref()
+            .filter(|span| backup.complete_until_ms.is_none_or(|until_ms| *span.end() <= until_ms));
+        let mut listing = match (&self.selection.keys, known_span) {
+            (_, Some(_)) => Listing::these(Vec::new()),
+            (Wanted::Key(key), _) => Listing::these(vec![key.clone()]),
+            (Wanted::Prefix(prefix), _) => Listing::of(self, name, prefix).await?,
+        };
+        let mut stored_keys = backup.keys.of_bucket(bucket, b"")?;
+        let (mut next_stored, mut next_listed) = (stored_keys.next().transpose()?, listing.next().await?);
+        loop {
+            let listed =
+                next_listed.take_if(|listed| next_stored.as_ref().is_none_or(|stored| listed[..] <= stored.key[..]));
+            let stored = next_stored.take_if(|stored| listed.as_ref().is_none_or(|listed| stored.key == listed[..]));
+            let is_listed = listed.is_some();
+            if is_listed {
+                next_listed = listing.next().await?;
+            }
+            if stored.is_some() {
+                next_stored = stored_keys.next().transpose()?;
+            }
+            let Some(stored) = stored.or(listed.map(|key| StoredKey {
+                key: key.into(),
+                ..StoredKey::default()
+            })) else {
+                return Ok(());
+            };
+            if known_span.is_some_and(|span| !stored.changed_ms.is_some_and(|changed_ms| span.contains(&changed_ms))) {
+                continue;
+            }
+            let entry = self.entry(&stored.key, &stored.object, kind);
+            let job = if has_ordinary_value(target.conflicts, &entry.values) {
+                pipeline.report((name_of(name, &stored.key), 0, Outcome::Misfit));
+                continue;
+            } else if self.selection.changed.is_some() && backup.complete_until_ms.is_some() {
+                let (changed_ms, newest) = (stored.changed_ms, self.entry(b"", &stored.newest, kind).values);
+                Job::Compare(entry, Dating::Live { changed_ms, newest })
+            } else if is_listed || known_span.is_some() {
+                Job::Compare(entry, Dating::Selected)
+            } else if entry.values.is_empty() {
+                continue;
+            } else {
+                Job::Write(entry)
+            };
+            pipeline.add(name, job).await?;
+        }
+    }
+}
+
+/// Keys of the cluster, in order.
+struct Listing<'a> {
+    keys: vec::IntoIter<Vec<u8>>,
+    /// The next page, if there is one.
+    rest: Option<(&'a Load, &'a str, Page)>,
+}
+
+impl<'a> Listing<'a> {
+    fn these(keys: Vec<Vec<u8>>) -> Self {
+        Listing {
+            keys: keys.into_iter(),
+            rest: None,
+        }
+    }
+
+    /// It fails rather than leave out keys.
+    async fn of(load: &'a Load, bucket: &'a str, prefix: &[u8]) -> Result<Self, Failure> {
+        let is_strong = is_strong(declaration_of(&load.client, bucket).await?.as_ref());
+        let page = Page {
+            prefix: prefix.to_vec(),
+            start: None,
+            limit: Some(PAGE),
+            sloppy: (!is_strong).then_some(false),
+        };
+        Ok(Listing {
+            keys: Vec::new().into_iter(),
+            rest: Some((load, bucket, page)),
+        })
+    }
+
+    async fn next(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+        while self.keys.len() == 0
+            && let Some((load, bucket, page)) = self.rest.take()
+        {
+            let listing = load.client.list(bucket, &page).await?;
+            self.keys = listing.keys.into_iter();
+            self.rest = listing.next.map(|next| {
+                (
+                    load,
+                    bucket,
+                    Page {
+                        start: Some(next),
+                        ..page
+                    },
+                )
+            });
+        }
+        Ok(self.keys.next())
+    }
+}
+
+/// What a read of this object would have returned at that time.
+pub(crate) fn values_at(object: &Object, kind: Kind, time_ms: u64) -> Vec<Value> {
+    // In a strong bucket, only a write ends a value.
+    let shown = object.shown(if kind.is_strong { 0 } else { time_ms }, kind.conflicts);
+    let revision = object.latest().and_then(|latest| latest.revision).map(u64::from);
+    let etag = match revision {
+        Some(revision) => format!("\"{revision}\""),
+        None => format!("\"{:032x}\"", etag(&shown.iter().collect::<Vec<_>>())),
+    };
+    let value = |version: &Version| {
+        let Stored {
+            value,
+            content_type,
+            meta,
+            expires,
+            modified,
+        } = Stored::from(version);
+        Value {
+            bytes: value,
+            content_type,
+            meta,
+            modified,
+            expires,
+            context: Context::new(""),
+            etag: Some(etag.clone()),
+            revision,
+            replicas: None,
+            region: None,
+        }
+    };
+    shown.iter().map(value).collect()
+}

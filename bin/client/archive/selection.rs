@@ -1,0 +1,97 @@
+//! Which keys an import or a restore writes, and where.
+
+use std::{ffi::OsString, ops::RangeInclusive, os::unix::ffi::OsStringExt as _};
+
+use annulus_backup::Wanted;
+
+use crate::client::{failure::Failure, when::When};
+
+const HEADING: &str = "Selection";
+
+// Not a doc comment: clap would show it instead of the command's description.
+#[derive(Clone, clap::Args)]
+pub(crate) struct SelectionArgs {
+    /// Only the keys that begin with this
+    #[arg(long, conflicts_with = "key", help_heading = HEADING)]
+    prefix: Option<OsString>,
+    /// Only this key
+    #[arg(long, help_heading = HEADING)]
+    key: Option<OsString>,
+    /// Only keys whose last change was at this time or later, such as 2027-01-31T18:00:00Z or "10m ago"
+    #[arg(long, value_name = "TIME", help_heading = HEADING)]
+    changed_from: Option<When>,
+    /// Only keys whose last change was at this time or earlier. So later writes stay
+    #[arg(long, value_name = "TIME", help_heading = HEADING)]
+    changed_until: Option<When>,
+    /// Write the keys to this other bucket
+    #[arg(long, value_name = "BUCKET", help_heading = HEADING)]
+    into: Option<String>,
+    /// Check everything and print what would change, but write nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(Clone)]
+pub(crate) struct Selection {
+    /// `None` for all buckets. An archive of one bucket may have had another name.
+    pub(crate) bucket: Option<String>,
+    pub(crate) keys: Wanted,
+    pub(crate) into: Option<String>,
+    /// Only keys whose last change has one of these times, in milliseconds since the Unix epoch.
+    pub(crate) changed: Option<RangeInclusive<u64>>,
+    pub(crate) is_dry: bool,
+}
+
+impl SelectionArgs {
+    /// Whether any of them is given.
+    pub(crate) fn is_given(&self) -> bool {
+        self.needs_bucket() || self.changed_from.or(self.changed_until).is_some() || self.dry_run
+    }
+
+    pub(crate) fn needs_bucket(&self) -> bool {
+        self.prefix.is_some() || self.key.is_some() || self.into.is_some()
+    }
+
+    pub(crate) fn resolve(self, bucket: Option<String>, now_ms: u64) -> Result<Selection, Failure> {
+        let [from, until] = [self.changed_from, self.changed_until].map(|when| when.map(|when| when.millis(now_ms)));
+        let changed = from.or(until).map(|_| from.unwrap_or(0)..=until.unwrap_or(u64::MAX));
+        if changed.as_ref().is_some_and(RangeInclusive::is_empty) {
+            return Err(Failure::Usage("--changed-from is after --changed-until".to_owned()));
+        }
+        for name in bucket.iter().chain(&self.into) {
+            annulus_ring::Bucket::parse(name).map_err(|error| Failure::Usage(error.to_string()))?;
+        }
+        let keys = match self.key.map(OsString::into_vec) {
+            Some(key) => {
+                annulus_ring::Key::parse(key.clone()).map_err(|error| Failure::Usage(error.to_string()))?;
+                Wanted::Key(key)
+            }
+            None => Wanted::Prefix(self.prefix.unwrap_or_default().into_vec()),
+        };
+        Ok(Selection {
+            bucket,
+            keys,
+            into: self.into,
+            changed,
+            is_dry: self.dry_run,
+        })
+    }
+}
+
+impl Selection {
+    /// All keys of a bucket.
+    pub(crate) fn of(bucket: String) -> Selection {
+        Selection {
+            bucket: Some(bucket),
+            keys: Wanted::ALL,
+            into: None,
+            changed: None,
+            is_dry: false,
+        }
+    }
+
+    /// The bucket of the cluster that gets the keys of this one.
+    pub(super) fn target_of<'a>(&'a self, bucket: &'a str) -> &'a str {
+        self.into.as_deref().unwrap_or(bucket)
+    }
+}

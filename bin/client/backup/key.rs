@@ -1,0 +1,137 @@
+//! `annulus backup get` and `annulus backup history`: one key in a backup. Both read all files that they need, so they suit people, not programs in a hurry.
+
+use annulus_backup::{Change, Selection, Span, Time, Wanted};
+use annulus_client::{Context, Read, Value};
+use serde::Serialize;
+
+use super::{At, Location, lacks};
+use crate::client::{
+    archive::values_at,
+    failure::Failure,
+    get::{Output, print_json},
+    output,
+    target::Place,
+    when::now_ms,
+};
+
+/// Longer values are cut in the list of changes.
+const SHOWN_BYTES: usize = 60;
+
+/// Read a key as it was at some time, like `annulus get`
+///
+/// The exit status is 4 if it had no value.
+#[derive(clap::Args)]
+pub(crate) struct Get {
+    #[command(flatten)]
+    location: Location,
+    #[command(flatten)]
+    place: Place,
+    #[command(flatten)]
+    at: At,
+    #[command(flatten)]
+    output: Output,
+    /// Print one JSON document, for programs
+    #[arg(long)]
+    json: bool,
+}
+
+fn selection(place: &Place) -> Result<Selection, Failure> {
+    annulus_ring::Bucket::parse(&place.bucket).map_err(|error| Failure::Usage(error.to_string()))?;
+    annulus_ring::Key::parse(place.key()).map_err(|error| Failure::Usage(error.to_string()))?;
+    Ok(Selection {
+        bucket: Some(place.bucket.clone()),
+        keys: Wanted::Key(place.key()),
+    })
+}
+
+impl Get {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let (location, bucket, selection) = (&self.location, &self.place.bucket, selection(&self.place)?);
+        let backup = location.open().await?;
+        let point = self.at.point(location, &backup, now_ms()).await?;
+        let mut values = Vec::new();
+        if let Some(generation) = point.buckets.get(bucket) {
+            let keys = location.keys(&backup, &point, &selection, Span::OnePoint).await?;
+            if let Some(stored) = keys.of_bucket(bucket, b"")?.next() {
+                values = values_at(&stored?.object, generation.facts.kind, point.time_ms);
+            }
+        } else if !self.json {
+            return Err(Failure::Missing(Some(format!(
+                "{}: {}",
+                self.place.shown(),
+                lacks(&point, bucket)
+            ))));
+        }
+        let read = match values.len() {
+            0 => Read::None {
+                context: Context::new(""),
+            },
+            1 => Read::One(values.remove(0)),
+            _ => Read::Siblings(values),
+        };
+        if self.json {
+            print_json(&read)
+        } else {
+            self.output.write(&self.place, &read)
+        }
+    }
+}
+
+/// List the stored changes of a key, the oldest first
+///
+/// Each has the time of its point. If a key changed several times between two points, only its last state may be there.
+#[derive(clap::Args)]
+pub(crate) struct History {
+    #[command(flatten)]
+    location: Location,
+    #[command(flatten)]
+    place: Place,
+    /// Print each change as a line of JSON, with its values in base64
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Serialize)]
+struct Line {
+    time: String,
+    op: &'static str,
+    values: Vec<Value>,
+}
+
+impl History {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let (location, selection) = (&self.location, selection(&self.place)?);
+        let backup = location.open().await?;
+        let first = backup.first_point().await.map_err(|error| location.failed(error))?;
+        let keys = location.keys(&backup, &first, &selection, Span::UntilNewest).await?;
+        let (mut printed, mut had_value, mut count) = (Ok(()), false, 0);
+        keys.changes_of_first(&self.place.bucket, |Change { time_ms, object, kind }| {
+            let values = values_at(object, kind, time_ms);
+            if (std::mem::replace(&mut had_value, !values.is_empty()) || had_value) && printed.is_ok() {
+                let (time, op) = (Time(time_ms).to_string(), if had_value { "put" } else { "delete" });
+                printed = self.print(&Line { time, op, values });
+                count += 1;
+            }
+        })?;
+        if count == 0 && !self.json {
+            eprintln!("the backup has no change of {}", self.place.shown());
+        }
+        printed
+    }
+
+    fn print(&self, line: &Line) -> Result<(), Failure> {
+        if self.json {
+            return output::line(serde_json::to_string(line).map_err(std::io::Error::from)?);
+        }
+        let shown = |value: &Value| match value.bytes.len() {
+            0..=SHOWN_BYTES => format!("  {}", output::key(&value.bytes)),
+            size => format!(
+                "  {}… ({})",
+                output::key(&value.bytes[..SHOWN_BYTES]),
+                output::bytes(size as u64)
+            ),
+        };
+        let values: String = line.values.iter().map(shown).collect();
+        output::line(format!("{}  {}{values}", line.time, line.op))
+    }
+}

@@ -1,0 +1,241 @@
+//! `annulus restore`: makes keys what they were at a point of a backup.
+
+use std::collections::BTreeMap;
+
+use annulus_backup::{Backup, Moment, Point, Span, Time};
+use annulus_client::{BackupAccess, Client, Options, Quorum};
+use serde::Serialize;
+
+use super::{At, Location, catalog, lacks, storage::Storage};
+use crate::client::{
+    archive::{FromBackup, Load, Selection, SelectionArgs},
+    failure::Failure,
+    output,
+    patience::{Patience, TransferOptions},
+    report::{Counts, Outcome, Report},
+    target::Target,
+    when::now_ms,
+};
+
+const NOTHING: &str = "nothing was restored";
+
+/// Make keys what they were at some time, from a backup
+///
+/// The cluster may be another one, of any size. The selected keys get their old values by new writes, and only if they differ. Those that did
+/// not exist, or have expired by now, are deleted. Other keys stay. Buckets that are not declared get their old declaration.
+///
+/// Everything is checked before anything is written. That needs as much space in TMPDIR as the selected keys take in the backup. An interrupted
+/// restore can be repeated with --replace.
+#[derive(clap::Args)]
+pub(crate) struct Restore {
+    #[command(flatten)]
+    location: Location,
+    #[command(flatten)]
+    at: At,
+    /// Only this bucket
+    #[arg(long, short, help_heading = "Selection")]
+    bucket: Option<String>,
+    #[command(flatten)]
+    selection: SelectionArgs,
+    /// Overwrite and delete the selected keys that the cluster has. Without it, nothing is written if there are any
+    #[arg(long)]
+    replace: bool,
+    /// Also create the accounts that are missing, with their old tokens, and revoke the certificates that were revoked
+    #[arg(long)]
+    accounts: bool,
+    #[command(flatten)]
+    transfer: TransferOptions,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Serialize)]
+struct Document<'a> {
+    time: String,
+    complete_until: Option<String>,
+    #[serde(flatten)]
+    counts: Counts<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    accounts: Option<u64>,
+}
+
+/// All that a restore reads before it writes.
+struct Prepared {
+    point: Point,
+    backup: FromBackup,
+    /// What the cluster lacks, if accounts are wanted.
+    access: Option<BackupAccess>,
+}
+
+impl Restore {
+    pub(crate) async fn run(mut self) -> Result<(), Failure> {
+        if self.selection.needs_bucket() && self.bucket.is_none() {
+            return Err(Failure::Usage("--prefix, --key and --into need --bucket".to_owned()));
+        }
+        // Wrong arguments are named even if no node answers.
+        self.selection.clone().resolve(self.bucket.clone(), now_ms())?;
+        let backup = self.location.open().await.map_err(|failure| failure.and(NOTHING))?;
+        let client = self.target.client()?;
+        let cluster = client.cluster().await?;
+        // The cluster's clock decides what has expired. An account may not be allowed to read it.
+        let now_ms = client
+            .backup_survey(None)
+            .await
+            .map_or_else(|_| now_ms(), |survey| survey.time_ms);
+        let selection = self.selection.clone().resolve(self.bucket.take(), now_ms)?;
+        let is_home = cluster.cluster == backup.cluster()
+            && selection
+                .into
+                .as_ref()
+                .is_none_or(|into| Some(into) == selection.bucket.as_ref());
+        let point = self.at.point(&self.location, &backup, now_ms).await?;
+        let complete_until_ms = backup
+            .newest()
+            .map(|newest| newest.complete_until_ms)
+            .or(Some(0))
+            .filter(|_| is_home);
+        let prepared = self
+            .prepare(&client, (&backup, point), &selection, complete_until_ms)
+            .await;
+        let Prepared { point, backup, access } = prepared.map_err(|failure| failure.and(NOTHING))?;
+
+        let mut report = Report::new("restore", "restored", None);
+        report.advise("After the cause is gone, run the same command again, with --replace.");
+        let is_dry = selection.is_dry;
+        if is_dry {
+            report.only_pretend("would restore");
+        }
+        let load = Load {
+            client: self
+                .target
+                .client_with(Client::builder().attempts(u32::MAX).deadline(self.transfer.deadline))?,
+            selection,
+            // One replica that is behind must not hide a difference, and a hint is no restored key.
+            options: Options {
+                r: Some(Quorum::LocalQuorum),
+                sloppy: Some(false),
+                ..Options::default()
+            },
+            patience: Patience::new(self.transfer.deadline),
+            concurrency: self.transfer.concurrency.into(),
+            now_ms,
+        };
+        load.run_backup(&backup, &mut report).await?;
+        let mut accounts = access.as_ref().map(|access| access.accounts.len() as u64);
+        if let Some(access) = access.filter(|_| !is_dry) {
+            accounts = Some(restore_access(&client, &access, &mut report).await);
+        }
+        let time = Time(point.time_ms).to_string();
+        let summary = if self.target.json {
+            let complete_until = point.complete_until_ms.map(|until_ms| Time(until_ms).to_string());
+            output::to_json(&Document {
+                time,
+                complete_until,
+                counts: report.counts(),
+                accounts,
+            })?
+        } else {
+            let accounts = accounts
+                .map(|count| format!("; accounts {}: {count}", if is_dry { "to create" } else { "created" }))
+                .unwrap_or_default();
+            format!("{}, as of {time}{accounts}", report.summary())
+        };
+        report.finish_with(&summary)
+    }
+
+    async fn prepare(
+        &self,
+        client: &Client,
+        (backup, point): (&Backup<Storage>, Point),
+        selection: &Selection,
+        complete_until_ms: Option<u64>,
+    ) -> Result<Prepared, Failure> {
+        let location = &self.location;
+        let is_selected = |bucket: &String| selection.bucket.as_ref().is_none_or(|selected| selected == bucket);
+        let buckets = point.buckets.iter().filter(|(bucket, _)| is_selected(bucket));
+        let buckets: BTreeMap<_, _> = buckets
+            .map(|(bucket, generation)| (bucket.clone(), generation.facts.kind))
+            .collect();
+        if let Some(bucket) = selection.bucket.as_ref().filter(|_| buckets.is_empty()) {
+            return Err(location.failed(lacks(&point, bucket)));
+        }
+        let catalog::Catalog {
+            mut declarations,
+            access,
+        } = catalog::read(backup, &point)
+            .await
+            .map_err(|why| location.failed(why))?;
+        declarations.retain(|bucket, _| buckets.contains_key(bucket));
+        let access = if self.accounts {
+            Some(self.missing_access(client, backup, access).await?)
+        } else {
+            None
+        };
+        let span = if selection.changed.is_some() {
+            Span::UntilNewest
+        } else {
+            Span::OnePoint
+        };
+        let wanted = annulus_backup::Selection {
+            bucket: selection.bucket.clone(),
+            keys: selection.keys.clone(),
+        };
+        let keys = location.keys(backup, &point, &wanted, span).await?;
+        let backup = FromBackup {
+            keys,
+            buckets,
+            declarations,
+            complete_until_ms,
+            may_replace: self.replace,
+        };
+        Ok(Prepared { point, backup, access })
+    }
+
+    /// The accounts of the point that the cluster lacks. A certificate stays revoked, so revocations come from the newest state.
+    async fn missing_access(
+        &self,
+        client: &Client,
+        backup: &Backup<Storage>,
+        mut access: BackupAccess,
+    ) -> Result<BackupAccess, Failure> {
+        let newest = backup
+            .point(Moment::Sloppy(None))
+            .await
+            .map_err(|error| self.location.failed(error))?;
+        access.revoked = catalog::read(backup, &newest)
+            .await
+            .map_err(|why| self.location.failed(why))?
+            .access
+            .revoked;
+        for account in client.accounts().await? {
+            access.accounts.remove(&account.name);
+        }
+        let revoked: std::collections::BTreeSet<String> = client
+            .revocations()
+            .await?
+            .into_iter()
+            .map(|known| known.serial)
+            .collect();
+        access.revoked.retain(|serial| !revoked.contains(serial));
+        Ok(access)
+    }
+}
+
+/// Returns the number of accounts that were created.
+async fn restore_access(client: &Client, access: &BackupAccess, report: &mut Report) -> u64 {
+    for serial in &access.revoked {
+        if let Err(error) = client.revoke(serial).await {
+            report.add(format!("certificate {serial}"), 0, Outcome::Failed(error.to_string()));
+        }
+    }
+    let mut created = 0;
+    for (name, account) in &access.accounts {
+        match client.restore_account(name, account).await {
+            Ok(()) => created += 1,
+            // Somebody has created it meanwhile.
+            Err(error) if error.status() == Some(412) => {}
+            Err(error) => report.add(format!("account {name}"), 0, Outcome::Failed(error.to_string())),
+        }
+    }
+    created
+}

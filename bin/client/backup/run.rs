@@ -1,0 +1,239 @@
+//! `annulus backup run`: runs the rounds of a backup until it is told to stop, and says how they go.
+
+use std::{
+    cell::RefCell,
+    convert::Infallible,
+    future::pending,
+    pin::pin,
+    time::{Duration, Instant},
+};
+
+use annulus_backup::{Error, Mark, Round, Schedule, Shipper, Time};
+use annulus_client::Client;
+use futures_util::FutureExt as _;
+use http::StatusCode;
+use tokio::{
+    net::TcpListener,
+    sync::watch,
+    time::{sleep, timeout},
+};
+use tracing::{info, warn};
+
+use super::{
+    Location, listen,
+    source::{Cluster, ThisMachine},
+    storage::Storage,
+};
+use crate::{
+    client::{connect::interrupted, failure::Failure, target::Nodes, when::now_ms},
+    config::{Endpoint, LogFormat},
+    logs,
+};
+
+/// After a signal, the round in progress may take this long. So may one more, which stores the last writes.
+const GRACE: Duration = Duration::from_secs(2);
+/// A round that fails is only logged if there has been no point for this long. The same trouble is logged again after `REMINDER`.
+const TOLERATED: Duration = Duration::from_secs(3);
+const REMINDER: Duration = Duration::from_secs(60);
+const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
+/// No interval is longer. With a longer one than `LONGEST_QUIET_INTERVAL`, the nodes think that the backup has stopped.
+const LONGEST_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const LONGEST_QUIET_INTERVAL: Duration = Duration::from_secs(45);
+/// A smaller difference between this machine's clock and the cluster's is not mentioned.
+const CLOCK_TOLERANCE_MS: u64 = 60_000;
+
+/// Back up all buckets, declarations and accounts, until you press Ctrl-C
+///
+/// The command first copies all keys, and then each change. It stores a point each second, and any point can be restored. Run it again to
+/// continue. A second process with the same PLACE stands by, and takes over if the first one stops.
+///
+/// It needs an account with --read '*' and --monitor.
+#[derive(clap::Args)]
+pub(crate) struct Run {
+    #[command(flatten)]
+    location: Location,
+    /// The time between two points
+    #[arg(long, default_value = "1s", value_parser = interval)]
+    interval: Duration,
+    /// How often all keys are copied again, if any has changed. A restore reads one such snapshot, and the changes after it
+    #[arg(long, default_value = "24h", value_parser = humantime::parse_duration)]
+    snapshot_every: Duration,
+    /// How long points stay
+    #[arg(long, default_value = "7d", value_parser = humantime::parse_duration)]
+    keep: Duration,
+    /// Serve Prometheus metrics at this address
+    #[arg(long, value_name = "HOST:PORT")]
+    metrics: Option<Endpoint>,
+    #[command(flatten)]
+    nodes: Nodes,
+}
+
+fn interval(text: &str) -> Result<Duration, String> {
+    let interval = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let is_allowed = (SHORTEST_INTERVAL..=LONGEST_INTERVAL).contains(&interval);
+    is_allowed
+        .then_some(interval)
+        .ok_or_else(|| "it must be from 10ms to 24h".to_owned())
+}
+
+impl Run {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let (location, mut stop) = (&self.location, interrupted()?);
+        let cipher = location.cipher()?;
+        // The next round is the retry.
+        let builder = Client::builder().attempts(3).deadline(Duration::from_secs(30));
+        let cluster = Cluster::new(self.nodes.client_with(builder)?);
+        let listener = match &self.metrics {
+            Some(address) => Some(listen::bind(address).await?),
+            None => None,
+        };
+        let storage = Storage::create(&location.address).map_err(|why| location.failed(why))?;
+        logs::start("annulus=info,annulus_backup=info", LogFormat::Text);
+        if self.interval > LONGEST_QUIET_INTERVAL {
+            warn!("with such a long --interval, the console and the alert will say that the backup has stopped");
+        }
+        let schedule = Schedule {
+            interval: self.interval,
+            snapshot_every: self.snapshot_every,
+            keep: self.keep,
+        };
+        let machine = ThisMachine {
+            started: Instant::now(),
+        };
+        let shipper = tokio::select! {
+            shipper = Shipper::start(cluster, storage, cipher, machine, schedule) => shipper.map_err(|error| location.failed(error))?,
+            _ = stop.changed() => return Ok(()),
+        };
+        info!("backing up to {}", location.address);
+        let health = &RefCell::new(Health::new(self.interval));
+        tokio::select! {
+            ended = ship(shipper, health, stop) => ended.map_err(|error| location.failed(error)),
+            never = serve_metrics(listener, health) => match never {},
+        }
+    }
+}
+
+async fn ship(
+    mut shipper: Shipper<Cluster, Storage, ThisMachine>,
+    health: &RefCell<Health>,
+    mut stop: watch::Receiver<()>,
+) -> Result<(), Error> {
+    // The channel closes for good, so each further wait ends at once.
+    while stop.has_changed().is_ok() {
+        let mut round = pin!(shipper.round());
+        let round = tokio::select! {
+            round = &mut round => round?,
+            _ = stop.changed() => match timeout(GRACE, round).await {
+                Ok(round) => round?,
+                Err(_) => return Ok(()),
+            },
+        };
+        health.borrow_mut().note(&round);
+        tokio::select! {
+            () = sleep(round.pause) => {}
+            _ = stop.changed() => {}
+        }
+    }
+    if let Ok(round) = timeout(GRACE, shipper.round()).await {
+        health.borrow_mut().note(&round?);
+    }
+    match health.borrow().point {
+        Some(point) => info!("stopped; the last point is {}", Time(point.time_ms)),
+        None => info!("stopped"),
+    }
+    Ok(())
+}
+
+async fn serve_metrics(listener: Option<TcpListener>, health: &RefCell<Health>) -> Infallible {
+    let Some(listener) = listener else {
+        return pending().await;
+    };
+    let metrics = |_, _| {
+        async { listen::respond(StatusCode::OK, "text/plain; version=0.0.4", health.borrow().metrics()) }.boxed_local()
+    };
+    listen::serve(&listener, &metrics).await
+}
+
+/// How the rounds go. It logs when that changes.
+struct Health {
+    interval: Duration,
+    point: Option<Mark>,
+    /// When the last point was stored, or the process began.
+    point_at: Instant,
+    /// When trouble was last logged, if it has not ended since.
+    warned_at: Option<Instant>,
+    stands_by: bool,
+    points: u64,
+    failures: u64,
+    stored_bytes: u64,
+}
+
+impl Health {
+    fn new(interval: Duration) -> Health {
+        Health {
+            interval,
+            point: None,
+            point_at: Instant::now(),
+            warned_at: None,
+            stands_by: false,
+            points: 0,
+            failures: 0,
+            stored_bytes: 0,
+        }
+    }
+
+    fn note(&mut self, round: &Round) {
+        self.stored_bytes += round.stored_bytes;
+        match (std::mem::replace(&mut self.stands_by, round.stands_by), round.stands_by) {
+            (false, true) => info!("another process writes this backup; standing by"),
+            (true, false) => info!("the other process has stopped; taking over"),
+            _ => {}
+        }
+        if let Some(point) = round.point {
+            if self.point.is_none() && point.time_ms.abs_diff(now_ms()) > CLOCK_TOLERANCE_MS {
+                warn!(
+                    "this machine's clock differs from the cluster's; points have the cluster's time, and retention goes by the earlier clock"
+                );
+            }
+            if self.point.is_none() || (round.trouble.is_none() && self.warned_at.take().is_some()) {
+                info!("restorable to {}", Time(point.time_ms));
+            }
+            (self.point, self.point_at) = (round.point, Instant::now());
+            self.points += 1;
+        }
+        let Some(trouble) = &round.trouble else { return };
+        self.failures += 1;
+        let matters =
+            round.point.is_some() || self.point.is_none() || self.point_at.elapsed() >= self.interval + TOLERATED;
+        if matters && self.warned_at.is_none_or(|at| at.elapsed() >= REMINDER) {
+            match round.point {
+                Some(_) => warn!("{trouble}"),
+                None => warn!("no point for now: {trouble}"),
+            }
+            self.warned_at = Some(Instant::now());
+        }
+    }
+
+    fn metrics(&self) -> String {
+        let mut text = annulus_metrics::Text::default();
+        let complete_until = self.point.map_or(0.0, |point| point.complete_until_ms as f64 / 1000.0);
+        let help = "The last point of this process has all writes until this time. 0 before its first one.";
+        text.gauge("backup_complete_until_timestamp_seconds", help)
+            .value(complete_until);
+        text.gauge("backup_standing_by", "1 while another process writes the backup.")
+            .value(u8::from(self.stands_by));
+        text.counter("backup_points_total", "Points that this process has stored.")
+            .value(self.points);
+        text.counter(
+            "backup_troubled_rounds_total",
+            "Rounds without a point, or with another failure.",
+        )
+        .value(self.failures);
+        text.counter(
+            "backup_stored_bytes_total",
+            "The size of the files that this process has stored.",
+        )
+        .value(self.stored_bytes);
+        text.finish()
+    }
+}

@@ -1,0 +1,167 @@
+//! A directory or a prefix in S3 as the place of a backup, through the crate `object_store`.
+
+use std::{fmt, io, path::PathBuf, str::FromStr};
+
+use annulus_backup::{Creation, Place, PlaceError};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use object_store::{Error, GetOptions, ObjectStore, ObjectStoreExt as _, PutMode, local::LocalFileSystem, path::Path};
+
+use super::s3;
+use crate::files;
+
+/// `PLACE` on the command line.
+#[derive(Clone, Debug)]
+pub(super) enum Address {
+    Directory(PathBuf),
+    S3 { bucket: String, prefix: Path },
+}
+
+impl FromStr for Address {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Address, String> {
+        match text.split_once("://") {
+            None if text.is_empty() => Err("it is empty".to_owned()),
+            None => Ok(Address::Directory(text.into())),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("s3") => {
+                let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+                if bucket.is_empty()
+                    || !bucket
+                        .bytes()
+                        .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
+                {
+                    return Err("write it like s3://BUCKET/PREFIX; AWS_ENDPOINT_URL names the server".to_owned());
+                }
+                let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
+                Ok(Address::S3 {
+                    bucket: bucket.to_owned(),
+                    prefix,
+                })
+            }
+            Some(_) => Err(
+                "a place is a directory, or s3://BUCKET/PREFIX; AWS_ENDPOINT_URL names another server than Amazon's"
+                    .to_owned(),
+            ),
+        }
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Address::Directory(path) => path.display().fmt(f),
+            Address::S3 { bucket, prefix } => write!(f, "s3://{bucket}/{prefix}"),
+        }
+    }
+}
+
+pub(super) struct Storage {
+    store: Box<dyn ObjectStore>,
+    prefix: Path,
+}
+
+impl Storage {
+    /// Like [`Storage::open`], but a missing directory is created, for its owner only.
+    pub(super) fn create(address: &Address) -> Result<Storage, String> {
+        if let Address::Directory(path) = address {
+            files::create_folders(path, 0o700).map_err(|error| format!("cannot create the directory: {error}"))?;
+        }
+        Storage::open(address)
+    }
+
+    pub(super) fn open(address: &Address) -> Result<Storage, String> {
+        let (store, prefix): (Box<dyn ObjectStore>, _) = match address {
+            Address::S3 { bucket, prefix } => (Box::new(s3::connect(bucket)?), prefix.clone()),
+            Address::Directory(path) => {
+                std::fs::read_dir(path).map_err(|error| match error.kind() {
+                    io::ErrorKind::NotFound => "there is no backup: the directory does not exist".to_owned(),
+                    io::ErrorKind::NotADirectory => {
+                        "this is a file, and a backup is a directory; `annulus import` restores an archive".to_owned()
+                    }
+                    _ => format!("cannot read the directory: {error}"),
+                })?;
+                let store = LocalFileSystem::new_with_prefix(path).map_err(|error| error.to_string())?;
+                (Box::new(store.with_fsync(true)), Path::default())
+            }
+        };
+        Ok(Storage { store, prefix })
+    }
+
+    fn path(&self, name: &str) -> Path {
+        self.prefix.clone().join(name)
+    }
+}
+
+fn failed(doing: &str, error: &Error) -> PlaceError {
+    // The answers of S3 have line breaks.
+    let why: Vec<String> = error.to_string().split_whitespace().map(str::to_owned).collect();
+    PlaceError(format!("cannot {doing}: {}", why.join(" ")))
+}
+
+impl Place for Storage {
+    async fn list(&self, after: &str) -> Result<Vec<(String, u64)>, PlaceError> {
+        let (mut listed, mut names) = (
+            self.store.list_with_offset(Some(&self.prefix), &self.path(after)),
+            Vec::new(),
+        );
+        while let Some(file) = listed
+            .try_next()
+            .await
+            .map_err(|error| failed("list the files", &error))?
+        {
+            // Another backup may be in a folder below.
+            let name = file.location.filename().filter(|name| self.path(name) == file.location);
+            names.extend(name.map(|name| (name.to_owned(), file.size)));
+        }
+        Ok(names)
+    }
+
+    async fn read(&self, name: &str, limit: Option<usize>) -> Result<Option<Bytes>, PlaceError> {
+        let path = self.path(name);
+        let options = GetOptions {
+            range: limit.map(|limit| (0..limit as u64).into()),
+            ..GetOptions::default()
+        };
+        match async { self.store.get_opts(&path, options).await?.bytes().await }.await {
+            Ok(content) => Ok(Some(content)),
+            Err(Error::NotFound { .. }) => Ok(None),
+            // An empty file has no first bytes.
+            Err(_) if limit.is_some() && self.store.head(&path).await.is_ok_and(|file| file.size == 0) => {
+                Ok(Some(Bytes::new()))
+            }
+            Err(error) => Err(failed(&format!("read {name}"), &error)),
+        }
+    }
+
+    async fn create(&self, name: &str, content: Bytes) -> Result<Creation, PlaceError> {
+        match self
+            .store
+            .put_opts(&self.path(name), content.into(), PutMode::Create.into())
+            .await
+        {
+            Ok(_) => Ok(Creation::Created),
+            Err(Error::AlreadyExists { .. }) => Ok(Creation::Exists),
+            Err(error) => Err(failed(&format!("write {name}"), &error)),
+        }
+    }
+
+    async fn replace(&self, name: &str, content: Bytes) -> Result<(), PlaceError> {
+        let written = self.store.put(&self.path(name), content.into()).await;
+        written
+            .map(drop)
+            .map_err(|error| failed(&format!("write {name}"), &error))
+    }
+
+    async fn delete(&self, names: Vec<String>) -> Result<(), PlaceError> {
+        let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
+        let mut deleted = self.store.delete_stream(stream::iter(paths).boxed());
+        while let Some(result) = deleted.next().await {
+            match result {
+                Ok(_) | Err(Error::NotFound { .. }) => {}
+                Err(error) => return Err(failed("delete files", &error)),
+            }
+        }
+        Ok(())
+    }
+}
