@@ -50,6 +50,8 @@ pub struct Summary {
     pub restarts: u64,
     /// How often the nodes no longer knew all changes that a reader of a feed had missed.
     pub begun_again: u64,
+    /// See [`Report::restores`].
+    pub restores: u64,
     /// See [`Report::judged`].
     pub judged: (u64, u64),
     /// Number of faults by name.
@@ -164,6 +166,7 @@ impl Summary {
         self.restarts += report.counts.restarts;
         self.judged = (self.judged.0 + report.judged.0, self.judged.1 + report.judged.1);
         self.begun_again += report.begun_again;
+        self.restores += report.restores;
         self.slowest_convergence = self.slowest_convergence.max(Duration::from_nanos(report.converged_in));
         for (&fault, count) in &report.faults {
             *self.faults.entry(fault).or_default() += count;

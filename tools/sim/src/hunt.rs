@@ -173,6 +173,12 @@ fn scope(mutant: Mutant) -> Scope {
             Some(5),
         ),
         Mutant::BusyKeySkipped => (&["slow-disk"], &["hot", "registers"], Some(3)),
+        Mutant::PointWithoutMajority => (
+            &["isolate", "one-way", "no-catch-up"],
+            &["own-keys", "registers"],
+            Some(3),
+        ),
+        Mutant::GenerationsJoined | Mutant::NeededFileDeleted => (&["slow-link"], &["own-keys", "cycles"], Some(3)),
         Mutant::AddressTrusted => (&["astray"], &["registers"], None),
         Mutant::StreamedKeysForgotten => (&["ring-change"], &["own-keys"], Some(5)),
         Mutant::ClosedWithoutRegion => (&["region-away"], &["registers", "own-keys"], Some(6)),
@@ -226,6 +232,10 @@ fn scope(mutant: Mutant) -> Scope {
         regions: Some(if is_about_regions { 2 } else { 1 }),
         links: shape.map(Some),
         strong: false,
+        backup: Some(matches!(
+            mutant,
+            Mutant::PointWithoutMajority | Mutant::GenerationsJoined | Mutant::NeededFileDeleted
+        )),
         measure: None,
     }
 }
@@ -254,6 +264,7 @@ fn strong_scope(mutant: Mutant) -> Option<Scope> {
         joiners: Some(0),
         readers: Some(if mutant == Mutant::FeedSourceBehind { 3 } else { 0 }),
         regions: Some(1),
+        backup: Some(false),
         ..Scope::default()
     })
 }

@@ -1,6 +1,7 @@
 //! Runs whole clusters of the real node on a simulated clock, network and disk. The same seed gives the same trace on every machine.
 
 mod asks;
+mod backup;
 mod campaign;
 mod clients;
 mod connection;

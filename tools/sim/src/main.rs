@@ -73,6 +73,9 @@ struct Arguments {
     /// Give every run strong buckets. By default, one seed in four has them.
     #[arg(long, conflicts_with_all = ["links", "measure"])]
     strong: bool,
+    /// Back up the cluster in every run. By default, one seed in four does.
+    #[arg(long, conflicts_with_all = ["links", "measure"])]
+    backup: bool,
     /// Report failures without shrinking them.
     #[arg(long)]
     no_shrink: bool,
@@ -143,6 +146,7 @@ fn main() -> ExitCode {
         regions: arguments.regions.map(usize::from),
         links: arguments.links,
         strong: arguments.strong,
+        backup: arguments.backup.then_some(true),
         measure: arguments.measure.then_some((5, 50, 100)),
     };
     if let Err(error) = scope.check() {
@@ -364,6 +368,7 @@ fn print(summary: &Summary, jobs: usize) {
     );
     let (judged, excused) = summary.judged;
     println!("strong buckets: {judged} requests were judged, and lost disks excused {excused}");
+    println!("backups: {} points were restored and checked", summary.restores);
     println!("change feeds: readers had to begin again {} times", summary.begun_again);
     println!(
         "{:.0} s: {:.1} seeds per second, {:.0} simulated seconds per second and thread",

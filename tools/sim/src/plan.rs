@@ -3,6 +3,7 @@
 //! Each plan omits some kinds of faults and workloads at random, because this finds more bugs than always using all of them
 //! (Groce et al., "Swarm Testing", ISSTA 2012). A plan is plain data, so it can be shrunk and saved to a file.
 
+pub(crate) mod backup;
 pub(crate) mod linked;
 pub(crate) mod regions;
 pub(crate) mod strong;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::faults::{self, Bursts, Weakens};
 use crate::queue::{MICROSECOND, MILLISECOND, Nanos, SECOND};
 use crate::workloads::{self, Style};
+use backup::PlannedBackup;
 use linked::{PlannedLinks, Shape};
 use regions::PlannedRegions;
 use strong::PlannedStrong;
@@ -75,6 +77,9 @@ pub struct Plan {
     /// `None` if all buckets are eventual.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) strong: Option<PlannedStrong>,
+    /// `None` if the cluster is not backed up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) backup: Option<PlannedBackup>,
 }
 
 fn default_history() -> u64 {
@@ -141,6 +146,8 @@ pub struct Scope {
     pub links: Option<Option<Shape>>,
     /// Whether every plan has strong buckets. Otherwise some have.
     pub strong: bool,
+    /// Whether the cluster is backed up. `None` draws it.
+    pub backup: Option<bool>,
     /// For measuring speed, without faults: nodes, requests per simulated second, and simulated seconds.
     pub measure: Option<(usize, u32, u32)>,
 }
@@ -222,6 +229,7 @@ impl Plan {
             regions: None,
             linked: None,
             strong: None,
+            backup: None,
         };
         if rng.random_bool(0.5) {
             let node = rng.random_range(0..nodes);
@@ -256,6 +264,7 @@ impl Plan {
             None => {
                 plan.draw_regions(scope);
                 plan.draw_strong(scope);
+                plan.draw_backup(scope);
             }
         }
         plan

@@ -1,5 +1,6 @@
 //! Runs a plan: forms a cluster, starts clients and faults, heals all faults, and checks every promise.
 
+mod backup;
 mod strong;
 mod verdict;
 
@@ -12,6 +13,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::asks::{get_alone, get_from, plain_write};
+use crate::backup::Backups;
 use crate::clients::{Clients, read_value};
 use crate::faults::{self, Dice};
 use crate::oracles::{Violation, access, clocks, expired, owners, typed};
@@ -44,6 +46,8 @@ pub struct Report {
     pub counts: Counts,
     /// How often the nodes no longer knew all changes that a reader of a feed had missed.
     pub begun_again: u64,
+    /// How many points of a backup were restored and checked.
+    pub restores: u64,
     /// Requests to strong buckets that the judge has seen, and those that a lost disk has excused.
     pub judged: (u64, u64),
     /// Number of faults by name.
@@ -73,6 +77,7 @@ pub(crate) struct Run<'a> {
     typed_finals: Vec<((&'static str, String), typed::Last)>,
     readers: Readers,
     strong: Option<Strong>,
+    backups: Option<Backups>,
     /// The placements of the buckets whose copies live in given regions.
     placements: BTreeMap<&'static str, Placement>,
     asked: u64,
@@ -98,6 +103,7 @@ pub fn run(plan: &Plan, readable: Readable) -> Report {
         typed_finals: Vec::new(),
         readers: Readers::default(),
         strong: plan.strong.as_ref().map(|strong| Strong::new(strong, plan.seed)),
+        backups: plan.backup.map(|planned| Backups::new(planned, plan.seed)),
         placements: BTreeMap::new(),
         asked: HARNESS_NUMBERS,
         alone_with_wrong_clock: false,
@@ -132,6 +138,7 @@ impl Run<'_> {
         self.world.heal();
         self.with_strong(|strong, world| strong.heal(world.now));
         self.read_while_owners_differ();
+        self.backups.iter_mut().for_each(Backups::stop);
         self.check_all_answered()?;
         self.wait_until(CONVERGES_WITHIN, "lost nodes return", |run| {
             faults::return_lost_nodes(&mut run.world)
@@ -154,8 +161,10 @@ impl Run<'_> {
         self.converge()?;
         self.read_finals()?;
         self.check_readers()?;
+        self.check_points()?;
         self.check_history();
         self.finish_strong()?;
+        self.check_last_point()?;
         self.check_eventually("clocks stay small", clocks::check)
     }
 
@@ -165,6 +174,7 @@ impl Run<'_> {
         report.nanos = self.world.now;
         report.counts = self.world.counts;
         report.begun_again = self.readers.begun_again();
+        report.restores = self.backups.as_ref().map_or(0, Backups::restores);
         for fault in &self.plan.faults {
             *report.faults.entry(faults::ALL[fault.fault].name()).or_default() += 1;
         }
@@ -241,6 +251,7 @@ impl Run<'_> {
             end = end.max(begin + fault.at + fault.lasts);
         }
         self.with_strong(Strong::begin);
+        self.backups.iter_mut().for_each(|backups| backups.start(begin));
         self.world.begin_random_losses();
         self.advance(end + MILLISECOND - self.world.now);
     }
@@ -466,6 +477,7 @@ impl Run<'_> {
             self.collect();
             self.readers.act(&mut self.world);
             self.with_strong(Strong::act);
+            self.run_backups();
             match outside {
                 Some(Outside::Call(index)) => self.on_call(index),
                 Some(Outside::Begin(index)) => self.on_fault(index, Edge::Begins),
@@ -532,6 +544,14 @@ impl Run<'_> {
                 if let Err(detail) = taken {
                     self.world.violated(readers::PROMISE, detail);
                 }
+                continue;
+            }
+            if let Some(backups) = self
+                .backups
+                .as_mut()
+                .filter(|_| answered.client >= crate::backup::NUMBERS)
+            {
+                backups.on_reply(answered);
                 continue;
             }
             if answered.client >= HARNESS_NUMBERS {

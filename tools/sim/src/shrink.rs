@@ -19,7 +19,8 @@ pub(crate) fn shrink(plan: &Plan, report: Report, promise: &str, run: &dyn Fn(&P
         run,
         left: BUDGET,
     };
-    let cuts: [fn(&Plan) -> Option<Plan>; 10] = [
+    let cuts: [fn(&Plan) -> Option<Plan>; 11] = [
+        no_backup,
         no_strong,
         only_strong,
         plain_strong,
@@ -119,6 +120,13 @@ impl Search<'_> {
             }
         }
     }
+}
+
+fn no_backup(plan: &Plan) -> Option<Plan> {
+    plan.backup.map(|_| Plan {
+        backup: None,
+        ..plan.clone()
+    })
 }
 
 fn no_strong(plan: &Plan) -> Option<Plan> {

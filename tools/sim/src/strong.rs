@@ -4,7 +4,7 @@ mod feed;
 pub(crate) mod harm;
 mod operator;
 mod verdict;
-mod wire;
+pub(crate) mod wire;
 mod works;
 
 use std::collections::BTreeMap;
@@ -493,6 +493,12 @@ impl Strong {
         if let Some((after, next)) = next {
             self.plan_at(world, at + after + MICROSECOND, next);
         }
+    }
+
+    /// The tags whose values add up to 0.
+    pub(crate) fn accounts(&self) -> impl Iterator<Item = &str> {
+        let accounts = self.tags.iter().filter(|tag| tag.keys.work == Work::Transfers);
+        accounts.map(|tag| tag.keys.tag.as_str())
     }
 
     fn on_page(&mut self, world: &mut World, reader: usize, reply: Option<Reply>) {

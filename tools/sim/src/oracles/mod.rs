@@ -10,6 +10,7 @@ pub(crate) mod expired;
 pub(crate) mod explanations;
 pub(crate) mod hints;
 pub(crate) mod owners;
+pub(crate) mod points;
 pub(crate) mod present;
 pub(crate) mod regions;
 pub(crate) mod staleness;

@@ -200,7 +200,7 @@ pub(super) fn outcome(tag: &str, asked: &judged::Request, reply: Option<&Reply>)
 }
 
 /// The number in a value, or in the JSON of a counter.
-pub(super) fn seen(version: &Version) -> Option<Seen> {
+pub(crate) fn seen(version: &Version) -> Option<Seen> {
     let json: serde_json::Value = serde_json::from_slice(&version.value).ok()?;
     Some(Seen::Value {
         value: json.get("value").unwrap_or(&json).as_i64()?,
