@@ -11,6 +11,7 @@ mod licences;
 mod openapi;
 mod programs;
 mod released;
+mod s3;
 mod sim;
 mod tidy;
 mod upgrade;
@@ -80,6 +81,8 @@ enum Task {
         #[arg(long, default_value_t = KAFKA_WRITES)]
         writes: u32,
     },
+    /// Back up to a real S3 server, and restore from it. Needs `minio`, or micromamba to install it.
+    BackupSmoke,
     /// Install the package on three new machines, and use it. Only root can do this.
     PackageSmoke,
     /// Count the instructions that a request costs, and compare them with a budget. Needs valgrind.
@@ -135,6 +138,7 @@ fn main() -> ExitCode {
         Task::Monitoring => console::check_monitoring(&root()),
         Task::Openapi => openapi::write(&root()),
         Task::Api => api(),
+        Task::BackupSmoke => s3::smoke(&root()),
         Task::KafkaSmoke { writes } => clients::check_kafka(&root(), writes),
         Task::PackageSmoke => package(),
         Task::Instructions => instructions::check(&root()),
@@ -154,7 +158,7 @@ fn main() -> ExitCode {
 /// Runs all checks, and prints how long each has taken.
 fn ci() -> Result<(), String> {
     type Check = fn() -> Result<(), String>;
-    let checks: [(&str, Check); 25] = [
+    let checks: [(&str, Check); 26] = [
         ("fmt", fmt),
         ("tidy", || tidy::check(&root())),
         ("clippy", clippy),
@@ -169,6 +173,7 @@ fn ci() -> Result<(), String> {
         ("console", || console::check(&root())),
         ("monitoring", || console::check_monitoring(&root())),
         ("kafka-smoke", || clients::check_kafka(&root(), KAFKA_WRITES)),
+        ("backup-smoke", || s3::smoke(&root())),
         ("package-smoke", package),
         ("instructions", || instructions::check(&root())),
         ("soak", soak),
@@ -248,7 +253,7 @@ fn soak() -> Result<(), String> {
         ]);
         command
     };
-    run(tests().arg("--ignored"))?;
+    run(tests().args(["--ignored", "--skip", s3::TESTS]))?;
     run(tests().arg("restoring_an_old_directory").env("ANNULUS_KEYS", "100000"))
 }
 
