@@ -469,6 +469,18 @@ tests:
           - {labels: '{alertname="AnnulusConsumerStalled", job="shop", consumer="search"}', value: 1}
           - {labels: '{alertname="AnnulusKafkaFailing", job="shop", instance="a", bucket="carts"}', value: 1}
 
+  - name: one of two backups stops
+    interval: 1m
+    input_series:
+      - {series: 'annulus_consumer_updated_seconds{job="shop", instance="a", consumer="annulus-backup-1"}', values: 0x90}
+      - {series: 'annulus_consumer_updated_seconds{job="shop", instance="a", consumer="annulus-backup-2"}', values: 0+60x90}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - {labels: '{alertname="AnnulusBackupStopped", job="shop", consumer="annulus-backup-1"}', value: 1}
+
   - name: certificates expire together, and a file is unusable
     interval: 1m
     input_series:

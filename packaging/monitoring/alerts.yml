@@ -296,7 +296,7 @@ groups:
 
       - alert: AnnulusConsumerStalled
         expr: |
-          time() - max by (job, consumer) (annulus_consumer_updated_seconds) > 3600
+          time() - max by (job, consumer) (annulus_consumer_updated_seconds{consumer!~"annulus-backup-.*"}) > 3600
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -304,6 +304,17 @@ groups:
           description: >-
             Start its program before the nodes drop its changes (--consumer-history, --consumer-lifetime). If nobody needs
             it, run `annulus consumer delete {{ $labels.consumer }}`.
+
+      - alert: AnnulusBackupStopped
+        expr: |
+          time() - max by (job, consumer) (annulus_consumer_updated_seconds{consumer=~"annulus-backup-.*"}) > 120
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "A backup of {{ $labels.job }} has made no point for {{ $value | humanizeDuration }}."
+          description: >-
+            Check that `annulus backup run` is running, and read its log. If you no longer want this backup, run
+            `annulus consumer delete {{ $labels.consumer }}`.
 
       - alert: AnnulusKafkaFailing
         expr: |
