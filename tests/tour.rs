@@ -65,6 +65,11 @@ fn every_command_of_the_page_on_links_does_what_it_shows() {
 }
 
 #[test]
+fn every_command_of_the_page_on_backups_does_what_it_shows() {
+    run_document("docs/backup.md", 20);
+}
+
+#[test]
 fn the_replication_modes_page_has_the_output_that_is_shown() {
     run_document("docs/replication-modes.md", 5);
 }
@@ -105,11 +110,10 @@ fn run_document(document: &str, least: usize) {
         Cluster::start(NODES)
     });
     for step in &steps {
-        // Links take a moment. A reader who types is slow enough.
-        let waits = !tour.others.is_empty()
-            && ["annulus get ", "annulus link list"]
-                .iter()
-                .any(|read| step.command.starts_with(read));
+        // Links and backups take a moment. A reader who types is slow enough.
+        let is_one_of = |reads: &[&str]| reads.iter().any(|read| step.command.starts_with(read));
+        let waits = is_one_of(&["annulus backup status", "annulus backup history"])
+            || (!tour.others.is_empty() && is_one_of(&["annulus get ", "annulus link list"]));
         let deadline = Instant::now() + Duration::from_secs(30);
         while waits
             && Instant::now() < deadline
@@ -161,7 +165,8 @@ fn relative_links_are_valid() {
 #[test]
 fn names_in_the_documents_exist() {
     let cluster = Cluster::start(1);
-    let (metrics, mut options) = (metrics(&cluster), options(&COMMANDS));
+    let (mut metrics, mut options) = (metrics(&cluster), options(&COMMANDS));
+    metrics.extend(metrics_of_backups());
     options.extend(OTHER_OPTIONS.map(str::to_owned));
     options.extend(TOOLS.into_iter().flat_map(declared_options));
     options.extend(script_options("scripts/cluster"));
@@ -236,7 +241,11 @@ const FOLDERS: [&str; 11] = [
 ];
 
 /// The commands whose options the documents may name. `config check` has the same options as `serve`.
-const COMMANDS: [&str; 26] = [
+const COMMANDS: [&str; 30] = [
+    "backup run",
+    "backup status",
+    "backup serve",
+    "restore",
     "bucket set",
     "ring add",
     "account add",
@@ -307,6 +316,16 @@ fn metrics(cluster: &Cluster) -> BTreeSet<String> {
     types
         .filter_map(|line| line.split(' ').next())
         .map(str::to_owned)
+        .collect()
+}
+
+/// Those that `annulus backup run` serves.
+fn metrics_of_backups() -> BTreeSet<String> {
+    let source = fs::read_to_string(root().join("bin/client/backup/run.rs")).unwrap();
+    source
+        .split('"')
+        .filter(|text| text.starts_with("backup_"))
+        .map(|name| format!("annulus_{name}"))
         .collect()
 }
 
@@ -404,6 +423,7 @@ impl Tour {
         };
         let version = tour.run("exec 2>&1; curl --version || true");
         assert!(version.starts_with("curl "), "this test needs curl: {version}");
+
         // Without a terminal, hide the progress bar, and limit the time because nobody can interrupt a transfer.
         tour.run("curl() { command curl --silent --show-error --max-time 60 \"$@\"; }");
         tour
@@ -523,7 +543,8 @@ impl Tour {
 
 impl Drop for Tour {
     fn drop(&mut self) {
-        let _ = self.shell.kill();
+        // A document that fails must leave none of its jobs behind. The shell may have ended.
+        let _ = writeln!(self.input, "kill $(jobs -p); exit");
         let _ = self.shell.wait();
     }
 }
