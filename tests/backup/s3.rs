@@ -106,11 +106,10 @@ fn a_backup_survives_an_s3_that_throttles_and_loses_answers() {
     eventually("old points to go", || {
         place.status()["ranges"][0]["from"].as_str() > Some(&first)
     });
+    let has = |name: &str| data.join("backups/shop/ü 1").join(name).exists();
+    eventually("old files to go", || has("latest") && !has("000000000001.backup"));
     place.next_point();
     both.into_iter().for_each(Running::stop);
-    assert!(
-        !data.join("backups/shop/ü 1/000000000001.backup").exists() && data.join("backups/shop/ü 1/latest").exists()
-    );
     place.succeeds("backup verify PLACE");
     let new = Cluster::start(1);
     assert_eq!(place.restore(&new, ""), [21, 0, 0]);
