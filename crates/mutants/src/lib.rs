@@ -3,9 +3,23 @@
 //! `cargo xtask sim --mutants` plants each bug, and fails if the simulator does not find it. The bugs exist only in a build with
 //! the feature `planted`. In all other builds [`planted`] is always false.
 
-/// A bug that can be planted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mutant {
+/// Defines the bugs together with their list, so that none is left out of it.
+macro_rules! mutants {
+    ($($(#[$doc:meta])+ $name:ident,)+) => {
+        /// A bug that can be planted.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Mutant {
+            $($(#[$doc])+ $name,)+
+        }
+
+        impl Mutant {
+            /// All bugs.
+            pub const ALL: [Mutant; [$(Mutant::$name),+].len()] = [$(Mutant::$name),+];
+        }
+    };
+}
+
+mutants! {
     /// A node acknowledges a write before the sync that covers it.
     AcknowledgeBeforeSync,
     /// A node treats a failed sync as successful.
@@ -191,101 +205,6 @@ pub enum Mutant {
     FeedSourceBehind,
     /// A leader serves although its copy has lost writes.
     IncompleteLeaderServes,
-}
-
-impl Mutant {
-    /// All bugs.
-    pub const ALL: [Mutant; 89] = [
-        Mutant::AcknowledgeBeforeSync,
-        Mutant::FailedSyncIgnored,
-        Mutant::HintCountsForRead,
-        Mutant::SameNodeTwice,
-        Mutant::QuorumOffByOne,
-        Mutant::StrictCountsFallbacks,
-        Mutant::SameMeansNothingSeen,
-        Mutant::IncarnationReused,
-        Mutant::DotForEachAttempt,
-        Mutant::ClockBeforeObjects,
-        Mutant::DeleteDroppedEarly,
-        Mutant::NotFilled,
-        Mutant::JoinDropsSibling,
-        Mutant::ForeignContextAccepted,
-        Mutant::LostAttemptForgotten,
-        Mutant::LateAnswerEndsAnotherAttempt,
-        Mutant::GuardIgnored,
-        Mutant::DeletesOnlyKnown,
-        Mutant::HintForgottenWhenSent,
-        Mutant::OverdueHintDropped,
-        Mutant::UnboundedRequests,
-        Mutant::ExpiredShown,
-        Mutant::WholeKeyExpires,
-        Mutant::ExpiryForgotten,
-        Mutant::SessionIgnored,
-        Mutant::ForgottenIgnored,
-        Mutant::CounterFoldsOthers,
-        Mutant::OldTotalAddedTo,
-        Mutant::ExpiredTotalAddedTo,
-        Mutant::WindowProlonged,
-        Mutant::OperationTakenOver,
-        Mutant::TrustedAfterOne,
-        Mutant::ClosedUnheard,
-        Mutant::ClosedUnequal,
-        Mutant::OldDiskTrusted,
-        Mutant::OldEpochTrusted,
-        Mutant::SilenceConfirms,
-        Mutant::CountedInRecovery,
-        Mutant::OwnClockTrusted,
-        Mutant::CountersLostInHalves,
-        Mutant::GainedTrusted,
-        Mutant::StageTooEarly,
-        Mutant::NewWritesDiscarded,
-        Mutant::GainedAfterOne,
-        Mutant::LeavingNotAsked,
-        Mutant::NothingTakenBack,
-        Mutant::CopiesNotGivenBack,
-        Mutant::StayingTrusted,
-        Mutant::OldEpochAccepted,
-        Mutant::TrimmedLogRead,
-        Mutant::CoverAssumed,
-        Mutant::BusyKeySkipped,
-        Mutant::AddressTrusted,
-        Mutant::StreamedKeysForgotten,
-        Mutant::ClosedWithoutRegion,
-        Mutant::CrossRegionCountsAsNear,
-        Mutant::CrossRegionHints,
-        Mutant::CrossesForEachOwner,
-        Mutant::RestartForgetsLag,
-        Mutant::EditRestoresToken,
-        Mutant::MissedDeleteUnexplained,
-        Mutant::EchoApplied,
-        Mutant::ReplacedReturns,
-        Mutant::DeleteNotPassedOn,
-        Mutant::DeleteForgottenEarly,
-        Mutant::TotalCountsTwice,
-        Mutant::ForeignTotalAddedTo,
-        Mutant::HeldKeysNotAsked,
-        Mutant::StandbyTakesWrites,
-        Mutant::ClosedSpanBelieved,
-        Mutant::LossNotAnnounced,
-        Mutant::StandbyNotCompared,
-        Mutant::LostTotalCountsTwice,
-        Mutant::NothingDeducted,
-        Mutant::DrainedEarly,
-        Mutant::UnlinkedStandbyFollowed,
-        Mutant::RestoredServesAlone,
-        Mutant::ReadNotConfirmed,
-        Mutant::AnsweredBeforeCommit,
-        Mutant::ServesBeforeOwnTerm,
-        Mutant::PendingIgnored,
-        Mutant::VoteBeforeSync,
-        Mutant::OldVoterTrusted,
-        Mutant::SnapshotWithoutData,
-        Mutant::RetryDoneAgain,
-        Mutant::LockEndsEarly,
-        Mutant::VotersNotMoved,
-        Mutant::FeedSourceBehind,
-        Mutant::IncompleteLeaderServes,
-    ];
 }
 
 impl Mutant {
