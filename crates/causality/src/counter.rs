@@ -300,6 +300,29 @@ impl Object {
         Ok(contribution)
     }
 
+    /// Replaces all totals by one for each end. Only the first supersedes concurrent resets of the whole counter. The others get later dots, so it
+    /// does not supersede them.
+    pub(crate) fn reset_parts(
+        &self,
+        parts: &BTreeMap<Option<u64>, i128>,
+        coordinator: Coordinator<'_>,
+    ) -> Result<Contribution, ChangeError> {
+        let mut contribution = self.remove_totals(&self.totals().map(|held| held.dot).collect(), coordinator);
+        for (at, (end, sum)) in parts.iter().enumerate() {
+            let total = NewTotal {
+                first: None,
+                author: Author::Reset(Scope {
+                    is_linked: coordinator.sharers.len() > 1,
+                    is_whole: at == 0,
+                }),
+                amount: checked(*sum)?,
+                end: *end,
+            };
+            contribution.versions.push(total.version(coordinator));
+        }
+        Ok(contribution)
+    }
+
     /// The contribution that deletes the versions of a counter that `seen` covers. `self` is all that its coordinator knows of the key, filled.
     ///
     /// `None` if a total has grown since. Nobody knows any more how much of it was seen.

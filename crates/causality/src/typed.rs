@@ -21,6 +21,7 @@ use crate::context::CausalContext;
 use crate::counter::{Lifetime, Standing};
 use crate::dot::{Actor, Dot};
 use crate::object::{ConflictPolicy, Object};
+use crate::replacement::Replacement;
 use crate::time::Timestamp;
 use crate::total::Total;
 use crate::version::Version;
@@ -93,6 +94,8 @@ pub enum Change {
     },
     /// Removes a field from a map.
     Unset(Field),
+    /// Gives the key new contents.
+    Replace(Box<Replacement>),
 }
 
 impl Change {
@@ -102,7 +105,13 @@ impl Change {
             Change::Increment(_) | Change::Reset(_) => ConflictPolicy::Counter,
             Change::Add(_) | Change::Remove(_) => ConflictPolicy::Set,
             Change::Set { .. } | Change::Unset(_) => ConflictPolicy::Map,
+            Change::Replace(replacement) => replacement.contents.policy(),
         }
+    }
+
+    /// Whether the coordinator must first read from a majority, to know all that the operation replaces.
+    pub fn must_read_first(&self) -> bool {
+        matches!(self, Change::Reset(_) | Change::Replace(_))
     }
 
     /// Whether the operation replaces only what its client has seen, if the client sends a context. The coordinator
@@ -185,11 +194,21 @@ impl Contribution {
 const FIELD: &str = "field";
 
 /// The field that a version belongs to. `None` if the version does not belong to a map.
-fn field_of(version: &Version) -> Option<&str> {
+pub(crate) fn field_of(version: &Version) -> Option<&str> {
     match &version.meta[..] {
         [(name, field)] if name == FIELD => Some(field),
         _ => None,
     }
+}
+
+pub(crate) fn version_of_field(
+    field: &str,
+    value: Bytes,
+    content_type: Option<String>,
+    modified: Timestamp,
+) -> Version {
+    let meta = vec![(FIELD.to_owned(), field.to_owned())];
+    Version::new(value, content_type, meta, modified, None)
 }
 
 impl Object {
@@ -201,7 +220,7 @@ impl Object {
     /// Only increments and resets have a `lifetime`.
     ///
     /// # Errors
-    /// [`ChangeError`] if the key would exceed a limit. An operation that does not make the key larger is never refused.
+    /// [`ChangeError`] if the key would exceed a limit. An operation that does not make the key larger is never refused, except a replacement.
     pub fn change(
         &self,
         change: &Change,
@@ -214,6 +233,7 @@ impl Object {
         let (replaced, version): (Vec<&(Dot, Version)>, Option<Version>) = match change {
             Change::Increment(by) => return self.increment(*by, coordinator, lifetime),
             Change::Reset(to) => return self.reset(*to, coordinator, lifetime),
+            Change::Replace(replacement) => return self.replace(&replacement.contents, coordinator),
             Change::Add(element) => {
                 let version = Version::new(element.as_bytes().clone(), None, Vec::new(), modified, None);
                 (self.of_element(element, |_| true), Some(version))
@@ -224,8 +244,7 @@ impl Object {
                 value,
                 content_type,
             } => {
-                let meta = vec![(FIELD.to_owned(), field.as_str().to_owned())];
-                let version = Version::new(value.clone(), content_type.clone(), meta, modified, None);
+                let version = version_of_field(field.as_str(), value.clone(), content_type.clone(), modified);
                 (self.of_field(field, is_seen), Some(version))
             }
             Change::Unset(field) => (self.of_field(field, is_seen), None),

@@ -6,11 +6,11 @@ use serde::Deserialize;
 
 use crate::{
     answer::Sibling,
-    client::{Client, key_path, named, write_call},
+    client::{Client, guard_headers, key_path, named, write_call},
     error::Error,
     options::Options,
     path,
-    value::{Context, Value, Written},
+    value::{Condition, Context, Value, Written},
 };
 
 /// Everything that a copy of a key needs.
@@ -83,6 +83,35 @@ impl Client {
     ) -> Result<Written, Error> {
         let part = expires.map_or(("ttl", "never"), |expires| ("expires", expires));
         self.reset(bucket, key.as_ref(), to, Some(part), options).await
+    }
+
+    /// Gives a counter, a set or a map new contents in one step, if it has not changed since it was `read`.
+    ///
+    /// For a set or a map, `contents` is JSON as a read returns it. For a counter, it has the sum of each part under its time of expiry, such as
+    /// `{"never":5}`.
+    ///
+    /// # Errors
+    /// As [`reset_counter`](Self::reset_counter). The status is 412 if the key has changed.
+    pub async fn replace_contents(
+        &self,
+        bucket: &str,
+        key: impl AsRef<[u8]>,
+        contents: Bytes,
+        read: &Exact,
+        options: &Options,
+    ) -> Result<Written, Error> {
+        let operation = named("replace", bucket, key.as_ref());
+        let mut path = key_path(&operation, path::writable(&operation, bucket)?, key.as_ref())?;
+        path::parameter(&mut path, "op", "replace");
+        let etag = read.values.first().and_then(|value| value.etag.clone());
+        let condition = etag.map_or(Condition::Absent, Condition::Matches);
+        let headers = guard_headers(Some(&read.context), &condition).map_err(|why| Error::invalid(&operation, why))?;
+        self.write(
+            bucket,
+            write_call(operation, Method::POST, path, headers, contents),
+            options,
+        )
+        .await
     }
 
     async fn reset(

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::num::NonZeroI64;
 use std::time::Duration;
 
-use annulus_causality::{Change, Count, Version};
+use annulus_causality::{Change, ConflictPolicy, Contents, Count, Version};
 use annulus_ring::{Bucket, Key};
 
 use crate::failure::Failure;
-use crate::request::{Condition, KeyRequest, NewValue, Operation, Options};
+use crate::request::{Condition, FOREVER, KeyRequest, NewValue, Operation, Options};
 
 /// Most lines in a transaction.
 pub const MAX_LINES: usize = 100;
@@ -87,6 +87,9 @@ impl Line {
     /// If the request has anything that has no meaning in a strong bucket.
     pub fn of(request: KeyRequest) -> Result<Line, Failure> {
         refuse_quorums(&request.options)?;
+        let Options {
+            mut ttl, mut expires, ..
+        } = request.options;
         let (action, condition, token) = match request.operation {
             Operation::Get => (Action::Get, None, None),
             Operation::Write {
@@ -102,6 +105,17 @@ impl Line {
                 change: Change::Reset(to),
                 token,
             } => (Action::Reset(to), None, token),
+            Operation::Change {
+                change: Change::Replace(replacement),
+                token,
+            } if replacement.contents.policy() == ConflictPolicy::Counter => {
+                let (end, to) = only_part(&replacement.contents)?;
+                (ttl, expires) = (end.is_none().then_some(FOREVER), end);
+                let condition = replacement
+                    .etag
+                    .map_or(Condition::Absent, |etag| Condition::Match(vec![etag]));
+                (Action::Reset(to), Some(condition), token)
+            }
             Operation::Change { .. } | Operation::Merge { .. } => {
                 return Err(Failure::WrongOperation {
                     bucket: request.bucket.as_str().to_owned(),
@@ -118,9 +132,19 @@ impl Line {
             key: request.key,
             condition,
             action,
-            ttl: request.options.ttl,
-            expires: request.options.expires,
+            ttl,
+            expires,
         })
+    }
+}
+
+fn only_part(contents: &Contents) -> Result<(Option<u64>, i128), Failure> {
+    match contents {
+        Contents::Counter(parts) if parts.len() == 1 => Ok(parts[0]),
+        _ => Err(Failure::Invalid {
+            parameter: "op",
+            detail: "a counter of a strong bucket has exactly one part".to_owned(),
+        }),
     }
 }
 

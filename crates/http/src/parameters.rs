@@ -167,6 +167,13 @@ pub(crate) fn touch_options(query: Option<&str>) -> Result<(Options, Expiry), Pr
     Ok((to_options(options)?, expiry(ttl, expires)?.ok_or_else(missing)?))
 }
 
+/// Parses the parameters of `op=replace`.
+pub(crate) fn replace_options(query: Option<&str>) -> Result<Options, Problem> {
+    let [r, w, sloppy, durability, timeout] = OPTIONS;
+    let [_, options @ ..] = parse(query, ["op", r, w, sloppy, durability, timeout])?;
+    to_options(options)
+}
+
 /// The value of a parameter, if the client gave one.
 type Given<'q> = Option<Cow<'q, [u8]>>;
 

@@ -6,7 +6,7 @@
 //! | `Content-Range` | refused: the body is only a part of the value |
 //! | `Content-Encoding` | refused: readers could not decode the value |
 //! | `Content-Length` | required in HTTP/1.0, where a body without it looks empty |
-//! | `If-Match`, `If-None-Match`, `If-Unmodified-Since` | honoured by `PUT`, `DELETE` and `op=touch` of a key ([`crate::conditions`]), the first two also by `PUT` of an account; refused elsewhere |
+//! | `If-Match`, `If-None-Match`, `If-Unmodified-Since` | honoured by `PUT`, `DELETE` and `op=touch` of a key ([`crate::conditions`]), the first two also by `op=replace` and by `PUT` of an account; refused elsewhere |
 //! | `Expect`, `Transfer-Encoding` | checked for all requests in [`crate::request_head`] |
 //!
 //! `Range`, `If-Range` and `If-Modified-Since` have no meaning for a write (RFC 9110 §13.1.3, §14.2), so they are ignored.
@@ -32,9 +32,9 @@ pub(crate) fn check(head: &Parts, resource: Resource) -> Result<(), Problem> {
     if resource == Resource::Batch {
         return Ok(());
     }
-    let is_touch = head.method == Method::POST && parameters::asks_for(head.uri.query(), "touch");
+    let asks_for = |op| parameters::asks_for(head.uri.query(), op);
     let has_conditions = match resource {
-        Resource::Key => head.method != Method::POST || is_touch,
+        Resource::Key => head.method != Method::POST || asks_for("touch") || asks_for("replace"),
         Resource::Account => head.method == Method::PUT,
         _ => false,
     };
@@ -77,7 +77,7 @@ pub(crate) fn refuse_conditions(head: &Parts) -> Result<(), Problem> {
     match conditions.iter().find(|name| head.headers.contains_key(*name)) {
         Some(name) => {
             let detail = format!(
-                "{name}: only PUT, DELETE and op=touch of a key, and PUT of an account, support conditions; nothing was done"
+                "{name}: only PUT, DELETE, op=touch and op=replace of a key, and PUT of an account, support conditions; nothing was done"
             );
             Err(INVALID_HEADER.because(detail).fact("header", name.as_str()))
         }

@@ -21,7 +21,7 @@ pub const PROTOCOL_MIN: u16 = 9;
 /// The newest protocol version that this build supports.
 pub const PROTOCOL_MAX: u16 = 11;
 
-/// The first protocol version that has [`annulus_causality::Change::Reset`].
+/// The first protocol version that has [`annulus_causality::Change::Reset`] and [`annulus_causality::Change::Replace`].
 pub const RESET_SINCE: u16 = 11;
 
 /// The first protocol version whose nodes know pins and renamed regions, and catch up with owners that leave when a partition loses copies.

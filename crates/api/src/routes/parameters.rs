@@ -134,7 +134,7 @@ pub(super) const SIBLINGS: Parameter = query(
 pub(super) const OP: Parameter = query(
     "op",
     "What to do. `touch` only changes when a value expires",
-    r#"{"type":"string","enum":["increment","reset","add","remove","set","unset","touch"]}"#,
+    r#"{"type":"string","enum":["increment","reset","add","remove","set","unset","replace","touch"]}"#,
 )
 .required();
 pub(super) const BY: Parameter = query("by", "What to add to a counter, 1 by default", NUMBER);

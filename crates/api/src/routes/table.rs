@@ -78,9 +78,9 @@ resources! {
         post("change", "Change a counter, set or map, or when a value expires")
             .takes(&[
                 OP, BY, TO, FIELD, TTL, EXPIRES, R, W, SLOPPY, DURABILITY, TIMEOUT, ANNULUS_CONTEXT, ANNULUS_SESSION,
-                IF_MATCH, IF_UNMODIFIED_SINCE, IDEMPOTENCY_KEY, IDEMPOTENCY_TTL,
+                IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, IDEMPOTENCY_KEY, IDEMPOTENCY_TTL,
             ])
-            .value("The element of a set, or the value of a field")
+            .value("The element of a set, the value of a field, or the contents for `op=replace`")
             .answers(&[
                 status(204, "Stored on as many replicas as `w` says, or on a majority in a strong bucket", &[])
                     .with(&[CONTEXT, REPLICAS, REGION, SESSION, ETAG, REVISION, FALLBACKS, COUNT, EXPIRES_AT]),

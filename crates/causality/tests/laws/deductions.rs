@@ -4,8 +4,8 @@
 use std::num::NonZeroI64;
 
 use annulus_causality::{
-    Actor, CausalContext, Caution, Change, ConflictPolicy, Contribution, Coordinator, Demand, Difference, Dot, Doubt,
-    Keep, Lifetime, Object, Origin, Receiver, Timestamp,
+    Actor, CausalContext, Caution, Change, ConflictPolicy, Contents, Contribution, Coordinator, Demand, Difference,
+    Dot, Doubt, Element, Field, Keep, Lifetime, Object, Origin, Receiver, Replacement, Timestamp,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -397,5 +397,43 @@ fn a_repair_undoes_the_delete_of_a_counter() {
         let repair = wary(&source, Demand::Equal, Some(Keep::Source));
         standby.follow(&source, &repair).unwrap();
         assert_eq!(standby.value(), source.value());
+    }
+}
+
+fn replacement(contents: Contents) -> Change {
+    Change::Replace(Box::new(Replacement { etag: None, contents }))
+}
+
+#[test]
+fn of_concurrent_replacements_all_parts_of_the_later_one_count() {
+    let (mut one, mut other, mut third) = (Node::new(1, 1), Node::new(1, 2), Node::new(1, 3));
+    third.add(5);
+    one.hear(&third);
+    one.change(&replacement(Contents::Counter(vec![(None, 1), (Some(70), 2)])), 1);
+    other.hear(&third);
+    other.change(&replacement(Contents::Counter(vec![(None, 10), (Some(90), 20)])), 2);
+    third.add(100);
+    one.hear(&other);
+    one.hear(&third);
+    assert_eq!([one.value(), one.object.count(90).value], [130, 110]);
+}
+
+proptest! {
+    #[test]
+    fn a_set_or_map_has_exactly_its_last_replacement(
+        steps in proptest::collection::vec(proptest::collection::btree_map("[a-d]", "[xy]", 1..4), 1..5),
+    ) {
+        let (mut set, mut map) = (Node::new(1, 1), Node::new(1, 1));
+        for (entries, millis) in steps.iter().zip(1..) {
+            let elements = entries.keys().map(|name| Element::parse(name.clone().into()).unwrap());
+            set.change(&replacement(Contents::Set(elements.collect())), millis);
+            let fields = entries.iter().map(|(name, value)| (Field::parse(name.clone()).unwrap(), value.clone().into()));
+            map.change(&replacement(Contents::Map(fields.collect())), millis);
+            let shown = |node: &Node, policy| node.object.shown(millis, policy)[0].value.to_vec();
+            let names: Vec<&String> = entries.keys().collect();
+            prop_assert_eq!(shown(&set, ConflictPolicy::Set), serde_json::to_vec(&names).unwrap());
+            prop_assert_eq!(shown(&map, ConflictPolicy::Map), serde_json::to_vec(entries).unwrap());
+            prop_assert_eq!([set.object.versions().len(), map.object.versions().len()], [entries.len(); 2]);
+        }
     }
 }

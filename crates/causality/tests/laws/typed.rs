@@ -107,7 +107,7 @@ fn replayed(log: &BTreeMap<Dot, Logged>, has: &BTreeSet<Dot>) -> BTreeMap<Dot, L
 
 fn thing(change: &Change) -> Vec<u8> {
     match change {
-        Change::Increment(_) | Change::Reset(_) => Vec::new(),
+        Change::Increment(_) | Change::Reset(_) | Change::Replace(_) => Vec::new(),
         Change::Add(element) | Change::Remove(element) => element.as_bytes().to_vec(),
         Change::Set { field, .. } | Change::Unset(field) => field.as_str().as_bytes().to_vec(),
     }

@@ -10,7 +10,7 @@ use annulus_ring::{Bucket, Key};
 use bytes::Bytes;
 use http::{HeaderMap, request::Parts};
 
-use super::{kv, touch};
+use super::{kv, replace, touch};
 use crate::{
     body::RequestBody,
     expiry::Past,
@@ -138,6 +138,9 @@ pub(crate) async fn post<S: Service>(
     if parameters::asks_for(query, "touch") {
         return touch::run(connection, bucket, key, head, body).await;
     }
+    if parameters::asks_for(query, "replace") {
+        return replace::run(connection, bucket, key, head, body).await;
+    }
     let (options, expiry, [op, by, to, field]) = parameters::change_options(query)?;
     let Some(op) = op else {
         // `curl --data` sends a POST.
@@ -145,7 +148,7 @@ pub(crate) async fn post<S: Service>(
         return Err(invalid("op", detail));
     };
     let op = std::str::from_utf8(&op).ok().and_then(Op::parse).ok_or_else(|| {
-        let ops = "it must be `increment` or `reset` (a counter), `add` or `remove` (a set), `set` or `unset` (a map), or `touch` (the \
+        let ops = "it must be `increment` or `reset` (a counter), `add` or `remove` (a set), `set` or `unset` (a map), `replace` (any of these), or `touch` (the \
                    expiry of a value)";
         invalid("op", ops)
     })?;

@@ -17,6 +17,7 @@ mod links;
 pub(crate) mod list;
 pub(crate) mod operations;
 mod regions;
+mod replace;
 mod ring_changes;
 pub(crate) mod strong;
 mod touch;

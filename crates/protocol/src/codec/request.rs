@@ -2,7 +2,7 @@
 
 use std::num::NonZeroI64;
 
-use annulus_causality::{Change, DecodeError, Element, Field, Reader, put_bytes};
+use annulus_causality::{Change, Contents, DecodeError, Element, Field, Reader, Replacement, put_bytes};
 use annulus_coordinator::{Condition, KeyRequest, NewValue, Operation, Options, Seen, Spread};
 
 use super::value::{Wire, fixed, wire_enum, wire_struct};
@@ -59,6 +59,15 @@ wire_enum!(Change {
     3 => Set { field, value, content_type },
     4 => Unset(field),
     5 => Reset(to),
+    6 => Replace(replacement),
+});
+
+wire_struct!(Replacement { etag, contents });
+
+wire_enum!(Contents {
+    0 => Counter(parts),
+    1 => Set(elements),
+    2 => Map(fields),
 });
 
 impl Wire for Element {

@@ -254,6 +254,12 @@ pub(crate) fn record() -> impl Strategy<Value = BucketRecord> {
 fn change() -> impl Strategy<Value = Change> {
     let element = || vec(any::<u8>(), 1..20).prop_map(|bytes| Element::parse(bytes.into()).unwrap());
     let field = || "\\PC{1,12}".prop_map(|name| Field::parse(name).unwrap());
+    let contents = prop_oneof![
+        vec(any::<(Option<u64>, i128)>(), 0..3).prop_map(annulus_causality::Contents::Counter),
+        vec(element(), 0..3).prop_map(annulus_causality::Contents::Set),
+        vec((field(), bytes(16)), 0..3).prop_map(annulus_causality::Contents::Map),
+    ];
+
     prop_oneof![
         any::<std::num::NonZeroI64>().prop_map(Change::Increment),
         element().prop_map(Change::Add),
@@ -265,6 +271,9 @@ fn change() -> impl Strategy<Value = Change> {
         }),
         field().prop_map(Change::Unset),
         any::<i128>().prop_map(Change::Reset),
+        (any::<Option<u128>>(), contents).prop_map(|(etag, contents)| {
+            Change::Replace(Box::new(annulus_causality::Replacement { etag, contents }))
+        }),
     ]
 }
 

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use annulus_causality::{
-    CausalContext, Change, ChangeError, Contribution, Coordinator, Dot, Lifetime, Object, Standing, Timestamp,
+    CausalContext, Change, ChangeError, ConflictPolicy, Contribution, Coordinator, Dot, Lifetime, Object, Standing,
+    Timestamp,
 };
 use annulus_coordinator::{Failure, Mode, Operation, ReadRound, is_forever};
 use annulus_protocol::{Delta, RESET_SINCE};
@@ -20,7 +21,7 @@ use crate::data::Context;
 use crate::data::request::Requests;
 use crate::data::request::key::has_what_was_forgotten;
 use crate::data::request::options::{Expiry, ResolvedOptions};
-use crate::data::request::read::{NewRead, Then};
+use crate::data::request::read::{NewRead, Then, etag_of};
 use crate::data::request::write::{PreparedWrite, WritePlan, known_of_key, plan_write, stamp_write};
 use crate::data::store::Store;
 use crate::requester::Requester;
@@ -87,9 +88,8 @@ impl Requests {
         let client_has_seen = change.context.as_ref().or(change.seen.as_ref());
         let lacks_seen = !has_what_was_forgotten(cluster, cx.store, address.partition, &options)
             || client_has_seen.is_some_and(has_seen_more);
-        // A reset must know the totals that it replaces.
-        let is_reset = matches!(change.change, Change::Reset(_));
-        let must_read = is_reset || (change.change.replaces_seen() && lacks_seen);
+        let is_reset = change.change.must_read_first() && options.policy == ConflictPolicy::Counter;
+        let must_read = change.change.must_read_first() || (change.change.replaces_seen() && lacks_seen);
         if change.found.is_none() && must_read {
             // Fewer answers might miss what the client has seen. Then the operation would replace nothing.
             let quorum = u8::try_from(plan.who.owners.len() / 2 + 1).unwrap_or(u8::MAX);
@@ -107,7 +107,22 @@ impl Requests {
             self.start_read(cx, requester, read);
             return Ok(());
         }
-        let known = known.join(change.found.unwrap_or_default());
+        let mut known = known.join(change.found.unwrap_or_default());
+        if let Change::Replace(replacement) = &change.change {
+            let live = cx
+                .catalog
+                .without_expired(cluster, &address.bucket, &known)
+                .into_owned();
+            let etag = etag_of(&live.shown(cluster.wall_millis(), options.policy));
+            // An element may have been added again, which leaves the entity tag as it is.
+            let has_unseen = |seen: &CausalContext| !is_reset && live.dots().any(|dot| !seen.contains(dot));
+            if etag != replacement.etag || change.context.as_ref().is_some_and(has_unseen) {
+                return Err(Failure::ConditionFailed { etag, region: None });
+            }
+            if !is_reset {
+                known = live;
+            }
+        }
         cx.store
             .observe(cluster, known.versions().iter().map(|(_, version)| version));
         let (modified, expires) = stamp_write(cluster, cx.store, options.expiry);
@@ -217,7 +232,7 @@ pub(super) fn under_new_dots(
 /// Refuses an operation that a member does not know. It would close the connection over which the operation is forwarded.
 pub(super) fn check_operation_is_known(cluster: &Cluster, operation: &Operation) -> Result<(), Failure> {
     let Operation::Change {
-        change: Change::Reset(_),
+        change: Change::Reset(_) | Change::Replace(_),
         ..
     } = operation
     else {
@@ -230,7 +245,7 @@ pub(super) fn check_operation_is_known(cluster: &Cluster, operation: &Operation)
     if protocols.any(|protocol| protocol < RESET_SINCE) {
         return Err(Failure::Invalid {
             parameter: "op",
-            detail: "counters can be reset only once all nodes run this version; upgrade the others first".to_owned(),
+            detail: "counters can be reset, and keys replaced, only once all nodes run this version; upgrade the others first".to_owned(),
         });
     }
     Ok(())

@@ -160,6 +160,7 @@ fn written_bytes(operation: &Operation) -> usize {
             Change::Add(element) | Change::Remove(element) => element.as_bytes().len(),
             Change::Set { field, value, .. } => field.as_str().len() + value.len(),
             Change::Unset(field) => field.as_str().len(),
+            Change::Replace(replacement) => replacement.contents.bytes(),
         },
     }
 }

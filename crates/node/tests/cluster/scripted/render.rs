@@ -320,6 +320,7 @@ impl Names {
                 let shown = match change {
                     Change::Increment(by) => format!("INCREMENT {at} by {by}"),
                     Change::Reset(to) => format!("RESET {at} to {to}"),
+                    Change::Replace(replacement) => format!("REPLACE {at} by {:?}", replacement.contents),
                     Change::Add(element) => format!("ADD {at} {}", quoted(element.as_bytes())),
                     Change::Remove(element) => format!("REMOVE {at} {}", quoted(element.as_bytes())),
                     Change::Set { field, value, .. } => format!("SET {at} {}={}", field.as_str(), quoted(value)),
