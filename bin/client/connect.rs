@@ -63,8 +63,9 @@ impl Connect {
             schema: kafka.schema,
         };
         let mut sink = target.sink(topic, bucket);
+        let images = file.with_added_extension("before");
         if kafka.before {
-            sink = sink.with_before(file.with_added_extension("before"));
+            sink = sink.with_before(images.clone());
         }
         let connector = Connector::new(
             kafka.nodes.client()?,
@@ -74,6 +75,11 @@ impl Connect {
             file,
             Arc::default(),
         )?;
+        // They would miss the deletes that compaction removes meanwhile.
+        if !kafka.before && images.exists() {
+            std::fs::remove_dir_all(&images)
+                .map_err(|error| Failure::new(format!("cannot delete {}: {error}", images.display())))?;
+        }
         logs::start("annulus_connect=info", LogFormat::Text);
         Ok(connector.run(interrupted()?).await?)
     }

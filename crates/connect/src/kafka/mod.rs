@@ -97,12 +97,23 @@ impl KafkaSink {
         let id = self.checked(id)?;
         let mut ranges = Vec::new();
         for partition in self.partitions.clone() {
-            ranges.push((self.stored(&partition, i64::MAX).await?, partition));
+            let appended = partition.appended().await;
+            let (appended, stored) = (self.checked(appended)?, self.stored(&partition, i64::MAX).await?);
+            // A write that has timed out may be among those records.
+            if stored.end < appended {
+                return Err(SinkError::Transient(
+                    "Kafka is still replicating earlier records".to_owned(),
+                ));
+            }
+            ranges.push((stored, partition));
         }
-        let is_beyond =
-            |(number, offset): (&usize, &i64)| ranges.get(*number).is_none_or(|(stored, _)| stored.end < *offset);
+        let is_outside = |(number, offset): (&usize, &i64)| {
+            ranges
+                .get(*number)
+                .is_none_or(|(stored, _)| !(stored.start..=stored.end).contains(offset))
+        };
         let is_other = id.is_some() && images.place.topic_id.is_some() && images.place.topic_id != id;
-        if is_other || images.place.offsets.iter().any(is_beyond) {
+        if is_other || images.place.offsets.iter().any(is_outside) {
             images.clear()?;
         }
         images.place.topic_id = id;

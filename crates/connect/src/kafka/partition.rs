@@ -29,6 +29,8 @@ const READ_BYTES: i32 = 4 << 20;
 const READ_WAIT: i32 = 1000;
 /// How long a broker may wait for the other replicas, in milliseconds.
 const WRITE_WAIT: i32 = 30_000;
+/// Kafka tells this reader the end of its log, instead of the high watermark.
+const DEBUGGING_REPLICA: Int32 = Int32(-2);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Record {
@@ -122,17 +124,22 @@ impl Partition {
 
     /// The offset of the first record.
     pub(super) async fn start(&self) -> Result<i64, Failure> {
-        self.offset(-2).await
+        self.offset(-2, NORMAL_CONSUMER).await
     }
 
     /// The offset after the last record.
     pub(super) async fn end(&self) -> Result<i64, Failure> {
-        self.offset(-1).await
+        self.offset(-1, NORMAL_CONSUMER).await
     }
 
-    async fn offset(&self, which: i64) -> Result<i64, Failure> {
+    /// Like [`Partition::end`], with the records that not all in-sync replicas have yet, and that nobody can read so far.
+    pub(super) async fn appended(&self) -> Result<i64, Failure> {
+        self.offset(-1, DEBUGGING_REPLICA).await
+    }
+
+    async fn offset(&self, which: i64, replica_id: Int32) -> Result<i64, Failure> {
         let request = ListOffsetsRequest {
-            replica_id: NORMAL_CONSUMER,
+            replica_id,
             isolation_level: Some(IsolationLevel::ReadCommitted),
             topics: vec![ListOffsetsRequestTopic {
                 name: String_(self.topic.clone()),
