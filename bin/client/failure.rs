@@ -35,7 +35,11 @@ impl Failure {
     pub(crate) fn and(self, consequence: &str) -> Self {
         match self {
             Self::Failed { message, advice } => Self::Failed {
-                message: format!("{message}; {consequence}"),
+                // Further lines list details.
+                message: match message.split_once('\n') {
+                    Some((first, details)) => format!("{first}; {consequence}\n{details}"),
+                    None => format!("{message}; {consequence}"),
+                },
                 advice,
             },
             other => other,

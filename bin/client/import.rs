@@ -106,7 +106,7 @@ impl Import {
         let client = self.target.client_with(Client::builder().attempts(u32::MAX))?;
         if archive::is_stream(&self.path) || fs::metadata(&self.path).is_ok_and(|found| found.is_file()) {
             // Before this command handles signals: they still end it while it waits for stdin.
-            let source = archive::Source::open(&self.path).map_err(|failure| failure.and("nothing was restored"))?;
+            let source = archive::Source::open(&self.path).map_err(|failure| failure.and(archive::NOTHING))?;
             let now_ms = now_ms();
             let load = archive::Load {
                 client,

@@ -9,6 +9,7 @@ use super::{failure::Failure, output};
 
 /// Maximum number of failures to print. Further ones are only counted.
 const SHOWN_FAILURES: usize = 20;
+const SHOWN_CHANGES: u64 = 20;
 /// Maximum number of failures in the JSON document. If a cluster goes down, every key of an archive fails.
 const LISTED_FAILURES: usize = 100_000;
 
@@ -138,7 +139,7 @@ impl Report {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.done + self.unchanged + self.gone == 0 && self.failed.is_empty()
+        self.done + self.deleted + self.unchanged + self.gone == 0 && self.failed.is_empty()
     }
 
     /// Counts a bucket that was declared.
@@ -152,6 +153,9 @@ impl Report {
     }
 
     pub(crate) fn add(&mut self, name: String, size: u64, outcome: Outcome) {
+        if self.is_dry {
+            self.name_change(&name, &outcome);
+        }
         match outcome {
             Outcome::Done => {
                 self.done += 1;
@@ -170,6 +174,20 @@ impl Report {
             self.done + self.deleted + self.unchanged,
             self.failures()
         ));
+    }
+
+    /// A dry run names the first keys that it would change.
+    fn name_change(&self, name: &str, outcome: &Outcome) {
+        let verb = match outcome {
+            Outcome::Done => "write",
+            Outcome::Deleted => "delete",
+            _ => return,
+        };
+        match self.done + self.deleted {
+            0..SHOWN_CHANGES => self.bar.suspend(|| eprintln!("would {verb} {name}")),
+            SHOWN_CHANGES => self.bar.suspend(|| eprintln!("further keys are only counted")),
+            _ => {}
+        }
     }
 
     fn leave_out(&mut self, name: &str) {

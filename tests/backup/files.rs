@@ -38,7 +38,7 @@ fn encrypted_files_reveal_nothing_and_need_their_secret() {
     ] {
         place.fails(&format!("backup {command}"), 1, "another secret");
     }
-    place = place.with_secret("short");
+    place = place.with_secret(&"\n".repeat(32));
     place.fails("backup status PLACE", 2, "at least 32");
     place.variables.clear();
     place.fails("backup status PLACE", 1, "--secret-file");
@@ -54,6 +54,7 @@ fn a_flawed_file_is_named_and_nothing_is_restored() {
     };
     let points: Vec<String> = (0..4).map(write).collect();
     backup.stop();
+    fs::write(format!("{}/Icon\r", place.address), "not of the backup").unwrap();
     let (files, empty) = (place.files(), Cluster::start(1));
     let (file, restore) = (&files[files.len() - 2], format!("restore PLACE --url {}", empty.urls()));
     let (name, intact) = (file.file_name().unwrap().to_str().unwrap(), fs::read(file).unwrap());
@@ -81,6 +82,7 @@ fn a_flawed_file_is_named_and_nothing_is_restored() {
         assert_eq!(place.succeeds(&format!("backup get PLACE b 0 --at {}", points[0])), "v");
     }
     assert_eq!(value(&empty, "b/0"), None);
+    place.fails("backup status PLACE", 1, name);
     fs::remove_file(files.last().unwrap()).unwrap();
     place.succeeds("backup verify PLACE");
     assert_eq!(place.restore(&empty, ""), [2, 0, 0]);

@@ -141,6 +141,103 @@ fn only_the_changes_of_a_span_are_undone() {
 }
 
 #[test]
+fn a_span_of_counters_sets_and_maps_is_undone_with_one_write_each() {
+    let (cluster, place) = (Cluster::start(1), Place::new());
+    fill(&cluster);
+    let post = |path: &str, body: &str| send(&cluster, &format!("POST kv/{path}"), &[], body);
+    send(
+        &cluster,
+        "PUT buckets/stock",
+        &[],
+        r#"{"consistency":"strong","conflicts":"counter"}"#,
+    );
+    eventually("a leader", || cluster.get(0, "/v1/kv/stock/a").status == 404);
+    post("stock/a?op=increment&ttl=80000h", "");
+    post("counts/a?op=increment&ttl=80000h", "");
+    post("sets/later?op=add", "kept");
+    let keys = ["counts/a", "sets/a", "maps/a", "stock/a"];
+    let state = || {
+        keys.map(|key| {
+            let response = cluster.get(0, &format!("/v1/kv/{key}?siblings=exact")).json();
+            let parts = response["parts"].as_array().unwrap().iter();
+            let all = parts.chain(response["siblings"].as_array().unwrap());
+            all.map(|part| format!("{} {}", part["value"], part["expires"]))
+                .collect::<Vec<_>>()
+        })
+    };
+    let (_backup, before) = (place.back_up(&cluster, ""), state());
+    let good = place.next_point();
+    for counter in ["counts/a", "stock/a"] {
+        send(&cluster, &format!("DELETE kv/{counter}"), &[], "");
+        post(&format!("{counter}?op=increment&by=50&ttl=1h"), "");
+    }
+    post("sets/a?op=remove", "x");
+    [
+        "sets/a?op=add",
+        "sets/later?op=add",
+        "maps/a?op=set&field=colour",
+        "maps/a?op=set&field=size",
+    ]
+    .iter()
+    .for_each(|path| post(path, "bad"));
+    let until = place.next_point();
+    post("sets/later?op=remove", "kept");
+    place.next_point();
+    let undo = format!("--at {good} --changed-from {good} --changed-until {until} --replace");
+    assert_eq!(place.restore(&cluster, &undo), [4, 0, 0]);
+    assert_eq!(state(), before);
+    assert_eq!(value(&cluster, "sets/later").unwrap(), r#"["bad"]"#);
+}
+
+#[test]
+fn contents_are_replaced_only_if_the_key_is_unchanged() {
+    let cluster = Cluster::start(1);
+    fill(&cluster);
+    send(
+        &cluster,
+        "PUT buckets/stock",
+        &[],
+        r#"{"consistency":"strong","conflicts":"counter"}"#,
+    );
+    eventually("a leader", || cluster.get(0, "/v1/kv/stock/a").status == 404);
+    let replace = |key: &str, headers: &[(&str, &str)], body: &str| {
+        let path = format!("/v1/kv/{key}?op=replace");
+        cluster.request(0, "POST", &path, headers, body.as_bytes()).status
+    };
+    let cases = [
+        ("counts/b", r#"{"never":5}"#, "op=increment", "", "6"),
+        ("stock/b", r#"{"never":5}"#, "op=increment", "", "6"),
+        (
+            "sets/b",
+            r#"[{"base64":"/w=="}]"#,
+            "op=add",
+            "z",
+            r#"["z",{"base64":"/w=="}]"#,
+        ),
+        ("maps/b", r#"{"a":"1"}"#, "op=set&field=a", "2", r#"{"a":"2"}"#),
+    ];
+    for (key, contents, change, body, changed) in cases {
+        let absent = [("if-none-match", "*")];
+        assert_eq!([replace(key, &[], contents), replace(key, &absent, "7")], [400; 2]);
+        assert_eq!([0, 1].map(|_| replace(key, &absent, contents)), [204, 412], "{key}");
+        let etag = || {
+            cluster
+                .get(0, &format!("/v1/kv/{key}"))
+                .header("etag")
+                .unwrap()
+                .to_owned()
+        };
+        let (first, read) = (value(&cluster, key), etag());
+        send(&cluster, &format!("POST kv/{key}?{change}"), &[], body);
+        assert_eq!(replace(key, &[("if-match", &read)], contents), 412, "{key}");
+        assert_eq!(value(&cluster, key).unwrap(), changed);
+        assert_eq!(replace(key, &[("if-match", &etag())], contents), 204, "{key}");
+        assert_eq!(value(&cluster, key), first);
+    }
+    assert_eq!(replace("plain/b", &[("if-none-match", "*")], "[]"), 400);
+}
+
+#[test]
 fn a_key_is_read_as_it_was() {
     let (cluster, place) = (Cluster::start(1), Place::new());
     let backup = place.back_up(&cluster, "--snapshot-every 300ms");

@@ -17,6 +17,7 @@ const SLOW_DOWN: &[u8] = b"HTTP/1.1 503 Slow Down\r\nconnection: close\r\nconten
 struct Mishaps {
     throttled: AtomicUsize,
     lost: AtomicUsize,
+    late: AtomicUsize,
 }
 
 fn take_one(count: &AtomicUsize) -> bool {
@@ -34,6 +35,9 @@ fn relay(mut client: TcpStream, server: &str, mishaps: &Mishaps) -> io::Result<(
     loop {
         let count = server.read(&mut buffer)?;
         let is_answer = buffer[..count].starts_with(b"HTTP/");
+        if is_answer && take_one(&mishaps.late) {
+            thread::sleep(std::time::Duration::from_secs(60));
+        }
         if is_answer && take_one(&mishaps.throttled) {
             client.write_all(SLOW_DOWN)?;
         } else if count > 0 && !(is_answer && take_one(&mishaps.lost)) {
@@ -110,6 +114,7 @@ fn a_backup_survives_an_s3_that_throttles_and_loses_answers() {
     eventually("old files to go", || has("latest") && !has("000000000001.backup"));
     place.next_point();
     both.into_iter().for_each(Running::stop);
+    mishaps.late.store(1, Ordering::Relaxed);
     place.succeeds("backup verify PLACE");
     let new = Cluster::start(1);
     assert_eq!(place.restore(&new, ""), [21, 0, 0]);

@@ -1,13 +1,17 @@
 //! Restores keys that may exist: reads each one, and writes it only if it is selected and differs.
 //!
-//! A batch of reads settles most keys. The others are read again, exactly, and written with the context of that read. With `--changed-from` or
-//! `--changed-until`, a write that a client makes in between stays: as a sibling, or because the restore's own write is conditional.
+//! A batch of reads settles most keys. The others are read again, exactly, and written with the context of that read.
+//!
+//! With a span, each key is written by one request, which keeps what a client has written since the read: as a sibling, or because the request
+//! is conditional. So a restore that is killed leaves no key half written, which would count as changed after the span. Siblings go in one
+//! batch, unless they are too large for it.
 
 use annulus_client::{Answer, Condition, Conflicts, Error, Exact, Operation, Put, Value};
 
 use super::{
     Entry, Load, Stored,
     load::{name_of, puts},
+    merged::contents,
     pipeline::{BYTES, KEYS, Mode, Restored},
     plan::Target,
 };
@@ -21,11 +25,11 @@ const ATTEMPTS: usize = 5;
 const NO_TYPE: &str = "application/octet-stream";
 
 /// How to find out whether the last change of a key is selected.
-pub(super) enum Dating {
+pub(super) enum SpanCheck {
     /// It is, or no span is given.
-    Selected,
+    Skip,
     /// By the cluster, and by what a backup knows of the key: when it last changed, and its values after that.
-    Live {
+    ByLastChange {
         changed_ms: Option<u64>,
         newest: Vec<Stored>,
     },
@@ -35,13 +39,13 @@ impl Load {
     pub(super) async fn compare(
         &self,
         bucket: &str,
-        jobs: Vec<(Entry, Dating)>,
+        jobs: Vec<(Entry, SpanCheck)>,
         target: Target,
         mode: Mode,
     ) -> Vec<Restored> {
         let (mut restored, mut rest, mut count) = (Vec::new(), &jobs[..], FIRST_READS);
         while let Some(jobs) = rest.split_off(..count.min(rest.len())).filter(|jobs| !jobs.is_empty()) {
-            let get = |(entry, _): &(Entry, Dating)| Operation::Get {
+            let get = |(entry, _): &(Entry, SpanCheck)| Operation::Get {
                 bucket: bucket.to_owned(),
                 key: entry.key.0.clone(),
             };
@@ -53,18 +57,18 @@ impl Load {
                 .unwrap_or_default()
                 .into_iter();
             let mut bytes = 1;
-            for (entry, dating) in jobs {
+            for (entry, check) in jobs {
                 let seen = match answers.next() {
                     Some(Answer::Read(read)) => Some(stored(read.values())),
                     _ => None,
                 };
                 bytes += seen.iter().flatten().map(|value| value.value.len()).sum::<usize>();
                 let outcome = match seen {
-                    Some(live) if !self.is_selected(&live, dating) || (live.is_empty() && entry.values.is_empty()) => {
+                    Some(live) if !self.is_selected(&live, check) || (live.is_empty() && entry.values.is_empty()) => {
                         Ok(None)
                     }
                     Some(live) if is_surely_same(&live, entry) => Ok(Some(Outcome::Unchanged)),
-                    _ => self.settle(bucket, entry, dating, target, mode).await,
+                    _ => self.settle(bucket, entry, check, target, mode).await,
                 };
                 let outcome = outcome.unwrap_or_else(|why| Some(Outcome::Failed(why)));
                 restored.extend(outcome.map(|outcome| (name_of(bucket, &entry.key.0), entry.size(), outcome)));
@@ -79,7 +83,7 @@ impl Load {
         &self,
         bucket: &str,
         entry: &Entry,
-        dating: &Dating,
+        check: &SpanCheck,
         target: Target,
         mode: Mode,
     ) -> Result<Option<Outcome>, String> {
@@ -92,7 +96,7 @@ impl Load {
             let exact = self.learn(self.client.get_exact(bucket, &entry.key.0, &self.options(target)).await)?;
             let live = Entry::new(None, Vec::new(), stored(&exact.values), stored(&exact.parts));
             let is_left_out = live.values.is_empty() && (entry.values.is_empty() || mode == Mode::FindPresent);
-            if is_left_out || !self.is_selected(&live.values, dating) {
+            if is_left_out || !self.is_selected(&live.values, check) {
                 return Ok(None);
             }
             if is_same(&live, entry, target) {
@@ -101,12 +105,20 @@ impl Load {
             if mode != Mode::Write {
                 return Ok(Some(outcome));
             }
-            if !matches!(target.conflicts, Conflicts::Siblings | Conflicts::Lww) && !entry.values.is_empty() {
+            let is_typed = !matches!(target.conflicts, Conflicts::Siblings | Conflicts::Lww);
+            let written = if !is_typed || entry.values.is_empty() {
+                self.write_over(bucket, entry, &exact, target).await
+            } else if self.selection.changed.is_some() {
+                let (contents, options) = (contents(entry, target)?, self.options(target));
+                let replaced = self
+                    .client
+                    .replace_contents(bucket, &entry.key.0, contents, &exact, &options);
+                replaced.await.map(drop)
+            } else {
                 return self.merge(bucket, entry, target).await.map(|()| Some(outcome));
-            }
-            match self.write_over(bucket, entry, &exact, target).await {
-                Err(error) if error.status() == Some(412) => {}
-                written => return self.learn(written).map(|()| Some(outcome)),
+            };
+            if !written.as_ref().is_err_and(|error| error.status() == Some(412)) {
+                return self.learn(written).map(|()| Some(outcome));
             }
         }
         Err("clients keep changing it".to_owned())
@@ -114,12 +126,12 @@ impl Load {
 
     /// Replaces or deletes what a read has seen.
     async fn write_over(&self, bucket: &str, entry: &Entry, seen: &Exact, target: Target) -> Result<(), Error> {
-        let (key, is_careful) = (&entry.key.0, self.selection.changed.is_some());
+        let (key, keeps_later_writes) = (&entry.key.0, self.selection.changed.is_some());
         // There, a context is a condition.
         let is_conditional = target.is_strong || target.conflicts == Conflicts::Counter;
-        let context = (is_careful || !is_conditional).then(|| seen.context.clone());
+        let context = (keeps_later_writes || !is_conditional).then(|| seen.context.clone());
         let condition = match seen.values.first() {
-            _ if !is_careful || target.conflicts != Conflicts::Lww => Condition::Always,
+            _ if !keeps_later_writes || target.conflicts != Conflicts::Lww => Condition::Always,
             Some(value) => value.etag.clone().map_or(Condition::Always, Condition::Matches),
             None => Condition::Absent,
         };
@@ -131,23 +143,30 @@ impl Load {
                 .await
                 .map(drop);
         }
-        for put in puts(entry, target) {
-            let put = Put {
-                context: context.clone(),
-                condition: condition.clone(),
-                ..put
-            };
-            if target.is_strong {
-                self.overwrite(bucket, key, put, target).await?;
-            } else {
-                self.client.put(bucket, key, put, &self.options(target)).await?;
+        let over = |put| Put {
+            context: context.clone(),
+            condition: condition.clone(),
+            ..put
+        };
+        let puts: Vec<(&[u8], Put)> = puts(entry, target).map(|put| (&key[..], over(put))).collect();
+        let together = if puts.len() > 1 {
+            self.client.put_many(bucket, &puts, &self.options(target)).await.ok()
+        } else {
+            None
+        };
+        let mut answers = together.into_iter().flatten();
+        for (_, put) in puts {
+            match answers.next() {
+                Some(Answer::Written { .. }) => {}
+                _ if target.is_strong => self.overwrite(bucket, key, put, target).await?,
+                _ => drop(self.client.put(bucket, key, put, &self.options(target)).await?),
             }
         }
         Ok(())
     }
 
-    fn is_selected(&self, live: &[Stored], dating: &Dating) -> bool {
-        let (Some(span), Dating::Live { changed_ms, newest }) = (&self.selection.changed, dating) else {
+    fn is_selected(&self, live: &[Stored], check: &SpanCheck) -> bool {
+        let (Some(span), SpanCheck::ByLastChange { changed_ms, newest }) = (&self.selection.changed, check) else {
             return true;
         };
         let modified = |value: &Stored| Some(value.modified.as_deref()?.parse::<When>().ok()?.millis(0));

@@ -8,7 +8,7 @@ use annulus_client::{Answer, Client, Conflicts, Error, Options, Problem, Put, Qu
 
 use super::{
     Contents, Entry, Selection, Stored,
-    compare::Dating,
+    compare::SpanCheck,
     pipeline::{Batch, Job, Mode, Pipeline, Restored},
     plan::{Inventory, NOTHING, Plan, Target},
     reader::{Checked, Source},
@@ -75,7 +75,7 @@ impl Load {
                         let newest = entry.values.clone();
                         Job::Compare(
                             entry,
-                            Dating::Live {
+                            SpanCheck::ByLastChange {
                                 changed_ms: None,
                                 newest,
                             },
@@ -118,7 +118,7 @@ impl Load {
         for job in jobs {
             match job {
                 Job::Write(entry) => entries.push(entry),
-                Job::Compare(entry, dating) => compared.push((entry, dating)),
+                Job::Compare(entry, check) => compared.push((entry, check)),
             }
         }
         let mut restored = self.compare(&bucket, compared, target, mode).await;

@@ -1,6 +1,9 @@
 //! Restores counters, sets and maps. However often that is repeated or interrupted, nothing counts twice.
 
+use std::collections::BTreeMap;
+
 use annulus_client::{Change, Conflicts, Read, Value};
+use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 use super::{Entry, Load, Stored, difference, plan::Target};
@@ -54,6 +57,20 @@ impl Load {
         }
         Ok(())
     }
+}
+
+/// The contents of a key, for [`Client::replace_contents`](annulus_client::Client::replace_contents).
+pub(super) fn contents(entry: &Entry, target: Target) -> Result<Bytes, String> {
+    if target.conflicts != Conflicts::Counter {
+        return Ok(entry.values[0].value.clone());
+    }
+    let mut parts: BTreeMap<&str, i128> = BTreeMap::new();
+    for total in entry.totals() {
+        parts.insert(total.expires.as_deref().unwrap_or("never"), total.parsed()?);
+    }
+    serde_json::to_vec(&parts)
+        .map(Bytes::from)
+        .map_err(|error| error.to_string())
 }
 
 /// The JSON document of a set or map, or an empty one if the key is missing.

@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::bucket::is_strong;
 pub(crate) use disks::Disks;
 pub(crate) use load::Load;
-pub(crate) use plan::has_keys;
+pub(crate) use plan::{NOTHING, has_keys};
 pub(crate) use point::{FromBackup, values_at};
 pub(crate) use reader::Source;
 pub(crate) use save::Save;

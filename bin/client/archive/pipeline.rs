@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Entry, Load, Stored, compare::Dating, plan::Target};
+use super::{Entry, Load, Stored, compare::SpanCheck, plan::Target};
 use crate::client::{each::Pool, failure::Failure, report::Outcome};
 
 /// A batch ends when it has so many keys, or so many bytes.
@@ -29,7 +29,7 @@ pub(super) enum Job {
     /// Whatever it is now.
     Write(Entry),
     /// Only if it is selected, and differs.
-    Compare(Entry, Dating),
+    Compare(Entry, SpanCheck),
 }
 
 /// Keys of one bucket that are restored together.
@@ -133,7 +133,7 @@ impl Growing {
 /// About how many bytes of memory a key takes. Its values may be the smallest part.
 fn memory_of(job: &Job) -> usize {
     let (entry, newest) = match job {
-        Job::Compare(entry, Dating::Live { newest, .. }) => (entry, &newest[..]),
+        Job::Compare(entry, SpanCheck::ByLastChange { newest, .. }) => (entry, &newest[..]),
         Job::Write(entry) | Job::Compare(entry, _) => (entry, &[][..]),
     };
     let of_value = |value: &Stored| {

@@ -24,7 +24,7 @@ use crate::{
 /// The `max_siblings` of a bucket that is not declared.
 const USUAL_SIBLINGS: u32 = 64;
 
-pub(super) const NOTHING: &str = "nothing was restored";
+pub(crate) const NOTHING: &str = "nothing was restored";
 
 /// A bucket of the cluster that keys are restored to.
 #[derive(Clone, Copy)]

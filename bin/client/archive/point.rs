@@ -8,7 +8,7 @@ use annulus_client::{Bucket, Context, Page, Value};
 
 use super::{
     Contents, Entry, Load, Stored,
-    compare::Dating,
+    compare::SpanCheck,
     disks::conflicts,
     has_ordinary_value,
     load::name_of,
@@ -24,6 +24,8 @@ use crate::client::{
 
 /// Keys per page of a listing.
 const PAGE: usize = 1000;
+/// The usual interval of points, and some delay.
+const JUST_AFTER_MS: u64 = 2000;
 
 /// What a backup has of the selected buckets.
 pub(crate) struct FromBackup {
@@ -78,7 +80,7 @@ impl Load {
     }
 
     fn needs_of(&self, backup: &FromBackup) -> Result<BTreeMap<Option<String>, Needs>, Failure> {
-        let mut all = BTreeMap::new();
+        let (mut all, mut late_deletes) = (BTreeMap::new(), 0);
         for (bucket, kind) in &backup.buckets {
             let mut needs = Needs::default();
             for stored in backup.keys.of_bucket(bucket, b"")? {
@@ -89,11 +91,27 @@ impl Load {
                 );
                 if !entry.values.is_empty() && !has_ordinary_value(conflicts, &entry.values) {
                     needs.add(&entry, conflicts);
+                    late_deletes += u64::from(self.is_deleted_just_after_span(&stored));
                 }
             }
             all.insert(Some(bucket.clone()), needs);
         }
+        if late_deletes > 0 {
+            eprintln!(
+                "note: deletes that were stored just after --changed-until, and so are not undone: {late_deletes}; they may have happened before it"
+            );
+        }
         Ok(all)
+    }
+
+    /// A delete has the time of its point, which is a little later.
+    fn is_deleted_just_after_span(&self, stored: &StoredKey) -> bool {
+        let end_ms = self.selection.changed.as_ref().map(|span| *span.end());
+        let after_ms = stored
+            .changed_ms
+            .zip(end_ms)
+            .map(|(changed_ms, end_ms)| changed_ms.saturating_sub(end_ms));
+        stored.is_removed && after_ms.is_some_and(|after_ms| (1..=JUST_AFTER_MS).contains(&after_ms))
     }
 
     /// What has expired by now is left out.
@@ -184,9 +202,9 @@ impl Load {
                 continue;
             } else if self.selection.changed.is_some() && backup.complete_until_ms.is_some() {
                 let (changed_ms, newest) = (stored.changed_ms, self.entry(b"", &stored.newest, kind).values);
-                Job::Compare(entry, Dating::Live { changed_ms, newest })
+                Job::Compare(entry, SpanCheck::ByLastChange { changed_ms, newest })
             } else if is_listed || known_span.is_some() {
-                Job::Compare(entry, Dating::Selected)
+                Job::Compare(entry, SpanCheck::Skip)
             } else if entry.values.is_empty() {
                 continue;
             } else {

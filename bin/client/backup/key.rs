@@ -1,6 +1,6 @@
 //! `annulus backup get` and `annulus backup history`: one key in a backup. Both read all files that they need, so they suit people, not programs in a hurry.
 
-use annulus_backup::{Change, Selection, Span, Time, Wanted};
+use annulus_backup::{Change, Points, Selection, Time, Wanted};
 use annulus_client::{Context, Read, Value};
 use serde::Serialize;
 
@@ -25,7 +25,7 @@ pub(crate) struct Get {
     #[command(flatten)]
     location: Location,
     #[command(flatten)]
-    place: Place,
+    key: Place,
     #[command(flatten)]
     at: At,
     #[command(flatten)]
@@ -46,19 +46,19 @@ fn selection(place: &Place) -> Result<Selection, Failure> {
 
 impl Get {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let (location, bucket, selection) = (&self.location, &self.place.bucket, selection(&self.place)?);
+        let (location, bucket, selection) = (&self.location, &self.key.bucket, selection(&self.key)?);
         let backup = location.open().await?;
         let point = self.at.point(location, &backup, now_ms()).await?;
         let mut values = Vec::new();
         if let Some(generation) = point.buckets.get(bucket) {
-            let keys = location.keys(&backup, &point, &selection, Span::OnePoint).await?;
+            let keys = location.keys(&backup, &point, &selection, Points::One).await?;
             if let Some(stored) = keys.of_bucket(bucket, b"")?.next() {
                 values = values_at(&stored?.object, generation.facts.kind, point.time_ms);
             }
         } else if !self.json {
             return Err(Failure::Missing(Some(format!(
                 "{}: {}",
-                self.place.shown(),
+                self.key.shown(),
                 lacks(&point, bucket)
             ))));
         }
@@ -72,7 +72,7 @@ impl Get {
         if self.json {
             print_json(&read)
         } else {
-            self.output.write(&self.place, &read)
+            self.output.write(&self.key, &read)
         }
     }
 }
@@ -85,7 +85,7 @@ pub(crate) struct History {
     #[command(flatten)]
     location: Location,
     #[command(flatten)]
-    place: Place,
+    key: Place,
     /// Print each change as a line of JSON, with its values in base64
     #[arg(long)]
     json: bool,
@@ -100,21 +100,24 @@ struct Line {
 
 impl History {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let (location, selection) = (&self.location, selection(&self.place)?);
+        let (location, selection) = (&self.location, selection(&self.key)?);
         let backup = location.open().await?;
         let first = backup.first_point().await.map_err(|error| location.failed(error))?;
-        let keys = location.keys(&backup, &first, &selection, Span::UntilNewest).await?;
+        let keys = location.keys(&backup, &first, &selection, Points::UntilNewest).await?;
         let (mut printed, mut had_value, mut count) = (Ok(()), false, 0);
-        keys.changes_of_first(&self.place.bucket, |Change { time_ms, object, kind }| {
+        keys.changes_of_first(&self.key.bucket, |Change { time_ms, object, kind }| {
             let values = values_at(object, kind, time_ms);
-            if (std::mem::replace(&mut had_value, !values.is_empty()) || had_value) && printed.is_ok() {
-                let (time, op) = (Time(time_ms).to_string(), if had_value { "put" } else { "delete" });
+            let has_value = !values.is_empty();
+            let is_visible = has_value || had_value;
+            had_value = has_value;
+            if is_visible && printed.is_ok() {
+                let (time, op) = (Time(time_ms).to_string(), if has_value { "put" } else { "delete" });
                 printed = self.print(&Line { time, op, values });
                 count += 1;
             }
         })?;
         if count == 0 && !self.json {
-            eprintln!("the backup has no change of {}", self.place.shown());
+            eprintln!("the backup has no change of {}", self.key.shown());
         }
         printed
     }

@@ -14,7 +14,7 @@ mod storage;
 
 use std::{path::PathBuf, time::Duration};
 
-use annulus_backup::{Backup, Cipher, Error, Keys, Moment, Point, Selection, Span, Time};
+use annulus_backup::{Backup, Cipher, Error, Keys, Moment, Point, Points, Selection, Time};
 use indicatif::{ProgressBar, ProgressStyle};
 
 pub(crate) use self::restore::Restore;
@@ -88,18 +88,18 @@ impl Location {
         backup: &Backup<Storage>,
         point: &Point,
         selection: &Selection,
-        span: Span,
+        points: Points,
     ) -> Result<Keys, Failure> {
         if let Some(bucket) = selection
             .bucket
             .as_ref()
-            .filter(|bucket| span == Span::OnePoint && !point.buckets.contains_key(*bucket))
+            .filter(|bucket| points == Points::One && !point.buckets.contains_key(*bucket))
         {
             return Err(self.failed(lacks(point, bucket)));
         }
         let progress = Progress::new("reading");
         let keys = backup
-            .keys(point, selection, span, &|done, total| progress.show(done, total))
+            .keys(point, selection, points, &|done, total| progress.show(done, total))
             .await;
         keys.map_err(|error| self.failed(error))
     }

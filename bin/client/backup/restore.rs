@@ -2,22 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use annulus_backup::{Backup, Moment, Point, Span, Time};
+use annulus_backup::{Backup, Moment, Point, Points, Time};
 use annulus_client::{BackupAccess, Client, Options, Quorum};
 use serde::Serialize;
 
 use super::{At, Location, catalog, lacks, storage::Storage};
 use crate::client::{
-    archive::{FromBackup, Load, Selection, SelectionArgs},
+    archive::{FromBackup, Load, NOTHING, Selection, SelectionArgs},
     failure::Failure,
     output,
     patience::{Patience, TransferOptions},
     report::{Counts, Outcome, Report},
     target::Target,
+    until_interrupted,
     when::now_ms,
 };
 
-const NOTHING: &str = "nothing was restored";
+const REPEAT: &str =
+    "To finish, run the command again with --replace. Give it absolute times, because \"10m ago\" is then a later one.";
 
 /// Make keys what they were at some time, from a backup
 ///
@@ -83,24 +85,27 @@ impl Restore {
             .await
             .map_or_else(|_| now_ms(), |survey| survey.time_ms);
         let selection = self.selection.clone().resolve(self.bucket.take(), now_ms)?;
-        let is_home = cluster.cluster == backup.cluster()
+        if selection.changed.is_some() && self.at.at.is_none() && selection.into.is_none() {
+            eprintln!("note: without --at, this restores the newest point, which already has the changes of that span");
+        }
+        let is_in_place = cluster.cluster == backup.cluster()
             && selection
                 .into
                 .as_ref()
                 .is_none_or(|into| Some(into) == selection.bucket.as_ref());
-        let point = self.at.point(&self.location, &backup, now_ms).await?;
-        let complete_until_ms = backup
-            .newest()
-            .map(|newest| newest.complete_until_ms)
-            .or(Some(0))
-            .filter(|_| is_home);
+        let point = self
+            .at
+            .point(&self.location, &backup, now_ms)
+            .await
+            .map_err(|failure| failure.and(NOTHING))?;
+        let complete_until_ms = is_in_place.then(|| backup.newest().map_or(0, |newest| newest.complete_until_ms));
         let prepared = self
             .prepare(&client, (&backup, point), &selection, complete_until_ms)
             .await;
         let Prepared { point, backup, access } = prepared.map_err(|failure| failure.and(NOTHING))?;
 
         let mut report = Report::new("restore", "restored", None);
-        report.advise("After the cause is gone, run the same command again, with --replace.");
+        report.advise(REPEAT);
         let is_dry = selection.is_dry;
         if is_dry {
             report.only_pretend("would restore");
@@ -120,7 +125,14 @@ impl Restore {
             concurrency: self.transfer.concurrency.into(),
             now_ms,
         };
-        load.run_backup(&backup, &mut report).await?;
+        let restored = until_interrupted(async { Ok(load.run_backup(&backup, &mut report).await) }).await;
+        restored.map_err(|_| Failure::Failed {
+            message: format!("interrupted: {}", report.summary()),
+            advice: Some(REPEAT),
+        })??;
+        if report.is_empty() {
+            eprintln!("note: the selection has no key, neither in the backup nor in the cluster");
+        }
         let mut accounts = access.as_ref().map(|access| access.accounts.len() as u64);
         if let Some(access) = access.filter(|_| !is_dry) {
             accounts = Some(restore_access(&client, &access, &mut report).await);
@@ -171,16 +183,16 @@ impl Restore {
         } else {
             None
         };
-        let span = if selection.changed.is_some() {
-            Span::UntilNewest
+        let points = if selection.changed.is_some() {
+            Points::UntilNewest
         } else {
-            Span::OnePoint
+            Points::One
         };
         let wanted = annulus_backup::Selection {
             bucket: selection.bucket.clone(),
             keys: selection.keys.clone(),
         };
-        let keys = location.keys(backup, &point, &wanted, span).await?;
+        let keys = location.keys(backup, &point, &wanted, points).await?;
         let backup = FromBackup {
             keys,
             buckets,

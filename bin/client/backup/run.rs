@@ -4,11 +4,12 @@ use std::{
     cell::RefCell,
     convert::Infallible,
     future::pending,
+    os::unix::fs::PermissionsExt as _,
     pin::pin,
     time::{Duration, Instant},
 };
 
-use annulus_backup::{Error, Mark, Round, Schedule, Shipper, Time};
+use annulus_backup::{Error, PointTimes, Round, Schedule, Shipper, Time};
 use annulus_client::Client;
 use futures_util::FutureExt as _;
 use http::StatusCode;
@@ -22,7 +23,7 @@ use tracing::{info, warn};
 use super::{
     Location, listen,
     source::{Cluster, ThisMachine},
-    storage::Storage,
+    storage::{Address, Storage},
 };
 use crate::{
     client::{connect::interrupted, failure::Failure, target::Nodes, when::now_ms},
@@ -36,9 +37,9 @@ const GRACE: Duration = Duration::from_secs(2);
 const TOLERATED: Duration = Duration::from_secs(3);
 const REMINDER: Duration = Duration::from_secs(60);
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
-/// No interval is longer. With a longer one than `LONGEST_QUIET_INTERVAL`, the nodes think that the backup has stopped.
+/// No interval is longer. With a longer one than `LONGEST_INTERVAL_WITHOUT_WARNING`, the nodes think that the backup has stopped.
 const LONGEST_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-const LONGEST_QUIET_INTERVAL: Duration = Duration::from_secs(45);
+const LONGEST_INTERVAL_WITHOUT_WARNING: Duration = Duration::from_secs(45);
 /// A smaller difference between this machine's clock and the cluster's is not mentioned.
 const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
@@ -89,7 +90,17 @@ impl Run {
         };
         let storage = Storage::create(&location.address).map_err(|why| location.failed(why))?;
         logs::start("annulus=info,annulus_backup=info", LogFormat::Text);
-        if self.interval > LONGEST_QUIET_INTERVAL {
+        if let (Address::Directory(path), None) = (&location.address, &cipher)
+            && path
+                .metadata()
+                .is_ok_and(|directory| directory.permissions().mode() & 0o004 != 0)
+        {
+            warn!(
+                "all users of this machine can read the backup; run chmod 700 {}",
+                path.display()
+            );
+        }
+        if self.interval > LONGEST_INTERVAL_WITHOUT_WARNING {
             warn!("with such a long --interval, the console and the alert will say that the backup has stopped");
         }
         let schedule = Schedule {
@@ -101,15 +112,23 @@ impl Run {
             started: Instant::now(),
         };
         let shipper = tokio::select! {
-            shipper = Shipper::start(cluster, storage, cipher, machine, schedule) => shipper.map_err(|error| location.failed(error))?,
+            shipper = Shipper::start(cluster, storage, cipher, machine, schedule) => shipper.map_err(|error| failed(location, &error))?,
             _ = stop.changed() => return Ok(()),
         };
         info!("backing up to {}", location.address);
         let health = &RefCell::new(Health::new(self.interval));
         tokio::select! {
-            ended = ship(shipper, health, stop) => ended.map_err(|error| location.failed(error)),
+            ended = ship(shipper, health, stop) => ended.map_err(|error| failed(location, &error)),
             never = serve_metrics(listener, health) => match never {},
         }
+    }
+}
+
+fn failed(location: &Location, error: &Error) -> Failure {
+    let failure = location.failed(error);
+    match error {
+        Error::Damaged { .. } => failure.and("move that file away, and the backup goes on from the one before"),
+        _ => failure,
     }
 }
 
@@ -157,7 +176,7 @@ async fn serve_metrics(listener: Option<TcpListener>, health: &RefCell<Health>) 
 /// How the rounds go. It logs when that changes.
 struct Health {
     interval: Duration,
-    point: Option<Mark>,
+    point: Option<PointTimes>,
     /// When the last point was stored, or the process began.
     point_at: Instant,
     /// When trouble was last logged, if it has not ended since.

@@ -18,17 +18,17 @@ impl Secret {
     pub(super) fn read(path: &Path) -> Result<Secret, Failure> {
         let content = files::read_small(path)
             .map_err(|error| Failure::new(format!("cannot read the secret {}: {error}", path.display())))?;
-        if content.len() < LEAST_BYTES {
-            return Err(Failure::Usage(format!(
-                "the secret {0} has {1} bytes, and needs at least {LEAST_BYTES} random ones; make one with `openssl rand -base64 32 > {0}`",
-                path.display(),
-                content.len()
-            )));
-        }
         let end = content
             .iter()
             .rposition(|byte| !b"\r\n".contains(byte))
             .map_or(0, |last| last + 1);
+        // Random bytes may end like a line.
+        if content.len() < LEAST_BYTES || end < LEAST_BYTES - 2 {
+            return Err(Failure::Usage(format!(
+                "the secret {} has {end} bytes, and needs at least {LEAST_BYTES} random ones; for a new backup, `openssl rand -base64 32` makes one",
+                path.display()
+            )));
+        }
         Ok(Secret(blake3::derive_key(CONTEXT, &content[..end])))
     }
 

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use annulus_backup::{Error, Generation, Keys, Moment, Point, Selection, Span, Time, Wanted};
+use annulus_backup::{Error, Generation, Keys, Moment, Point, Points, Selection, Time, Wanted};
 use annulus_causality::{ConflictPolicy, Object, Origin, Reach};
 use annulus_coordinator::{
     Asked, FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, HeldKeys, NoPage, SourceFacts,
@@ -63,7 +63,7 @@ impl Serve {
             bucket: self.bucket,
             keys: Wanted::ALL,
         };
-        let keys = location.keys(&backup, &point, &selection, Span::OnePoint).await?;
+        let keys = location.keys(&backup, &point, &selection, Points::One).await?;
         point
             .buckets
             .retain(|bucket, _| selection.bucket.as_ref().is_none_or(|only| only == bucket));

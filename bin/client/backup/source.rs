@@ -49,7 +49,9 @@ impl Source for Cluster {
         let known = &mut *self.known.borrow_mut();
         if survey.access.is_some() || survey.buckets != known.buckets {
             (known.buckets, known.access_tag) = (survey.buckets, Some(survey.access_tag));
-            survey.access.into_iter().for_each(|access| known.access = access);
+            if let Some(access) = survey.access {
+                known.access = access;
+            }
             known.catalog = catalog::encode(&known.buckets, &known.access);
         }
         Ok(Survey {

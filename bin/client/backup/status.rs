@@ -14,7 +14,7 @@ const SHOWN_FLAWS: usize = 20;
 
 /// Show which times a backup can be restored to
 ///
-/// The exit status is 1 if it has no point.
+/// The exit status is 1 if it has no point, or if a file of the newest point is missing.
 #[derive(clap::Args)]
 pub(crate) struct Status {
     #[command(flatten)]
@@ -59,6 +59,10 @@ impl Status {
         }
         backup.check_newest().map_err(|error| location.failed(error))?;
         let complete_until = complete_until.ok_or_else(|| location.failed(Error::NoPoint))?;
+        backup
+            .check_needed_files()
+            .await
+            .map_err(|error| location.failed(error).and("the newest point cannot be restored"))?;
         let age = Duration::from_millis(now_ms().saturating_sub(complete_until.0));
         if self.max_age.is_some_and(|most| age > most) {
             let age = humantime::format_duration(Duration::from_secs(age.as_secs()));
@@ -72,7 +76,8 @@ impl Status {
 
 /// Read and check every file of a backup, or an archive
 ///
-/// PLACE may also be a file that `annulus export --archive` wrote. The exit status is 1 if a file is damaged or missing.
+/// PLACE may also be a file that `annulus export --archive` wrote. The exit status is 1 if a file is damaged or missing, unless only the newest
+/// are missing.
 #[derive(clap::Args)]
 pub(crate) struct Verify {
     #[command(flatten)]
@@ -107,7 +112,8 @@ impl Verify {
         } else if flaws.is_empty() {
             let (files, size, changes) = (verified.files, output::bytes(verified.bytes), verified.records);
             output::line(format!(
-                "the backup is intact: {files} files ({size}), {changes} changes"
+                "backup {} is intact: {files} files ({size}), {changes} changes",
+                backup.id()
             ))?;
         }
         let more = flaws.len().saturating_sub(SHOWN_FLAWS);
@@ -116,7 +122,12 @@ impl Verify {
         if shown.is_empty() {
             Ok(())
         } else {
-            Err(location.failed(shown.join("\n  ")))
+            Err(Failure::Failed {
+                message: format!("{}: {}", location.address, shown.join("\n  ")),
+                advice: Some(
+                    "Points that need these files cannot be restored. Delete a damaged file, and `annulus backup run` takes a new snapshot if it needs one.",
+                ),
+            })
         }
     }
 }

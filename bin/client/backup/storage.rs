@@ -1,6 +1,6 @@
 //! A directory or a prefix in S3 as the place of a backup, through the crate `object_store`.
 
-use std::{fmt, io, path::PathBuf, str::FromStr};
+use std::{fmt, fs, io, path::PathBuf, str::FromStr, time::Duration};
 
 use annulus_backup::{Creation, Place, PlaceError};
 use bytes::Bytes;
@@ -9,6 +9,9 @@ use object_store::{Error, GetOptions, ObjectStore, ObjectStoreExt as _, PutMode,
 
 use super::s3;
 use crate::files;
+
+/// No write of a file takes so long.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
 /// `PLACE` on the command line.
 #[derive(Clone, Debug)]
@@ -59,6 +62,8 @@ impl fmt::Display for Address {
 pub(super) struct Storage {
     store: Box<dyn ObjectStore>,
     prefix: Path,
+    /// `None` in S3.
+    directory: Option<PathBuf>,
 }
 
 impl Storage {
@@ -66,6 +71,7 @@ impl Storage {
     pub(super) fn create(address: &Address) -> Result<Storage, String> {
         if let Address::Directory(path) = address {
             files::create_folders(path, 0o700).map_err(|error| format!("cannot create the directory: {error}"))?;
+            remove_abandoned(path);
         }
         Storage::open(address)
     }
@@ -74,7 +80,7 @@ impl Storage {
         let (store, prefix): (Box<dyn ObjectStore>, _) = match address {
             Address::S3 { bucket, prefix } => (Box::new(s3::connect(bucket)?), prefix.clone()),
             Address::Directory(path) => {
-                std::fs::read_dir(path).map_err(|error| match error.kind() {
+                fs::read_dir(path).map_err(|error| match error.kind() {
                     io::ErrorKind::NotFound => "there is no backup: the directory does not exist".to_owned(),
                     io::ErrorKind::NotADirectory => {
                         "this is a file, and a backup is a directory; `annulus import` restores an archive".to_owned()
@@ -85,12 +91,51 @@ impl Storage {
                 (Box::new(store.with_fsync(true)), Path::default())
             }
         };
-        Ok(Storage { store, prefix })
+        let directory = match address {
+            Address::Directory(path) => Some(path.clone()),
+            Address::S3 { .. } => None,
+        };
+        Ok(Storage {
+            store,
+            prefix,
+            directory,
+        })
     }
 
     fn path(&self, name: &str) -> Path {
         self.prefix.clone().join(name)
     }
+}
+
+/// A process that is killed while it writes leaves a file such as `latest#1`. One that cannot be removed does no harm.
+fn remove_abandoned(directory: &std::path::Path) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let is_staged = |name: &str| {
+            name.split_once('#')
+                .is_some_and(|(name, _)| name == "latest" || name.ends_with(".backup"))
+        };
+        let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
+        if entry.file_name().to_str().is_some_and(is_staged) && age() > Some(ABANDONED_AFTER) {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}
+
+/// The listing of `object_store` enters all folders, and fails at one like `lost+found`, or at a name that it does not allow.
+fn list_directory(directory: &std::path::Path, after: &str) -> io::Result<Vec<(String, u64)>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if let Some(name) = entry.file_name().to_str().filter(|name| *name > after) {
+            match fs::metadata(entry.path()) {
+                Ok(file) => names.extend(file.is_file().then(|| (name.to_owned(), file.len()))),
+                // Retention has deleted it meanwhile.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(names)
 }
 
 fn failed(doing: &str, error: &Error) -> PlaceError {
@@ -101,6 +146,10 @@ fn failed(doing: &str, error: &Error) -> PlaceError {
 
 impl Place for Storage {
     async fn list(&self, after: &str) -> Result<Vec<(String, u64)>, PlaceError> {
+        if let Some(directory) = &self.directory {
+            return list_directory(directory, after)
+                .map_err(|error| PlaceError(format!("cannot list the files: {error}")));
+        }
         let (mut listed, mut names) = (
             self.store.list_with_offset(Some(&self.prefix), &self.path(after)),
             Vec::new(),

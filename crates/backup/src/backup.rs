@@ -8,7 +8,7 @@ use crate::body::{Section, sections};
 use crate::error::Error;
 use crate::file::{Cipher, damaged};
 use crate::files::{Files, Newest, name_of, unless_flawed};
-use crate::header::{Generation, Header, Mark, Range};
+use crate::header::{Generation, Header, PointTimes, Range};
 use crate::place::Place;
 
 /// A backup, as it was when it was opened.
@@ -42,6 +42,7 @@ impl Point {
     fn new(header: Header, time_ms: u64, complete_until_ms: Option<u64>) -> Point {
         let buckets = header
             .current()
+            .filter(|(name, _)| !header.buckets[*name].is_gone)
             .map(|(name, generation)| (name.clone(), generation.clone()));
         Point {
             time_ms,
@@ -76,7 +77,7 @@ impl<P: Place> Backup<P> {
     }
 
     /// The times of the newest point.
-    pub fn newest(&self) -> Option<Mark> {
+    pub fn newest(&self) -> Option<PointTimes> {
         self.newest.header.point
     }
 
@@ -92,6 +93,15 @@ impl<P: Place> Backup<P> {
             Some(Error::Missing(name)) => Err(Error::Missing(name.clone())),
             _ => Ok(()),
         }
+    }
+
+    /// Fails if a file is missing that the newest state needs. It reads none of them.
+    pub async fn check_needed_files(&self) -> Result<(), Error> {
+        let newest = &self.newest.header;
+        self.files
+            .list_all(newest.first_needed()..=newest.number)
+            .await
+            .map(drop)
     }
 
     /// Finds a state.
@@ -133,7 +143,8 @@ impl<P: Place> Backup<P> {
         let first = self.ranges().first().ok_or(Error::NoPoint)?;
         let header = self.files.head(first.files.0).await?.header;
         let point = header.point.ok_or(Error::NoPoint)?;
-        Ok(Point::new(header, point.time_ms, Some(point.complete_until_ms)))
+        // Retention may have moved the beginning of the range past this point.
+        Ok(Point::new(header, first.from_ms, Some(point.complete_until_ms)))
     }
 
     /// For the newest file, this has the tokens of `latest`.

@@ -61,7 +61,7 @@ pub enum Error {
     )]
     Overwrites,
     /// No range has this time.
-    #[error("there is no point at {}; the backup is{}", Time(*.0), Listed(.1))]
+    #[error("there is no point at {}{}", Time(*.0), Listed(.1))]
     OutOfRange(u64, Vec<Range>),
     /// The temporary file has failed.
     #[error("cannot use a temporary file: {0}; TMPDIR selects its directory")]
@@ -90,6 +90,7 @@ struct Listed<'a>(&'a [Range]);
 
 impl fmt::Display for Listed<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|range| write!(f, "\n  {range}"))
+        self.0.iter().try_for_each(|range| write!(f, "\n  {range}"))?;
+        write!(f, "\n  --sloppy true takes whatever was stored by then.")
     }
 }

@@ -62,7 +62,9 @@ pub(crate) struct Head {
 pub(crate) fn encode(header: &Header, body: &[u8], cipher: Option<&dyn Cipher>, salt: Salt) -> (Bytes, String) {
     let pack = |part, content: &[u8]| {
         let mut packed = lz4_flex::compress_prepend_size(content);
-        cipher.iter().for_each(|cipher| cipher.seal(&salt, part, &mut packed));
+        if let Some(cipher) = cipher {
+            cipher.seal(&salt, part, &mut packed);
+        }
         packed
     };
     let body = pack(Part::Body, body);

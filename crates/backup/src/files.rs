@@ -54,6 +54,14 @@ impl<P: Place> Files<P> {
         Ok(names.into_iter().filter_map(numbered).collect())
     }
 
+    /// The sizes of these files. Fails if one is missing.
+    pub(crate) async fn list_all(&self, numbers: RangeInclusive<u64>) -> Result<BTreeMap<u64, u64>, Error> {
+        let mut sizes = self.list(*numbers.start()).await?;
+        sizes.retain(|number, _| numbers.contains(number));
+        let missing = numbers.into_iter().find(|number| !sizes.contains_key(number));
+        missing.map_or(Ok(sizes), |missing| Err(Error::Missing(name_of(missing))))
+    }
+
     pub(crate) async fn exists(&self, number: u64) -> Result<bool, Error> {
         Ok(self.place.read(&name_of(number), Some(1)).await?.is_some())
     }

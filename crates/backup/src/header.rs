@@ -24,9 +24,9 @@ pub(crate) struct Header {
     /// No write that began after this time is in this file, or in an earlier one.
     pub(crate) time_ms: u64,
     /// The newest point. It may be this file.
-    pub(crate) point: Option<Mark>,
+    pub(crate) point: Option<PointTimes>,
     /// The newest point before this file. While nothing changes, points get no files of their own.
-    pub(crate) point_before: Option<Mark>,
+    pub(crate) point_before: Option<PointTimes>,
     /// The oldest first.
     pub(crate) ranges: Vec<Range>,
     /// No point in `ranges` needs an earlier file.
@@ -58,14 +58,14 @@ impl Header {
     }
 
     /// The point, if this file is one.
-    pub(crate) fn own_point(&self) -> Option<Mark> {
+    pub(crate) fn own_point(&self) -> Option<PointTimes> {
         self.point.filter(|point| point.file == self.number)
     }
 }
 
 /// The times of a point, in milliseconds since the Unix epoch, by the cluster's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mark {
+pub struct PointTimes {
     /// Its last file.
     pub(crate) file: u64,
     /// It has no write that began later.
@@ -100,6 +100,9 @@ pub(crate) struct Generations {
     pub(crate) next: Option<Generation>,
     /// Whether a next one should begin.
     pub(crate) is_due: bool,
+    /// Whether the bucket has neither a declaration nor keys. Its feed is still read until the next snapshot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_gone: bool,
 }
 
 /// A snapshot of a bucket, and the changes after it.
@@ -161,9 +164,9 @@ impl Facts {
     /// These facts, after a page with `newer` ones. The error says why that page must not be joined with the earlier ones.
     pub(crate) fn continued(self, newer: Facts) -> Result<Facts, &'static str> {
         if newer.origin != self.origin {
-            return Err("its copies have moved");
+            return Err("it was declared anew, or with another placement");
         }
-        // The nodes' clocks will soon claim the lost writes. A join would then drop them together with the values that they had replaced.
+        // The nodes' clocks will soon cover the lost writes. A join would take them for deleted, and also drop the values that they had replaced.
         if newer.losses().certain > self.losses().certain {
             return Err("a node has lost data");
         }

@@ -47,9 +47,9 @@ pub struct Selection {
 
 /// Which points to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Span {
+pub enum Points {
     /// Only the given one.
-    OnePoint,
+    One,
     /// All later ones too.
     UntilNewest,
 }
@@ -66,14 +66,14 @@ impl<P: Place> Backup<P> {
         &self,
         point: &Point,
         selection: &Selection,
-        span: Span,
+        points: Points,
         progress: &dyn Fn(u64, u64),
     ) -> Result<Keys, Error> {
         let is_selected = |bucket: &str| selection.bucket.as_ref().is_none_or(|selected| selected == bucket);
         let own = point.header.number;
-        let last = match span {
-            Span::OnePoint => own,
-            Span::UntilNewest => self
+        let last = match points {
+            Points::One => own,
+            Points::UntilNewest => self
                 .check_newest()
                 .map(|()| self.newest().map_or(own, |newest| newest.file.max(own)))?,
         };
@@ -82,11 +82,7 @@ impl<P: Place> Backup<P> {
         let generations =
             generations.flat_map(|(_, both)| both.current.iter().chain(both.next.iter().filter(|_| last > own)));
         let first = generations.map(|generation| generation.start).fold(own, u64::min);
-        let mut sizes = self.files.list(first).await?;
-        sizes.retain(|number, _| *number <= last);
-        if let Some(missing) = (first..=last).find(|number| !sizes.contains_key(number)) {
-            return Err(Error::Missing(name_of(missing)));
-        }
+        let sizes = self.files.list_all(first..=last).await?;
         let is_needed = |bucket: &str, file: u64, generation: u64| {
             let current = point.buckets.get(bucket).map(|current| current.id);
             let is_later = || last > own && (file > own || current < Some(generation));
@@ -97,7 +93,11 @@ impl<P: Place> Backup<P> {
         let scanned = self.files.scan(sizes, |number, size, file| {
             let (header, body) = file?;
             if number == own || (number > own && header.own_point().is_some()) {
-                timeline.add(&header, is_selected);
+                timeline.add(
+                    &header,
+                    if number == own { point.time_ms } else { header.time_ms },
+                    is_selected,
+                );
             }
             for section in sections(body) {
                 if let Section::Page {

@@ -1,9 +1,9 @@
 //! A backup is a replica that lives in files. A [`Shipper`] stores the objects that the change feeds read, and a [`Backup`] joins them.
 //!
 //! Joins ignore order and repetition, so failovers and retries need no care. The cluster, the storage and the clock are traits, so the
-//! simulator runs the same code as `annulus backup run`. ADR 41 has the reasons, and `docs/internals.md` the format.
+//! simulator runs the same code as `annulus backup run`. ADR 41 has the reasons, and `file.rs` and `body.rs` describe the format.
 //!
-//! - A *point* is a file after which every bucket was read to its end. It has every write that a majority had at its `complete_until`.
+//! - A *point* is a state in which every bucket's feed was read to its end. It gets a file only if something has changed.
 //! - A *generation* of a bucket is a snapshot with the changes after it. Two generations are never joined.
 //! - A *range* is a span of time in which no point was late.
 #![allow(
@@ -30,8 +30,8 @@ mod writer;
 pub use backup::{Backup, Moment, Point};
 pub use error::{Error, Time};
 pub use file::{Cipher, Part, Salt};
-pub use header::{Facts, Generation, Kind, Mark, Range};
-pub use keys::{Keys, Selection, Span, Wanted};
+pub use header::{Facts, Generation, Kind, PointTimes, Range};
+pub use keys::{Keys, Points, Selection, Wanted};
 pub use place::{Creation, InMemory, Place, PlaceError};
 pub use shipper::{Round, Schedule, Shipper};
 pub use source::{Machine, Source, SourceError, Survey};

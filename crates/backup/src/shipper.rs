@@ -5,16 +5,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use annulus_coordinator::NoPage;
 use futures_util::future::join_all;
 
 use crate::error::Error;
 use crate::file::Cipher;
 use crate::files::{Files, unless_flawed};
-use crate::header::Mark;
+use crate::header::PointTimes;
 use crate::place::{Creation, Place};
 use crate::retention::{sweep, trim};
 use crate::source::{Machine, Source, SourceError, Survey};
-use crate::writer::{LATE_MS, Reached, Stop, Which, Writer};
+use crate::writer::{FILE_BYTES, LATE_MS, Reached, Stop, Which, Writer};
 
 /// Buckets that are read at the same time.
 const BUCKETS_AT_ONCE: usize = 8;
@@ -28,6 +29,11 @@ const RENEWAL: Duration = Duration::from_secs(10);
 const TAKEOVER: Duration = Duration::from_secs(2);
 /// Old points are looked for at least this often.
 const LONGEST_TRIM_PAUSE: Duration = Duration::from_secs(60);
+
+/// A round may always add so much of a snapshot.
+const LEAST_SNAPSHOT_BYTES: usize = 256 << 10;
+/// A round that takes longer to store its point has had too much to upload.
+const SLOW_ROUND: Duration = Duration::from_secs(2);
 
 /// When things are done.
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +50,7 @@ pub struct Schedule {
 #[derive(Debug, Default)]
 pub struct Round {
     /// The point that it has stored.
-    pub point: Option<Mark>,
+    pub point: Option<PointTimes>,
     /// What went wrong, or why there is no point.
     pub trouble: Option<String>,
     /// Whether another process writes the backup.
@@ -74,6 +80,12 @@ pub struct Shipper<S, P, M> {
     /// The ID of the backup, once a file has it.
     id: Option<String>,
     watch: Option<Watch>,
+    /// Whether this process has waited for another one since it found the cluster on older disks.
+    has_waited: bool,
+    /// This process has deleted all earlier files. A place that is full cannot store that.
+    swept: u64,
+    /// How much of the snapshots a round may add to the next point's file. It adapts to the speed of the place.
+    snapshot_bytes: usize,
     /// When each of these is due next, by [`Machine::elapsed`].
     renew_consumer_at: Duration,
     renew_latest_at: Duration,
@@ -97,11 +109,17 @@ impl<S: Source, P: Place, M: Machine> Shipper<S, P, M> {
             writer: None,
             id: None,
             watch: None,
+            has_waited: false,
+            swept: 0,
+            snapshot_bytes: 4 * LEAST_SNAPSHOT_BYTES,
             renew_consumer_at: Duration::ZERO,
             renew_latest_at: Duration::ZERO,
             trim_at: Duration::ZERO,
         };
         shipper.writer = shipper.load().await?;
+        if let Some(writer) = &mut shipper.writer {
+            writer.check_needed_files(&shipper.files).await?;
+        }
         let (place, random) = (&shipper.files.place, shipper.machine.random());
         let name = format!("probe-{}", &blake3::Hash::from(random).to_hex()[..16]);
         place.create(&name, "1".into()).await?;
@@ -125,7 +143,8 @@ impl<S: Source, P: Place, M: Machine> Shipper<S, P, M> {
         };
         match self.try_round(&mut round).await {
             Ok(()) => {}
-            Err(Stop::Overtaken) => {
+            Err(stop @ (Stop::Overtaken | Stop::MayBeCopy)) => {
+                self.has_waited |= matches!(stop, Stop::MayBeCopy);
                 let since = self.machine.elapsed();
                 self.watch = Some(Watch { seen: (0, 0), since });
             }
@@ -155,15 +174,25 @@ impl<S: Source, P: Place, M: Machine> Shipper<S, P, M> {
         let mut writer = writer.unwrap_or_else(|| Writer::first(&survey, self.machine.random()));
         writer.check_cluster(&survey.cluster)?;
         writer.add_survey(&survey, self.schedule.snapshot_every);
+        self.make_room(&mut writer, round).await?;
+        let has_snapshot = writer.unstored_bytes() >= self.snapshot_bytes;
         match self.read_to_present(&mut writer, &survey, round).await? {
-            Some(complete_until_ms) => self.store_point(&mut writer, complete_until_ms, round).await?,
-            None if writer.has_news() => writer.create(&self.files, None, self.machine.random()).await?,
+            Some(until_ms) => {
+                let (interval, salt) = (self.schedule.interval, self.machine.random());
+                round.point = Some(writer.store_point(&self.files, until_ms, interval, salt).await?);
+                self.has_waited = false;
+            }
+            None if writer.has_news() => writer.store_file(&self.files, None, self.machine.random()).await?,
             None => {}
+        }
+        if has_snapshot {
+            self.adapt_snapshot_bytes(self.machine.elapsed().saturating_sub(began));
         }
         self.id = Some(writer.header.id.clone());
         self.renew(&mut writer, round).await?;
         if round.point.is_some() {
             let next = began + self.schedule.interval;
+            writer.patrol(&self.files).await?;
             self.take_snapshots(&mut writer, next, round).await?;
             round.pause = next.saturating_sub(self.machine.elapsed());
         }
@@ -179,7 +208,9 @@ impl<S: Source, P: Place, M: Machine> Shipper<S, P, M> {
             Err(Error::Empty) => return Err(Error::Vanished),
             newest => newest?,
         };
-        self.id = Some(newest.header.id.clone());
+        if self.id.replace(newest.header.id.clone()).is_none() {
+            tracing::info!("continuing the backup with the ID {}", newest.header.id);
+        }
         newest.damage.take().map_or(Ok(Some(Writer::after(newest))), Err)
     }
 
@@ -222,7 +253,10 @@ impl<S: Source, P: Place, M: Machine> Shipper<S, P, M> {
                 return Ok(None);
             }
             for buckets in std::mem::take(&mut unfinished).chunks(BUCKETS_AT_ONCE) {
-                let asked: Vec<_> = buckets.iter().map(|bucket| (bucket, writer.urgent(bucket))).collect();
+                let asked: Vec<_> = buckets
+                    .iter()
+                    .map(|bucket| (bucket, writer.needed_for_point(bucket)))
+                    .collect();
                 let pages = asked
                     .iter()
                     .map(|(bucket, (_, token))| self.source.page(bucket, token.as_deref()));
@@ -232,6 +266,9 @@ impl<S: Source, P: Place, M: Machine> Shipper<S, P, M> {
                         continue;
                     };
                     writer.check_cluster(&answer.cluster)?;
+                    if matches!(answer.page, Err(NoPage::Restored)) && !self.has_waited {
+                        return Err(Stop::MayBeCopy);
+                    }
                     match writer.add_page(bucket, *which, &answer) {
                         Reached::More => unfinished.push((*bucket).clone()),
                         Reached::End(until_ms) => {
@@ -243,7 +280,7 @@ impl<S: Source, P: Place, M: Machine> Shipper<S, P, M> {
                     }
                 }
                 if writer.is_full() {
-                    writer.create(&self.files, None, self.machine.random()).await?;
+                    writer.store_file(&self.files, None, self.machine.random()).await?;
                 }
             }
         }
@@ -255,17 +292,10 @@ impl<S: Source, P: Place, M: Machine> Shipper<S, P, M> {
         Ok(recent.map(|until_ms| until_ms.min(writer.time_ms())))
     }
 
-    /// Also gives up old points, and deletes their files.
-    async fn store_point(
-        &mut self,
-        writer: &mut Writer,
-        complete_until_ms: u64,
-        round: &mut Round,
-    ) -> Result<(), Stop> {
+    /// Gives up old points, and deletes their files. That comes first in a round, because the place may be too full for the rest.
+    async fn make_room(&mut self, writer: &mut Writer, round: &mut Round) -> Result<(), Stop> {
         let Schedule {
-            interval,
-            snapshot_every,
-            keep,
+            snapshot_every, keep, ..
         } = self.schedule;
         let now = self.machine.elapsed();
         if now >= self.trim_at
@@ -276,19 +306,26 @@ impl<S: Source, P: Place, M: Machine> Shipper<S, P, M> {
             let now_ms = writer.wall_ms.min(self.machine.wall_ms());
             let cutoff_ms = now_ms.saturating_sub(millis(keep)).min(newest.time_ms);
             match trim(&self.files, &mut writer.header, cutoff_ms, millis(snapshot_every)).await {
-                Ok(frees_files) => writer.is_changed |= frees_files,
+                Ok(true) => writer.store_file(&self.files, None, self.machine.random()).await?,
+                Ok(false) => {}
                 Err(error) => round.trouble = Some(format!("cannot give up old points: {error}")),
             }
         }
-        round.point = Some(
-            writer
-                .store_point(&self.files, complete_until_ms, interval, self.machine.random())
-                .await?,
-        );
+        writer.header.swept = writer.header.swept.max(self.swept);
         if let Err(error) = sweep(&self.files, &mut writer.header).await {
             round.trouble = Some(format!("cannot delete old files: {error}"));
         }
+        self.swept = writer.header.swept;
         Ok(())
+    }
+
+    /// A snapshot must not make the points late. `took` is the time of a round that had a full share of it to store.
+    fn adapt_snapshot_bytes(&mut self, took: Duration) {
+        if took > SLOW_ROUND {
+            self.snapshot_bytes = (self.snapshot_bytes / 2).max(LEAST_SNAPSHOT_BYTES);
+        } else if took < SLOW_ROUND / 2 {
+            self.snapshot_bytes = (self.snapshot_bytes * 2).min(2 * FILE_BYTES);
+        }
     }
 
     /// Renews `latest` and the consumer. Everything must be stored.
@@ -300,7 +337,7 @@ impl<S: Source, P: Place, M: Machine> Shipper<S, P, M> {
             writer.store_latest(&self.files, self.machine.random()).await?;
             self.renew_latest_at = now + RENEWAL;
         }
-        if writer.needs_log || (round.point.is_some() && now >= self.renew_consumer_at) {
+        if writer.must_renew_consumer || (round.point.is_some() && now >= self.renew_consumer_at) {
             // A snapshot's token stays where the snapshot began.
             let earliest = |bucket: &String| {
                 writer
@@ -314,7 +351,7 @@ impl<S: Source, P: Place, M: Machine> Shipper<S, P, M> {
                 .filter_map(|bucket| Some((bucket.clone(), earliest(bucket)?)));
             let tokens: BTreeMap<String, String> = tokens.collect();
             if answered(self.source.keep_log(&writer.header.id, tokens).await, round)?.is_some() {
-                (writer.needs_log, self.renew_consumer_at) = (false, now + RENEWAL);
+                (writer.must_renew_consumer, self.renew_consumer_at) = (false, now + RENEWAL);
             }
         }
         Ok(())
@@ -339,9 +376,9 @@ impl<S: Source, P: Place, M: Machine> Shipper<S, P, M> {
                 writer.check_cluster(&answer.cluster)?;
                 reached = writer.add_page(&bucket, Which::Next, &answer);
                 if writer.is_full() {
-                    writer.create(&self.files, None, self.machine.random()).await?;
+                    writer.store_file(&self.files, None, self.machine.random()).await?;
                 }
-                if self.machine.elapsed() >= end {
+                if self.machine.elapsed() >= end || writer.unstored_bytes() >= self.snapshot_bytes {
                     return Ok(());
                 }
             }

@@ -1,8 +1,9 @@
 //! Replays the records of a key, to find what it was at each point.
 
-use std::collections::BTreeMap;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_causality::{Object, Version};
+use annulus_causality::{ConflictPolicy, Object, Version};
 use bytes::Bytes;
 
 use crate::header::{Header, Kind};
@@ -29,6 +30,8 @@ pub struct StoredKey {
     pub newest: Object,
     /// When it was last written, or the time of the point that stored its last removal. Expiry is no change.
     pub changed_ms: Option<u64>,
+    /// Whether that change was a removal.
+    pub is_removed: bool,
 }
 
 /// From the point with this index on, a bucket has this generation. `None` if the points lack the bucket.
@@ -44,7 +47,7 @@ pub(crate) struct Timeline {
 
 impl Timeline {
     /// Adds a point. `is_wanted` selects the buckets.
-    pub(crate) fn add(&mut self, header: &Header, is_wanted: impl Fn(&str) -> bool) {
+    pub(crate) fn add(&mut self, header: &Header, time_ms: u64, is_wanted: impl Fn(&str) -> bool) {
         for (bucket, _) in header.current().filter(|(bucket, _)| is_wanted(bucket)) {
             if !self.switches.contains_key(bucket) {
                 self.switches.insert(bucket.clone(), Vec::new());
@@ -60,7 +63,7 @@ impl Timeline {
                 switches.push((self.points.len(), current));
             }
         }
-        self.points.push((header.number, header.time_ms));
+        self.points.push((header.number, time_ms));
     }
 
     pub(crate) fn replay<F: FnMut(Change<'_>)>(&self, bucket: &str, key: Bytes, on_change: F) -> Replay<'_, F> {
@@ -149,9 +152,17 @@ impl<F: FnMut(Change<'_>)> Replay<'_, F> {
         let object = &self.stored.newest;
         if !before.dots().eq(object.dots()) {
             let written_ms = only_in(object, &before).map(|version| version.modified.millis).max();
-            let is_removed = only_in(&before, object).any(|version| !version.is_expired(time_ms));
-            let changed_ms = written_ms.or(is_removed.then_some(time_ms));
-            self.stored.changed_ms = self.stored.changed_ms.max(changed_ms);
+            let mut gone = only_in(&before, object).filter(|version| !version.is_expired(time_ms));
+            // A write replaces a value or a total. But in a set or a map, it says nothing about when another entry was removed.
+            let is_removed = match kind.conflicts {
+                ConflictPolicy::Set => has_others(gone, object, |version| &version.value),
+                ConflictPolicy::Map => has_others(gone, object, |version| &version.meta),
+                _ => written_ms.is_none() && gone.next().is_some(),
+            };
+            let changed_ms = written_ms.max(is_removed.then_some(time_ms));
+            if changed_ms > self.stored.changed_ms {
+                (self.stored.changed_ms, self.stored.is_removed) = (changed_ms, is_removed);
+            }
             (self.on_change)(Change { time_ms, object, kind });
         }
     }
@@ -163,4 +174,14 @@ fn only_in<'a>(one: &'a Object, other: &'a Object) -> impl Iterator<Item = &'a V
         .iter()
         .filter(move |(dot, _)| lacks(dot))
         .map(|(_, version)| version)
+}
+
+/// Whether one of `versions` has a name that no version of `object` has.
+fn has_others<'a, T: Ord>(
+    versions: impl Iterator<Item = &'a Version>,
+    object: &'a Object,
+    name: impl Fn(&'a Version) -> T,
+) -> bool {
+    let names = LazyCell::new(|| BTreeSet::from_iter(object.versions().iter().map(|(_, version)| name(version))));
+    versions.map(&name).any(|other| !names.contains(&other))
 }

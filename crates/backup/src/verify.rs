@@ -26,7 +26,8 @@ pub struct Verified {
 impl<P: Place> Backup<P> {
     /// Checks all files. `progress` gets the bytes that are done, and their total.
     pub async fn verify(&self, progress: &dyn Fn(u64, u64)) -> Result<Verified, Error> {
-        let sizes = self.files.list(0).await?;
+        // Earlier files are about to be deleted.
+        let sizes = self.files.list(0).await?.split_off(&self.newest.header.floor);
         let needed = self.newest.header.floor..=sizes.keys().next_back().copied().unwrap_or(0);
         let mut missing: Vec<u64> = needed.filter(|number| !sizes.contains_key(number)).collect();
         let (mut verified, mut done, total) = (Verified::default(), 0, sizes.values().sum());

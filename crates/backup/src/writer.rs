@@ -10,15 +10,15 @@ use annulus_mutants::{Mutant, planted};
 use bytes::Bytes;
 
 use crate::body::{put_catalog, put_page};
-use crate::error::Error;
+use crate::error::{Error, Time};
 use crate::file::{self, Salt};
 use crate::files::{Files, LATEST, Newest, name_of, unless_flawed};
-use crate::header::{Facts, Generation, Generations, Header, Mark, Range};
+use crate::header::{Facts, Generation, Generations, Header, PointTimes, Range};
 use crate::place::{Creation, Place};
 use crate::source::Survey;
 
 /// A file ends when its body has this size.
-const FILE_BYTES: usize = 16 << 20;
+pub(crate) const FILE_BYTES: usize = 16 << 20;
 /// A point's `complete_until` is at most so long before its time. A point that is later by so much begins a new range.
 pub(crate) const LATE_MS: u64 = 5000;
 /// The clocks of two nodes differ by less. If the time goes back further, the cluster's clock was set back.
@@ -29,6 +29,8 @@ const SKEW_MS: u64 = 2000;
 pub(crate) enum Stop {
     /// Another process has created the next file.
     Overtaken,
+    /// The cluster runs on older disks. It may be a copy, while another process still backs up the original.
+    MayBeCopy,
     Failed(Error),
 }
 
@@ -66,22 +68,28 @@ pub(crate) struct Writer {
     pub(crate) wall_ms: u64,
     /// The catalog that `header` names, if this writer has seen it.
     catalog: Option<Bytes>,
-    /// Whether a snapshot has begun that the nodes' logs may not be kept for.
-    pub(crate) needs_log: bool,
-    /// The size of all files that it has stored, since somebody took that.
+    /// Whether the file with the catalog may be gone.
+    must_store_catalog: bool,
+    /// The files that [`Writer::patrol`] looks for before it begins again.
+    unpatrolled: std::ops::Range<u64>,
+    /// Whether the nodes must be told now to keep their logs, for a new snapshot.
+    pub(crate) must_renew_consumer: bool,
+    /// Bytes stored in this round. The shipper resets it.
     pub(crate) stored_bytes: u64,
 }
 
 impl Writer {
     pub(crate) fn after(Newest { header, checksum, .. }: Newest) -> Writer {
         Writer {
-            needs_log: header.point.is_none(),
+            must_renew_consumer: header.point.is_none(),
             header,
             checksum,
             body: Vec::new(),
             is_changed: false,
             wall_ms: 0,
             catalog: None,
+            must_store_catalog: false,
+            unpatrolled: 0..0,
             stored_bytes: 0,
         }
     }
@@ -96,6 +104,7 @@ impl Writer {
             snapshot_ms: survey.wall_ms,
             ..Header::default()
         };
+        tracing::info!("beginning a new backup, with the ID {}", header.id);
         Writer::after(Newest {
             header,
             checksum: String::new(),
@@ -132,8 +141,13 @@ impl Writer {
         for name in survey.buckets.keys() {
             header.buckets.entry(name.clone()).or_default();
         }
+        for (name, both) in &mut header.buckets {
+            let is_gone = !survey.buckets.contains_key(name) && (is_complete || both.is_gone);
+            self.is_changed |= std::mem::replace(&mut both.is_gone, is_gone) != is_gone;
+        }
+        let is_due = is_due || header.catalog.0 == 0 || std::mem::take(&mut self.must_store_catalog);
         // A node without a majority may have an old catalog.
-        if is_due || header.catalog.0 == 0 || (is_complete && self.catalog.as_ref() != Some(&survey.catalog)) {
+        if is_due || (is_complete && self.catalog.as_ref() != Some(&survey.catalog)) {
             let hash = blake3::hash(&survey.catalog).to_string();
             if is_due || hash != header.catalog.1 {
                 // An earlier catalog holds back retention like an earlier value.
@@ -146,7 +160,7 @@ impl Writer {
     }
 
     /// The generation without which there is no point, and where it continues.
-    pub(crate) fn urgent(&self, bucket: &str) -> (Which, Option<String>) {
+    pub(crate) fn needed_for_point(&self, bucket: &str) -> (Which, Option<String>) {
         let token = self.token(bucket, Which::Current);
         match token {
             Some(_) => (Which::Current, token),
@@ -192,7 +206,7 @@ impl Writer {
                     Which::Current => both.current.iter_mut().for_each(|current| current.token = None),
                     Which::Next => (both.next, both.is_due) = (None, true),
                 }
-                self.needs_log = true;
+                self.must_renew_consumer = true;
                 return Reached::More;
             }
         };
@@ -235,6 +249,10 @@ impl Writer {
         self.body.len() >= FILE_BYTES
     }
 
+    pub(crate) fn unstored_bytes(&self) -> usize {
+        self.body.len()
+    }
+
     pub(crate) fn has_news(&self) -> bool {
         self.is_changed || !self.body.is_empty()
     }
@@ -252,13 +270,16 @@ impl Writer {
         complete_until_ms: u64,
         interval: Duration,
         salt: Salt,
-    ) -> Result<Mark, Stop> {
+    ) -> Result<PointTimes, Stop> {
         let (time_ms, interval_ms) = (self.time_ms(), interval.as_millis() as u64);
         let is_in_time = |range: &Range| (range.to_ms..=range.to_ms + interval_ms + LATE_MS).contains(&time_ms);
         let continues = self.header.ranges.last().is_some_and(is_in_time);
+        if let Some(last) = self.header.ranges.last().filter(|_| !continues) {
+            tracing::warn!("there is no point between {} and {}", Time(last.to_ms), Time(time_ms));
+        }
         let is_quiet = continues && !self.has_news() && self.header.own_point().is_some();
         let file = self.header.number + u64::from(!is_quiet);
-        let mark = Mark {
+        let mark = PointTimes {
             file,
             time_ms,
             complete_until_ms,
@@ -272,7 +293,7 @@ impl Writer {
             }),
         }
         if !is_quiet {
-            return self.create(files, Some(mark), salt).await.map(|()| mark);
+            return self.store_file(files, Some(mark), salt).await.map(|()| mark);
         }
         (self.header.time_ms, self.header.point) = (time_ms, Some(mark));
         self.check_newest_exists(files).await?;
@@ -283,10 +304,10 @@ impl Writer {
     }
 
     /// Stores the next file. It is a point if there is a mark.
-    pub(crate) async fn create<P: Place>(
+    pub(crate) async fn store_file<P: Place>(
         &mut self,
         files: &Files<P>,
-        mark: Option<Mark>,
+        mark: Option<PointTimes>,
         salt: Salt,
     ) -> Result<(), Stop> {
         self.check_newest_exists(files).await?;
@@ -308,6 +329,43 @@ impl Writer {
         Ok(())
     }
 
+    /// Looks for one of the files that the newest state needs, each in turn. Listing all would make a point late.
+    pub(crate) async fn patrol<P: Place>(&mut self, files: &Files<P>) -> Result<(), Error> {
+        let first = self.header.first_needed();
+        let number = self.unpatrolled.find(|number| *number >= first).unwrap_or_else(|| {
+            self.unpatrolled = first + 1..self.header.number + 1;
+            first
+        });
+        if files.exists(number).await? {
+            return Ok(());
+        }
+        self.on_missing(files, &Error::Missing(name_of(number))).await
+    }
+
+    /// Looks for all files that the newest state needs.
+    pub(crate) async fn check_needed_files<P: Place>(&mut self, files: &Files<P>) -> Result<(), Error> {
+        match files.list_all(self.header.first_needed()..=self.header.number).await {
+            Err(missing @ Error::Missing(_)) => self.on_missing(files, &missing).await,
+            listed => listed.map(drop),
+        }
+    }
+
+    /// There is no further point until all buckets have new snapshots.
+    async fn on_missing<P: Place>(&mut self, files: &Files<P>, missing: &Error) -> Result<(), Error> {
+        // Another process may have gone on, and its retention may have deleted the file.
+        self.check_newest_exists(files).await?;
+        if files.exists(self.header.number + 1).await? {
+            return Ok(());
+        }
+        tracing::warn!("{missing}, so the points that need it are lost; taking a new snapshot");
+        for both in self.header.buckets.values_mut() {
+            both.next = None;
+            both.current.iter_mut().for_each(|current| current.token = None);
+        }
+        (self.must_store_catalog, self.must_renew_consumer) = (true, true);
+        Ok(())
+    }
+
     /// Replaces `latest`. The body must be empty.
     pub(crate) async fn store_latest<P: Place>(&self, files: &Files<P>, salt: Salt) -> Result<(), Stop> {
         debug_assert!(!self.has_news(), "`latest` may name only what is stored");
@@ -319,7 +377,8 @@ impl Writer {
         Ok(files.place.replace(LATEST, content).await?)
     }
 
-    /// Otherwise the place has vanished, or this process was frozen while another one's retention freed the next number.
+    /// Fails if the newest file is gone. Either the place was emptied, or another process deleted old files while this one was frozen. The next
+    /// number may then be free although it was used.
     async fn check_newest_exists<P: Place>(&self, files: &Files<P>) -> Result<(), Error> {
         if self.header.number == 0 || files.exists(self.header.number).await? {
             Ok(())

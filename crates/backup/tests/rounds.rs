@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use annulus_backup::{
-    Backup, Error, InMemory, Kind, Machine, Moment, Round, Salt, Schedule, Selection, Shipper, Source, SourceError,
-    Span, Survey, Wanted,
+    Backup, Error, InMemory, Kind, Machine, Moment, Points, Round, Salt, Schedule, Selection, Shipper, Source,
+    SourceError, Survey, Wanted,
 };
 use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Origin, Timestamp, Version};
 use annulus_coordinator::{BackedUp, BackupPage, Losses, NoPage};
@@ -29,6 +29,12 @@ struct State {
     log: Vec<u8>,
     /// The log no longer has the entries before this one.
     trimmed: usize,
+    /// Whether the cluster no longer lists the bucket.
+    is_gone: bool,
+    /// Whether it cannot confirm a majority.
+    is_behind: bool,
+    /// Whether it runs on older disks.
+    is_restored: bool,
 }
 
 #[derive(Clone, Default)]
@@ -63,17 +69,17 @@ impl Source for World {
         Ok(Survey {
             cluster: "c".to_owned(),
             wall_ms: self.time_ms(0),
-            complete_until_ms: Some(self.time_ms(0)),
-            buckets: [("b".to_owned(), Kind::default())].into(),
+            complete_until_ms: (!self.0.borrow().is_behind).then(|| self.time_ms(0)),
+            buckets: BTreeMap::from_iter((!self.0.borrow().is_gone).then(|| ("b".to_owned(), Kind::default()))),
             catalog: "catalog".into(),
         })
     }
 
     async fn page(&self, _: &str, since: Option<&str>) -> Result<BackedUp, SourceError> {
         let (state, since) = (self.0.borrow(), since.map(|token| token.parse::<usize>().unwrap()));
-        let keys = since.map_or_else(
+        let keys: Vec<u8> = since.map_or_else(
             || state.objects.keys().copied().collect(),
-            |since| state.log[since..].to_vec(),
+            |since| state.log.iter().skip(since).copied().collect(),
         );
         let stored = |key: u8| {
             (
@@ -94,7 +100,9 @@ impl Source for World {
             conflicts: ConflictPolicy::Siblings,
             is_strong: false,
             losses: Losses::default(),
-            page: if since.is_some_and(|since| since < state.trimmed) {
+            page: if state.is_restored && since.is_some() {
+                Err(NoPage::Restored)
+            } else if since.is_some_and(|since| since < state.trimmed) {
                 Err(NoPage::CopyAgain)
             } else {
                 Ok(page)
@@ -130,7 +138,10 @@ struct Test {
 impl Test {
     /// Snapshots are 20 seconds apart, and points stay for 30.
     fn new() -> Test {
-        let (world, files) = (World::default(), InMemory::default());
+        Test::on(World::default(), InMemory::default())
+    }
+
+    fn on(world: World, files: InMemory) -> Test {
         let [interval, snapshot_every, keep] = [1, 20, 30].map(Duration::from_secs);
         let started = Shipper::start(
             world.clone(),
@@ -177,7 +188,7 @@ impl Test {
         );
         let point = backup.point(Moment::Point(Some(time_ms))).now_or_never().unwrap()?;
         let keys = backup
-            .keys(&point, &all, Span::OnePoint, &|_, _| {})
+            .keys(&point, &all, Points::One, &|_, _| {})
             .now_or_never()
             .unwrap()?;
         let versions = keys
@@ -268,4 +279,55 @@ fn files_that_have_vanished_are_not_replaced_by_a_new_backup() {
     test.files.0.replace(away);
     let back_ms = test.round().point.unwrap().time_ms;
     assert_eq!(test.restore(back_ms).unwrap(), [1, 2]);
+}
+
+#[test]
+fn a_missing_file_causes_a_new_snapshot() {
+    let mut test = Test::new();
+    let lost_ms = test.write(1, Some(1));
+    test.write(2, Some(2));
+    test.files.0.borrow_mut().pop_first();
+    assert!(test.backup().check_needed_files().now_or_never().unwrap().is_err());
+    let mended_ms = (0..4).map(|_| test.write(2, Some(2))).last().unwrap();
+    assert!(test.backup().check_needed_files().now_or_never().unwrap().is_ok());
+    assert!(matches!(test.restore(lost_ms), Err(Error::Missing(_))));
+    assert_eq!(test.restore(mended_ms).unwrap(), [1, 2]);
+}
+
+#[test]
+fn a_point_lacks_a_bucket_that_is_gone() {
+    let mut test = Test::new();
+    test.write(1, Some(1));
+    for is_gone in [true, false] {
+        test.world.0.borrow_mut().is_gone = is_gone;
+        test.round();
+        let point = test.backup().point(Moment::Point(None)).now_or_never().unwrap();
+        assert_eq!(point.unwrap().buckets.is_empty(), is_gone);
+    }
+}
+
+#[test]
+fn old_files_are_deleted_although_no_point_can_be_stored() {
+    let mut test = Test::new();
+    (0..28).for_each(|value| _ = test.write(1, Some(value)));
+    let count = test.file_count();
+    test.world.0.borrow_mut().is_behind = true;
+    (0..60).for_each(|_| assert!(test.round().point.is_none()));
+    assert!(test.file_count() < count / 2);
+    assert_eq!(test.restore(test.backup().newest().unwrap().time_ms).unwrap(), [27]);
+}
+
+#[test]
+fn a_copy_of_the_cluster_waits_while_the_original_is_backed_up() {
+    let mut test = Test::new();
+    test.write(1, Some(1));
+    let copy = World::default();
+    copy.write(1, Some(9));
+    copy.0.borrow_mut().is_restored = true;
+    let mut other = Test::on(copy, test.files.clone());
+    for value in 2..10 {
+        assert!(other.round().stands_by);
+        let time_ms = test.write(1, Some(value));
+        assert_eq!(test.restore(time_ms).unwrap(), [value]);
+    }
 }

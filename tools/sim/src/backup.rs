@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 
-use annulus_backup::{Backup, Error, InMemory, Moment, Selection, Span, Wanted};
+use annulus_backup::{Backup, Error, InMemory, Moment, Points, Selection, Wanted};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{RngExt, SeedableRng};
@@ -172,7 +172,7 @@ async fn restore(backup: &Backup<InMemory>, time_ms: Option<u64>) -> Result<Rest
         keys: Wanted::ALL,
     };
     let (stored, mut keys) = (
-        backup.keys(&point, &selection, Span::OnePoint, &|_, _| {}).await?,
+        backup.keys(&point, &selection, Points::One, &|_, _| {}).await?,
         BTreeMap::new(),
     );
     for bucket in point.buckets.keys() {

@@ -1,4 +1,4 @@
-//! The requests of a backup. It keeps its own state, so the nodes store only a consumer for it.
+//! The requests of a backup. A backup keeps its state in its files, so the nodes store only a consumer for it.
 
 use std::collections::BTreeMap;
 
@@ -33,8 +33,8 @@ pub(crate) fn on_backup_request(control: &mut Control<'_>, requester: Requester,
     }
 }
 
-/// A consumer that is at the earliest place of these tokens in each node's log, which all buckets share. Its bucket has the consumer's
-/// own name, because it stands for no real one.
+/// One consumer for all buckets, because they share each node's log. In each log, it has the earliest place of these tokens. A consumer
+/// needs a bucket, so its own name serves as a placeholder.
 fn earliest(cluster: &Cluster, name: &ConsumerName, tokens: &[(Bucket, String)]) -> Result<ConsumerSpec, Failure> {
     let bucket = Bucket::parse(name.as_str()).expect("consumers have the names of buckets");
     let mut covered = BTreeMap::<NodeId, Place>::new();

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use annulus_api as api;
 use annulus_coordinator::{
-    Answer, CopyState, Explanation, Level, Operation, Options, Reply, Request, Timeline, VersionState,
+    Answer, ConsumerName, ConsumerSpec, CopyState, Explanation, Level, Operation, Options, Reply, Request, Timeline,
+    VersionState,
 };
 use annulus_ring::{Key, NodeId};
 
@@ -377,4 +378,28 @@ fn many_nodes_that_are_down_take_few_lines() {
             "no-quorum"
         ]
     );
+}
+
+#[test]
+fn a_backup_needs_attention_while_it_makes_no_points() {
+    let mut world = World::formed(3);
+    let renew = |world: &mut World| {
+        let name = ConsumerName::parse("annulus-backup-1").unwrap();
+        let spec = ConsumerSpec {
+            bucket: bucket(),
+            prefix: None,
+            part: None,
+            token: None,
+        };
+        world.ask(id("n1"), Request::PutConsumer(name, spec)).unwrap();
+    };
+    let is_stopped_after = |world: &mut World, seconds: u32| {
+        world.advance(seconds * SECOND);
+        kinds(&overview(world, "n2")).contains(&"backup-stopped".to_owned())
+    };
+    renew(&mut world);
+    assert!(!is_stopped_after(&mut world, 30));
+    assert!(is_stopped_after(&mut world, 40));
+    renew(&mut world);
+    assert!(!is_stopped_after(&mut world, 10));
 }

@@ -77,7 +77,7 @@ impl Majorities {
             && probed.complete_until(cluster, cx.store, placement) < Some(asked_at)
     }
 
-    /// How long ago a majority had no write that this node's log lacks now. Call [`Majorities::should_wait`] first.
+    /// This node's log has every write that a majority had this long ago. Call [`Majorities::should_wait`] first.
     pub(super) fn lag(&self, cluster: &Cluster, store: &Store, placement: Placement) -> Option<Duration> {
         if planted(Mutant::PointWithoutMajority) {
             return Some(Duration::ZERO);
@@ -92,8 +92,16 @@ impl Majorities {
     pub(crate) fn on_probed(&mut self, from: NodeId, request: u64, clocks: Option<Clocks>) {
         for probed in self.placements.values_mut() {
             if let Some(probe) = probed.probes.remove(&(from, request)) {
-                let answered = clocks.map(State::Lacks).map(|state| Probe { state, ..probe });
-                return probed.probes.extend(answered.map(|probe| ((from, request), probe)));
+                if let Some(clocks) = clocks {
+                    probed.probes.insert(
+                        (from, request),
+                        Probe {
+                            state: State::Lacks(clocks),
+                            ..probe
+                        },
+                    );
+                }
+                return;
             }
         }
     }
@@ -165,7 +173,7 @@ impl Probed {
             }
             let time_of = |owner: NodeId| {
                 if owner == cluster.me() {
-                    is_witness(cluster, store, partition).then_some(cluster.now())
+                    counts_in_strict_read(cluster, store, partition).then_some(cluster.now())
                 } else {
                     self.logged.get(&owner).copied()
                 }
@@ -195,7 +203,7 @@ pub(crate) fn on_probe(
         epoch == cluster.epoch()
             && partitions
                 .iter()
-                .all(|partition| is_witness(cluster, store, *partition))
+                .all(|partition| counts_in_strict_read(cluster, store, *partition))
     });
     let clocks = partitions.map(|mut partitions| {
         if hash_of(store, &partitions) == hash {
@@ -208,7 +216,7 @@ pub(crate) fn on_probe(
 }
 
 /// Whether this node has every write of the partition that it has acknowledged, so that it would count in a strict read.
-fn is_witness(cluster: &Cluster, store: &Store, partition: PartitionId) -> bool {
+fn counts_in_strict_read(cluster: &Cluster, store: &Store, partition: PartitionId) -> bool {
     cluster.is_epoch_confirmed() && !store.is_recovering(partition) && store.confirmation.counts(partition)
 }
 
