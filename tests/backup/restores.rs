@@ -165,7 +165,7 @@ fn a_span_of_counters_sets_and_maps_is_undone_with_one_write_each() {
                 .collect::<Vec<_>>()
         })
     };
-    let (_backup, before) = (place.back_up(&cluster, ""), state());
+    let (backup, before) = (place.back_up(&cluster, ""), state());
     let good = place.next_point();
     for counter in ["counts/a", "stock/a"] {
         send(&cluster, &format!("DELETE kv/{counter}"), &[], "");
@@ -187,6 +187,14 @@ fn a_span_of_counters_sets_and_maps_is_undone_with_one_write_each() {
     assert_eq!(place.restore(&cluster, &undo), [4, 0, 0]);
     assert_eq!(state(), before);
     assert_eq!(value(&cluster, "sets/later").unwrap(), r#"["bad"]"#);
+    // The backup has neither the write in the span, nor the removal after it.
+    let good = place.next_point();
+    backup.stop();
+    post("sets/a?op=add", "bad");
+    let until = now();
+    post("sets/a?op=remove", "x");
+    let undo = format!("--at {good} --changed-from {good} --changed-until {until} --replace");
+    assert_eq!(place.restore(&cluster, &undo), [0, 0, 0]);
 }
 
 #[test]
@@ -228,11 +236,16 @@ fn contents_are_replaced_only_if_the_key_is_unchanged() {
                 .to_owned()
         };
         let (first, read) = (value(&cluster, key), etag());
+        let context = (key != "stock/b").then(|| cluster.get(0, &format!("/v1/kv/{key}")).token());
         send(&cluster, &format!("POST kv/{key}?{change}"), &[], body);
         assert_eq!(replace(key, &[("if-match", &read)], contents), 412, "{key}");
         assert_eq!(value(&cluster, key).unwrap(), changed);
         assert_eq!(replace(key, &[("if-match", &etag())], contents), 204, "{key}");
         assert_eq!(value(&cluster, key), first);
+        if let Some(context) = context {
+            let stale = [("if-match", &read[..]), ("annulus-context", &context[..])];
+            assert_eq!(replace(key, &stale, contents), 412, "{key}");
+        }
     }
     assert_eq!(replace("plain/b", &[("if-none-match", "*")], "[]"), 400);
 }

@@ -6,7 +6,10 @@
 //! is conditional. So a restore that is killed leaves no key half written, which would count as changed after the span. Siblings go in one
 //! batch, unless they are too large for it.
 
+use std::collections::BTreeSet;
+
 use annulus_client::{Answer, Condition, Conflicts, Error, Exact, Operation, Put, Value};
+use serde_json::Value as Json;
 
 use super::{
     Entry, Load, Stored,
@@ -64,7 +67,9 @@ impl Load {
                 };
                 bytes += seen.iter().flatten().map(|value| value.value.len()).sum::<usize>();
                 let outcome = match seen {
-                    Some(live) if !self.is_selected(&live, check) || (live.is_empty() && entry.values.is_empty()) => {
+                    Some(live)
+                        if !self.is_selected(&live, check, target) || (live.is_empty() && entry.values.is_empty()) =>
+                    {
                         Ok(None)
                     }
                     Some(live) if is_surely_same(&live, entry) => Ok(Some(Outcome::Unchanged)),
@@ -96,7 +101,7 @@ impl Load {
             let exact = self.learn(self.client.get_exact(bucket, &entry.key.0, &self.options(target)).await)?;
             let live = Entry::new(None, Vec::new(), stored(&exact.values), stored(&exact.parts));
             let is_left_out = live.values.is_empty() && (entry.values.is_empty() || mode == Mode::FindPresent);
-            if is_left_out || !self.is_selected(&live.values, check) {
+            if is_left_out || !self.is_selected(&live.values, check, target) {
                 return Ok(None);
             }
             if is_same(&live, entry, target) {
@@ -165,20 +170,31 @@ impl Load {
         Ok(())
     }
 
-    fn is_selected(&self, live: &[Stored], check: &SpanCheck) -> bool {
+    fn is_selected(&self, live: &[Stored], check: &SpanCheck, target: Target) -> bool {
         let (Some(span), SpanCheck::ByLastChange { changed_ms, newest }) = (&self.selection.changed, check) else {
             return true;
         };
         let modified = |value: &Stored| Some(value.modified.as_deref()?.parse::<When>().ok()?.millis(0));
         let written_ms = live.iter().filter_map(modified).max();
         // A removal leaves no time in the cluster. If the backup does not have it either, it has only just happened.
-        let is_removed_since = written_ms <= *changed_ms && !are_equal(live, newest, |value| value.value.clone());
+        let is_removed_since = (written_ms <= *changed_ms && !are_equal(live, newest, |value| value.value.clone()))
+            || !entry_names(newest, target).is_subset(&entry_names(live, target));
         let last_ms = if is_removed_since {
             Some(self.now_ms)
         } else {
             written_ms.max(*changed_ms)
         };
         last_ms.is_some_and(|last_ms| span.contains(&last_ms))
+    }
+}
+
+/// The elements of a set, or the fields of a map. Other keys have none.
+fn entry_names(values: &[Stored], target: Target) -> BTreeSet<String> {
+    let is_collection = matches!(target.conflicts, Conflicts::Set | Conflicts::Map);
+    match values.first().filter(|_| is_collection).map(Stored::parsed) {
+        Some(Ok(Json::Array(elements))) => elements.iter().map(Json::to_string).collect(),
+        Some(Ok(Json::Object(fields))) => fields.into_iter().map(|(field, _)| field).collect(),
+        _ => BTreeSet::new(),
     }
 }
 

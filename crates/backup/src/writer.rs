@@ -274,9 +274,7 @@ impl Writer {
         let (time_ms, interval_ms) = (self.time_ms(), interval.as_millis() as u64);
         let is_in_time = |range: &Range| (range.to_ms..=range.to_ms + interval_ms + LATE_MS).contains(&time_ms);
         let continues = self.header.ranges.last().is_some_and(is_in_time);
-        if let Some(last) = self.header.ranges.last().filter(|_| !continues) {
-            tracing::warn!("there is no point between {} and {}", Time(last.to_ms), Time(time_ms));
-        }
+        let gap_from_ms = self.header.ranges.last().filter(|_| !continues).map(|last| last.to_ms);
         let is_quiet = continues && !self.has_news() && self.header.own_point().is_some();
         let file = self.header.number + u64::from(!is_quiet);
         let mark = PointTimes {
@@ -293,7 +291,11 @@ impl Writer {
             }),
         }
         if !is_quiet {
-            return self.store_file(files, Some(mark), salt).await.map(|()| mark);
+            self.store_file(files, Some(mark), salt).await?;
+            if let Some(from_ms) = gap_from_ms {
+                tracing::warn!("there is no point between {} and {}", Time(from_ms), Time(time_ms));
+            }
+            return Ok(mark);
         }
         (self.header.time_ms, self.header.point) = (time_ms, Some(mark));
         self.check_newest_exists(files).await?;

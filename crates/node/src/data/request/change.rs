@@ -114,8 +114,8 @@ impl Requests {
                 .without_expired(cluster, &address.bucket, &known)
                 .into_owned();
             let etag = etag_of(&live.shown(cluster.wall_millis(), options.policy));
-            // An element may have been added again, which leaves the entity tag as it is.
-            let has_unseen = |seen: &CausalContext| !is_reset && live.dots().any(|dot| !seen.contains(dot));
+            // The entity tag is the same if an element was added again, or if a counter is back at its sum.
+            let has_unseen = |seen: &CausalContext| live.dots().any(|dot| !seen.contains(dot));
             if etag != replacement.etag || change.context.as_ref().is_some_and(has_unseen) {
                 return Err(Failure::ConditionFailed { etag, region: None });
             }
