@@ -217,10 +217,10 @@ fn contents_are_replaced_only_if_the_key_is_unchanged() {
         ("stock/b", r#"{"never":5}"#, "op=increment", "", "6"),
         (
             "sets/b",
-            r#"[{"base64":"/w=="}]"#,
+            r#"["a",{"base64":"/w=="}]"#,
             "op=add",
             "z",
-            r#"["z",{"base64":"/w=="}]"#,
+            r#"["a","z",{"base64":"/w=="}]"#,
         ),
         ("maps/b", r#"{"a":"1"}"#, "op=set&field=a", "2", r#"{"a":"2"}"#),
     ];
@@ -242,7 +242,12 @@ fn contents_are_replaced_only_if_the_key_is_unchanged() {
         assert_eq!(value(&cluster, key).unwrap(), changed);
         assert_eq!(replace(key, &[("if-match", &etag())], contents), 204, "{key}");
         assert_eq!(value(&cluster, key), first);
+        if key == "sets/b" {
+            // The replacement has left this element alone, so nothing is new yet.
+            send(&cluster, "POST kv/sets/b?op=add", &[], "a");
+        }
         if let Some(context) = context {
+            assert_eq!(etag(), read, "{key}");
             let stale = [("if-match", &read[..]), ("annulus-context", &context[..])];
             assert_eq!(replace(key, &stale, contents), 412, "{key}");
         }
