@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_causality::{Change, ConflictPolicy};
+use annulus_causality::{Change, ConflictPolicy, Contents};
 use annulus_checker::{Answers, Counted, Outcome};
 use annulus_coordinator::Found;
 
@@ -84,16 +84,32 @@ impl Done {
         let is_reset = matches!(
             self.asked,
             Asked::Change {
-                change: Change::Reset(_),
+                change: Change::Reset(_) | Change::Replace(_),
                 ..
             }
         );
         (is_reset || matches!(self.asked, Asked::Delete { .. })) && self.may_take_effect()
     }
 
+    /// Whether the new contents of a set have this element. `None` if the request does not replace a set.
+    fn replacement_has(&self, element: &str) -> Option<bool> {
+        let Asked::Change {
+            change: Change::Replace(replacement),
+            ..
+        } = &self.asked
+        else {
+            return None;
+        };
+        match &replacement.contents {
+            Contents::Set(elements) => Some(elements.iter().any(|new| *new.as_bytes() == element)),
+            _ => None,
+        }
+    }
+
     fn adds(&self, element: &str) -> bool {
-        matches!(&self.asked, Asked::Change { change: Change::Add(added), .. } if *added.as_bytes() == element)
-            && self.may_take_effect()
+        let adds =
+            matches!(&self.asked, Asked::Change { change: Change::Add(added), .. } if *added.as_bytes() == element);
+        (adds || self.replacement_has(element) == Some(true)) && self.may_take_effect()
     }
 
     fn removes(&self, element: &str) -> bool {
@@ -103,7 +119,7 @@ impl Done {
                 ..
             } => *removed.as_bytes() == element,
             Asked::Delete { .. } => true,
-            _ => false,
+            _ => self.replacement_has(element) == Some(false),
         };
         removes && self.may_take_effect()
     }
@@ -344,7 +360,9 @@ fn element_added(done: &Done) -> Option<String> {
 
 fn must_be_present(add: &Done, element: &str, all: &[Done]) -> bool {
     let removed = || all.iter().any(|done| done.removes(element) && done.may_have_seen(add));
-    add.adds(element) && add.is_promised(1) && !removed()
+    // A replacement keeps an element that it finds, so an earlier removal that it has missed still takes effect.
+    let is_removed_before = || add.replacement_has(element).is_some() && all.iter().any(|done| done.removes(element));
+    add.adds(element) && add.is_promised(1) && !removed() && !is_removed_before()
 }
 
 /// Whether this removal succeeded with the token of a read that must have seen every addition of the element.

@@ -1,6 +1,6 @@
-//! Buckets of type `set`: clients add and remove elements, with and without a context, and sometimes delete the whole set.
+//! Buckets of type `set`: clients add and remove elements, with and without a context, and sometimes replace or delete the whole set.
 
-use annulus_causality::{Change, ConflictPolicy, Element};
+use annulus_causality::{Change, ConflictPolicy, Contents, Element};
 use annulus_coordinator::BucketSpec;
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -36,10 +36,11 @@ impl Workload for Carts {
                 change: Change::Add(element(rng)),
                 token: token().filter(|_| rng.random_bool(0.2)),
             },
-            65..97 => Ask::Change {
+            65..92 => Ask::Change {
                 change: Change::Remove(element(rng)),
                 token: token().filter(|_| rng.random_bool(0.7)),
             },
+            92..97 => Ask::replace(seen.mine(&key), Contents::Set(vec![element(rng)])),
             _ => Ask::Delete { with: With::Nothing },
         };
         vec![Call { key, ask, options }]

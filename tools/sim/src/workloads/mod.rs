@@ -19,7 +19,7 @@ mod ttl;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use annulus_causality::{Change, ConflictPolicy};
+use annulus_causality::{Change, ConflictPolicy, Contents, Replacement};
 use annulus_coordinator::{BucketSpec, Condition, Counted, Durability, Level, Mode, Options};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -107,6 +107,18 @@ pub(crate) enum Ask {
     Foreign {
         token: String,
     },
+}
+
+impl Ask {
+    /// Gives a key new contents, if it is as the client has last read it. If the client has not, the key must be missing.
+    fn replace(sight: Option<&Sight>, contents: Contents) -> Ask {
+        let read = sight.filter(|sight| !sight.values.is_empty() && sight.etag.is_some());
+        let etag = read.and_then(|sight| sight.etag);
+        Ask::Change {
+            change: Change::Replace(Box::new(Replacement { etag, contents })),
+            token: read.map(|sight| sight.token.clone()),
+        }
+    }
 }
 
 /// What a write tells the node about the values that its client has seen.

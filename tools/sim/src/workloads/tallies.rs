@@ -1,9 +1,9 @@
-//! Buckets of type `counter`: clients increment and decrement through any node. Some counters have a `ttl`, and one is deleted and reset.
+//! Buckets of type `counter`: clients increment and decrement through any node. Some counters have a `ttl`, and one is deleted, reset and replaced.
 
 use std::num::NonZeroI64;
 use std::time::Duration;
 
-use annulus_causality::{Change, ConflictPolicy};
+use annulus_causality::{Change, ConflictPolicy, Contents};
 use annulus_coordinator::{BucketSpec, Options};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -50,6 +50,9 @@ impl Workload for Tallies {
                 change: Change::Reset(0),
                 token: None,
             },
+            _ if is_cleared && rng.random_bool(0.1) => {
+                Ask::replace(seen.mine(&key), Contents::Counter(vec![(None, 0)]))
+            }
             Some(by) if rng.random_bool(0.7) => Ask::Change {
                 change: Change::Increment(by),
                 token: None,
