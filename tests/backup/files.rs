@@ -128,3 +128,29 @@ fn a_backup_of_format_1_is_restored() {
         "plain"
     );
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn reading_many_large_files_takes_little_memory() {
+    let (cluster, place) = (Cluster::start(1), Place::new());
+    let backup = place.back_up(&cluster, "");
+    while place.files().len() < 30 {
+        put(&cluster, "b/k", "v");
+        place.next_point();
+    }
+    backup.stop();
+    // Zeros are quick to read and to refuse.
+    for file in &place.files()[1..29] {
+        fs::File::create(file).unwrap().set_len(20 << 20).unwrap();
+    }
+    let mut verify = place.spawn("backup verify PLACE");
+    let mut most_kib = 0;
+    while verify.0.try_wait().unwrap().is_none() {
+        let status = fs::read_to_string(format!("/proc/{}/status", verify.0.id())).unwrap();
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+        most_kib = peak.map_or(most_kib, |peak| peak.trim_end_matches("kB").trim().parse().unwrap());
+        std::thread::sleep(std::time::Duration::from_millis(1));
+    }
+    assert_eq!(verify.0.wait().unwrap().code(), Some(1));
+    assert!(most_kib < 200 << 10, "{most_kib} KiB for 560 MiB of files");
+}

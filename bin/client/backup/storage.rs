@@ -1,11 +1,14 @@
 //! A directory or a prefix in S3 as the place of a backup, through the crate `object_store`.
 
-use std::{fmt, fs, io, path::PathBuf, str::FromStr, time::Duration};
+use std::{fmt, fs, io, os::unix::fs::FileExt as _, path::PathBuf, str::FromStr, time::Duration};
 
 use annulus_backup::{Creation, Place, PlaceError};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use object_store::{Error, GetOptions, ObjectStore, ObjectStoreExt as _, PutMode, local::LocalFileSystem, path::Path};
+use object_store::{
+    Error, GetOptions, GetResult, GetResultPayload, ObjectStore, ObjectStoreExt as _, PutMode, local::LocalFileSystem,
+    path::Path,
+};
 
 use super::s3;
 use crate::files;
@@ -144,6 +147,25 @@ fn failed(doing: &str, error: &Error) -> PlaceError {
     PlaceError(format!("cannot {doing}: {}", why.join(" ")))
 }
 
+/// Like [`GetResult::bytes`], which allocates on the thread that reads a file. The allocator would keep up to 100 such buffers for each of
+/// those threads after this one has freed them.
+async fn content_of(result: GetResult) -> Result<Bytes, Error> {
+    let GetResultPayload::File(file, _) = result.payload else {
+        return result.bytes().await;
+    };
+    let mut content = vec![0; (result.range.end - result.range.start) as usize];
+    let read = move || {
+        file.read_exact_at(&mut content, result.range.start)
+            .map(|()| content.into())
+    };
+    tokio::task::spawn_blocking(read)
+        .await?
+        .map_err(|error| Error::Generic {
+            store: "LocalFileSystem",
+            source: error.into(),
+        })
+}
+
 impl Place for Storage {
     async fn list(&self, after: &str) -> Result<Vec<(String, u64)>, PlaceError> {
         if let Some(directory) = &self.directory {
@@ -172,7 +194,7 @@ impl Place for Storage {
             range: limit.map(|limit| (0..limit as u64).into()),
             ..GetOptions::default()
         };
-        match async { self.store.get_opts(&path, options).await?.bytes().await }.await {
+        match async { content_of(self.store.get_opts(&path, options).await?).await }.await {
             Ok(content) => Ok(Some(content)),
             Err(Error::NotFound { .. }) => Ok(None),
             // An empty file has no first bytes.
