@@ -225,6 +225,39 @@ fn bench_reports_its_number_of_requests() {
 }
 
 #[test]
+fn bench_runs_the_workloads_of_ycsb() {
+    let cluster = Cluster::start(1);
+    let kinds = ["get", "put", "scan", "read_and_write"];
+    let mixes = [
+        ("a", [50, 50, 0, 0]),
+        ("b", [95, 5, 0, 0]),
+        ("c", [100, 0, 0, 0]),
+        ("d", [95, 5, 0, 0]),
+        ("e", [0, 5, 95, 0]),
+        ("F", [50, 0, 0, 50]),
+    ];
+    for (workload, percents) in mixes {
+        let url = cluster.urls();
+        let command = format!(
+            "bench --workload {workload} --bucket {workload} --ops 200 --keys 10 --clients 4 --json --url {url}"
+        );
+        let output = run(&command.split(' ').collect::<Vec<_>>());
+        assert!(output.status.success(), "{}", text(&output.stderr));
+        let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        for (kind, percent) in kinds.into_iter().zip(percents) {
+            let count = report[kind]["count"].as_u64().unwrap();
+            assert!(
+                count.abs_diff(2 * percent) < 40 && (count == 0) == (percent == 0),
+                "{workload}: {report}"
+            );
+        }
+        assert_eq!(report["misses"], 0, "{workload}");
+        let is_inserted = cluster.get(0, &format!("/v1/kv/{workload}/key-0000000010")).status == 200;
+        assert_eq!(is_inserted, "de".contains(workload));
+    }
+}
+
+#[test]
 fn an_unreachable_node_is_reported_with_its_address() {
     let output = run(&["get", "b", "k", "--url", "http://127.0.0.1:1"]);
     assert_eq!(output.status.code(), Some(1));

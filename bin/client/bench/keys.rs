@@ -1,6 +1,14 @@
 //! Chooses the next key of a benchmark, with a uniform or a zipf distribution.
 
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use rand::{Rng, RngExt};
+
+use super::workload::Workload;
+
+/// A large prime. Multiples of it spread the frequent keys over all names.
+const SCATTER: u128 = 18_446_744_073_709_551_557;
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Distribution {
@@ -10,25 +18,78 @@ pub(super) enum Distribution {
     Zipf,
 }
 
-pub(super) enum Keys {
-    Uniform(u64),
+enum Choice {
+    Uniform,
     Zipf(Zipf),
+    /// Frequent keys are no neighbours, so their scans do not overlap.
+    Scattered(Zipf),
+    /// The newest key is the most frequent one.
+    Latest(Zipf),
+}
+
+pub(super) struct Keys {
+    choice: Choice,
+    /// The number of keys at the start.
+    count: u64,
+    inserts: Mutex<Inserts>,
+}
+
+#[derive(Default)]
+struct Inserts {
+    begun: u64,
+    /// The indexes of those in progress.
+    open: BTreeSet<u64>,
 }
 
 impl Keys {
     pub(super) fn new(distribution: Distribution, count: u64, skew: f64) -> Self {
         match distribution {
-            Distribution::Uniform => Self::Uniform(count),
-            Distribution::Zipf => Self::Zipf(Zipf::new(count, skew)),
+            Distribution::Uniform => Self::with(Choice::Uniform, count),
+            Distribution::Zipf => Self::with(Choice::Zipf(Zipf::new(count, skew)), count),
         }
+    }
+
+    pub(super) fn of(workload: Workload, count: u64, skew: f64) -> Self {
+        match workload {
+            Workload::D => Self::with(Choice::Latest(Zipf::new(count, skew)), count),
+            _ => Self::with(Choice::Scattered(Zipf::new(count, skew)), count),
+        }
+    }
+
+    fn with(choice: Choice, count: u64) -> Self {
+        let inserts = Mutex::default();
+        Self { choice, count, inserts }
     }
 
     /// The index of the next key, from 0.
     pub(super) fn next(&self, random: &mut impl Rng) -> u64 {
-        match self {
-            Self::Uniform(count) => random.random_range(0..*count),
-            Self::Zipf(zipf) => zipf.next(random) - 1,
+        match &self.choice {
+            Choice::Uniform => random.random_range(0..self.count),
+            Choice::Zipf(zipf) => zipf.next(random) - 1,
+            Choice::Scattered(zipf) => (u128::from(zipf.next(random)) * SCATTER % u128::from(self.count)) as u64,
+            Choice::Latest(zipf) => {
+                let inserts = self.inserts();
+                let written = inserts.open.first().copied().unwrap_or(self.count + inserts.begun);
+                written - zipf.next(random)
+            }
         }
+    }
+
+    /// The index of a new key. [`Keys::next`] chooses neither it nor later ones before [`Keys::end_insert`].
+    pub(super) fn begin_insert(&self) -> u64 {
+        let mut inserts = self.inserts();
+        let index = self.count + inserts.begun;
+        inserts.begun += 1;
+        inserts.open.insert(index);
+        index
+    }
+
+    pub(super) fn end_insert(&self, index: u64) {
+        self.inserts().open.remove(&index);
+    }
+
+    fn inserts(&self) -> MutexGuard<'_, Inserts> {
+        self.inserts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -136,6 +197,24 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn the_newest_keys_are_read_only_once_they_are_written() {
+        let (keys, mut random) = (Keys::of(Workload::D, 10, 0.99), StdRng::seed_from_u64(7));
+        let mut newest = || (0..1000).map(|_| keys.next(&mut random)).max();
+        let (first, second) = (keys.begin_insert(), keys.begin_insert());
+        keys.end_insert(second);
+        assert_eq!(newest(), Some(9));
+        keys.end_insert(first);
+        assert_eq!(newest(), Some(11));
+    }
+
+    #[test]
+    fn scattered_draws_cover_exactly_the_range() {
+        let (keys, mut random) = (Keys::of(Workload::A, 30, 0.99), StdRng::seed_from_u64(7));
+        let drawn: BTreeSet<u64> = (0..10_000).map(|_| keys.next(&mut random)).collect();
+        assert!(drawn.into_iter().eq(0..30));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use annulus_client::{Client, Options, Put, Read};
+use annulus_client::{Answer, Cause, Client, Error, Options, Page, Problem, Put, Read};
 use bytes::Bytes;
 use rand::{Rng, RngExt, SeedableRng, rngs::StdRng};
 
@@ -13,6 +13,7 @@ use super::{
     keys::{Keys, name},
     plan::Plan,
     tally::{Kind, Tally},
+    workload::{Mix, Operation},
 };
 
 pub(super) struct Load {
@@ -20,8 +21,7 @@ pub(super) struct Load {
     pub(super) bucket: String,
     pub(super) options: Options,
     pub(super) keys: Keys,
-    /// Percentage of PUTs. The rest are GETs.
-    pub(super) puts: u8,
+    pub(super) mix: Mix,
     pub(super) values: Values,
 }
 
@@ -32,6 +32,9 @@ pub(super) struct Values {
 }
 
 const WINDOWS: usize = 4096;
+
+/// The most keys in a scan.
+const LONGEST_SCAN: usize = 100;
 
 impl Values {
     pub(super) fn new(size: usize, seed: u64) -> Self {
@@ -49,25 +52,86 @@ impl Values {
     }
 }
 
+impl Load {
+    async fn operate(&self, random: &mut StdRng) -> Result<Kind, String> {
+        let Load {
+            client,
+            bucket,
+            options,
+            ..
+        } = self;
+        let key = name(self.keys.next(random));
+        let result = match self.mix.next(random) {
+            Operation::Get => client.get(bucket, key, options).await.map(|read| match read {
+                Read::None { .. } => Kind::Miss,
+                Read::One(_) | Read::Siblings(_) => Kind::Get,
+            }),
+            Operation::Scan => return self.scan(key, random.random_range(1..=LONGEST_SCAN)).await,
+            Operation::Put => self.put(key, self.values.next(random)).await.map(|()| Kind::Put),
+            Operation::Insert => {
+                let index = self.keys.begin_insert();
+                let result = self.put(name(index), self.values.next(random)).await;
+                self.keys.end_insert(index);
+                result.map(|()| Kind::Put)
+            }
+            // As in YCSB, the write has no condition.
+            Operation::ReadAndWrite => match client.get(bucket, &key, options).await {
+                Ok(_) => self
+                    .put(key, self.values.next(random))
+                    .await
+                    .map(|()| Kind::ReadAndWrite),
+                Err(error) => Err(error),
+            },
+        };
+        result.map_err(reason)
+    }
+
+    async fn put(&self, key: String, value: Bytes) -> Result<(), Error> {
+        let written = self.client.put(&self.bucket, key, Put::new(value), &self.options);
+        written.await.map(drop)
+    }
+
+    /// A listing has no values, so a batch reads them.
+    async fn scan(&self, start: String, limit: usize) -> Result<Kind, String> {
+        let page = Page {
+            start: Some(start),
+            limit: Some(limit),
+            ..Page::default()
+        };
+        let keys = self.client.list(&self.bucket, &page).await.map_err(reason)?.keys;
+        let get = |key| annulus_client::Operation::Get {
+            bucket: self.bucket.clone(),
+            key,
+        };
+        let gets: Vec<_> = keys.into_iter().map(get).collect();
+        let answers = self.client.batch(&gets, &self.options).await;
+        for answer in answers.map_err(reason)? {
+            if let Answer::Failed(problem) = answer {
+                return Err(reason_of(&problem));
+            }
+        }
+        Ok(Kind::Scan)
+    }
+}
+
+fn reason(error: Error) -> String {
+    match error.cause() {
+        Cause::Unreachable(_) => "no connection".to_owned(),
+        Cause::Lost(_) => "connection lost".to_owned(),
+        Cause::TimedOut(_) => "no answer in time".to_owned(),
+        Cause::Answered(problem) => reason_of(problem),
+        _ => error.to_string(),
+    }
+}
+
+fn reason_of(problem: &Problem) -> String {
+    format!("{} {}", problem.status, problem.title)
+}
+
 pub(super) async fn work(load: Arc<Load>, plan: Arc<Plan>, counter: Arc<AtomicU64>, mut random: StdRng) -> Tally {
     let mut tally = Tally::new();
     while let Some(due) = plan.next().await {
-        let key = name(load.keys.next(&mut random));
-        let result = if random.random_range(0..100) < load.puts {
-            let put = Put::new(load.values.next(&mut random));
-            load.client
-                .put(&load.bucket, key, put, &load.options)
-                .await
-                .map(|_| Kind::Put)
-        } else {
-            load.client
-                .get(&load.bucket, key, &load.options)
-                .await
-                .map(|read| match read {
-                    Read::None { .. } => Kind::Miss,
-                    Read::One(_) | Read::Siblings(_) => Kind::Get,
-                })
-        };
+        let result = load.operate(&mut random).await;
         tally.record(due.elapsed(), result);
         counter.fetch_add(1, Ordering::Relaxed);
     }

@@ -7,6 +7,7 @@ mod keys;
 mod load;
 mod plan;
 mod tally;
+mod workload;
 
 use std::{
     sync::{
@@ -26,6 +27,7 @@ use self::{
     load::Load,
     plan::Plan,
     tally::{Summary, Tally},
+    workload::{Mix, Workload},
 };
 use super::{
     each::each,
@@ -57,6 +59,9 @@ pub(crate) struct Bench {
     /// Percentages of PUTs and GETs
     #[arg(long, default_value = "50/50", value_name = "PUT/GET", value_parser = mix)]
     mix: u8,
+    /// A workload of YCSB, instead of --mix and --distribution; all have a zipf distribution
+    #[arg(long, value_enum, ignore_case = true, conflicts_with_all = ["mix", "distribution"])]
+    workload: Option<Workload>,
     /// How often each key is used
     #[arg(long, value_enum, default_value = "uniform")]
     distribution: Distribution,
@@ -92,7 +97,7 @@ pub(crate) struct Bench {
 
 impl Bench {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let skewed = self.distribution == Distribution::Zipf;
+        let skewed = self.distribution == Distribution::Zipf || self.workload.is_some();
         if skewed && !(self.skew > 0.0 && self.skew.is_finite()) {
             return Err(Failure::Usage(format!("--skew {}: must be above 0", self.skew)));
         }
@@ -105,15 +110,22 @@ impl Bench {
                 "--seconds: must be above 0 and at most 1000000".to_owned(),
             ));
         }
+        let (keys, mix) = match self.workload {
+            Some(workload) => (Keys::of(workload, self.keys, self.skew), Mix::of(workload)),
+            None => (
+                Keys::new(self.distribution, self.keys, self.skew),
+                Mix::with_puts(self.mix),
+            ),
+        };
         let load = Arc::new(Load {
             client: self.measured_client()?,
             bucket: self.bucket.clone(),
             options: self.options.options(),
-            keys: Keys::new(self.distribution, self.keys, self.skew),
-            puts: self.mix,
+            keys,
+            mix,
             values: load::Values::new(self.value_size, self.seed),
         });
-        if !self.no_load && self.mix < 100 {
+        if !self.no_load && mix.has_reads() {
             self.write_every_key(&load).await?;
         }
         if self.direct {

@@ -1,24 +1,27 @@
-//! Records latencies in HDR histograms, separately for PUTs, GETs and failed requests.
+//! Records latencies in HDR histograms, separately for each kind of operation and for failed ones.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use annulus_client::{Cause, Error};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use super::super::{failure::Failure, output, table::Table};
 
-/// The kind of a successful request.
+/// The kind of a successful operation.
 pub(super) enum Kind {
     Put,
     Get,
     /// A GET of a missing key.
     Miss,
+    Scan,
+    ReadAndWrite,
 }
 
 pub(super) struct Tally {
     put: Histogram<u64>,
     get: Histogram<u64>,
+    scan: Histogram<u64>,
+    read_and_write: Histogram<u64>,
     failed: Histogram<u64>,
     misses: u64,
     reasons: BTreeMap<String, u64>,
@@ -30,22 +33,27 @@ impl Tally {
         Self {
             put: histogram(),
             get: histogram(),
+            scan: histogram(),
+            read_and_write: histogram(),
             failed: histogram(),
             misses: 0,
             reasons: BTreeMap::new(),
         }
     }
 
-    pub(super) fn record(&mut self, latency: Duration, result: Result<Kind, Error>) {
+    /// An error is the reason why the operation has failed.
+    pub(super) fn record(&mut self, latency: Duration, result: Result<Kind, String>) {
         let histogram = match result {
             Ok(Kind::Put) => &mut self.put,
             Ok(Kind::Get) => &mut self.get,
+            Ok(Kind::Scan) => &mut self.scan,
+            Ok(Kind::ReadAndWrite) => &mut self.read_and_write,
             Ok(Kind::Miss) => {
                 self.misses += 1;
                 &mut self.get
             }
-            Err(error) => {
-                *self.reasons.entry(reason(&error)).or_default() += 1;
+            Err(reason) => {
+                *self.reasons.entry(reason).or_default() += 1;
                 &mut self.failed
             }
         };
@@ -57,6 +65,8 @@ impl Tally {
         for (mine, others) in [
             (&mut self.put, &other.put),
             (&mut self.get, &other.get),
+            (&mut self.scan, &other.scan),
+            (&mut self.read_and_write, &other.read_and_write),
             (&mut self.failed, &other.failed),
         ] {
             *mine += others;
@@ -69,16 +79,6 @@ impl Tally {
 
     pub(super) fn failures(&self) -> u64 {
         self.failed.len()
-    }
-}
-
-fn reason(error: &Error) -> String {
-    match error.cause() {
-        Cause::Unreachable(_) => "no connection".to_owned(),
-        Cause::Lost(_) => "connection lost".to_owned(),
-        Cause::TimedOut(_) => "no answer in time".to_owned(),
-        Cause::Answered(problem) => format!("{} {}", problem.status, problem.title),
-        _ => error.to_string(),
     }
 }
 
@@ -95,6 +95,8 @@ pub(super) struct Summary {
     operations_per_second: f64,
     put: Latencies,
     get: Latencies,
+    scan: Latencies,
+    read_and_write: Latencies,
     failed: Latencies,
     misses: u64,
     failures: BTreeMap<String, u64>,
@@ -128,7 +130,14 @@ impl Latencies {
 
 impl Summary {
     pub(super) fn new(tally: &Tally, elapsed: Duration, clients: u32, rate: Option<f64>) -> Self {
-        let operations = tally.put.len() + tally.get.len() + tally.failed.len();
+        let all = [
+            &tally.put,
+            &tally.get,
+            &tally.scan,
+            &tally.read_and_write,
+            &tally.failed,
+        ];
+        let operations = all.into_iter().map(Histogram::len).sum();
         Self {
             kind: if rate.is_some() { "open" } else { "closed" },
             clients,
@@ -138,6 +147,8 @@ impl Summary {
             operations_per_second: operations as f64 / elapsed.as_secs_f64(),
             put: Latencies::of(&tally.put),
             get: Latencies::of(&tally.get),
+            scan: Latencies::of(&tally.scan),
+            read_and_write: Latencies::of(&tally.read_and_write),
             failed: Latencies::of(&tally.failed),
             misses: tally.misses,
             failures: tally.reasons.clone(),
@@ -151,7 +162,13 @@ impl Summary {
             self.kind, self.clients, self.operations, self.seconds, self.operations_per_second, self.failed.count,
         ))?;
         let mut table = Table::new(["MS", "COUNT", "MEAN", "P50", "P90", "P99", "P99.9", "MAX"]);
-        for (name, latencies) in [("put", &self.put), ("get", &self.get), ("failed", &self.failed)] {
+        for (name, latencies) in [
+            ("put", &self.put),
+            ("get", &self.get),
+            ("scan", &self.scan),
+            ("get+put", &self.read_and_write),
+            ("failed", &self.failed),
+        ] {
             if latencies.count > 0 {
                 table.row(latencies.row(name));
             }
