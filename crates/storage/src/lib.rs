@@ -11,7 +11,7 @@
 //! - A data directory is used by one process at a time, and belongs to one node and one cluster ([`DataDirectory`]).
 //!
 //! All calls are synchronous. Reads and commits run on the node's thread, because waking another thread costs more than an
-//! engine's read. Only syncs run on a separate thread, which the runtime provides.
+//! engine's read. Syncs, and the [`Fetch`] of a record that is not in memory, run on threads that the runtime provides.
 
 mod batch_set;
 mod batch_times;
@@ -33,7 +33,7 @@ mod transaction;
 
 pub use clocks::clock_hash;
 pub use directory::DataDirectory;
-pub use engine::{Engine, EngineError, Syncer};
+pub use engine::{Engine, EngineError, Fetch, Fetched, Syncer};
 pub use fingerprint::SUB_RANGES;
 pub use hints::{DEFAULT_HINT_LIMIT_BYTES, Hint, HintCount, HintError, OverdueHint};
 pub use history::DEFAULT_HISTORY_BYTES;

@@ -7,6 +7,7 @@ mod contents;
 mod deleted;
 mod discard;
 mod expiry;
+mod fetching;
 mod groups;
 mod hinted;
 mod index_check;
@@ -343,16 +344,6 @@ impl<E: Engine> Replica<E> {
                 detail: error.to_string(),
             }),
         }
-    }
-
-    /// Whether reads have lately waited for the disk. Then it is worth the time to call [`Replica::prefetch`].
-    pub fn reads_wait(&self) -> bool {
-        self.engine.reads_wait()
-    }
-
-    /// Starts to read a key from the disk, and does not wait for it.
-    pub fn prefetch(&self, address: &Address) {
-        self.engine.prefetch(Space::Object, &object_key(address));
     }
 
     /// Reads an object, filled with its partition's clock. For a missing key, returns an object without versions and with that

@@ -3,11 +3,12 @@
 //! - A batch is appended to the log with one write, and one `fdatasync` makes it durable (`log.rs`).
 //! - An index in memory says where the log has each object (`index.rs`). It takes about 30 bytes for each.
 //! - Small records are also in memory at first, and later in a fjall database (`small.rs`).
-//! - Live records of segments that are mostly garbage are written again, as part of other batches.
+//! - Live records of segments that are mostly garbage are written again, as part of other batches (`cleaning.rs`).
 //!
 //! After a restart, the engine loads the last copy of the index (`snapshot.rs`), and applies the log since then again. Whatever fails,
 //! the log has all that the database lacks.
 
+mod cleaning;
 mod index;
 mod log;
 mod place;
@@ -17,20 +18,20 @@ mod segment;
 mod small;
 mod snapshot;
 
-use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use self::cleaning::Cleaning;
 use self::index::{Found, Index};
-use self::log::{Cleaning, Log, Replayed};
+use self::log::{Log, Replayed};
 use self::place::{Location, Position};
 use self::recent::Recent;
 use self::record::{Head, Record};
 use self::small::Small;
 use super::create::create_atomically;
+use super::fetch::{Fetch, Fetched, ReadTimes};
 use super::fjall::{FjallEngine, FjallOptions};
 use super::{
     Batch, Engine, EngineError, EngineSize, Operation, Space, Stored, Syncer, Visit, check_free, wait_for_release,
@@ -64,8 +65,8 @@ const WORK_BYTES: u64 = 1 << 20;
 /// otherwise.
 const KEPT_SHARE: u64 = 128;
 
-/// If the average read from the log takes longer than this, some of them wait for the disk.
-const READ_WAITS: Duration = Duration::from_micros(10);
+/// Cleaning may fall behind by this part of a segment while it waits for the disk. Then batches wait for it.
+const OWED_SHARE: u64 = 16;
 
 /// Options of the engine.
 #[derive(Clone, Copy, Debug)]
@@ -105,13 +106,24 @@ pub struct AppendEngine {
     small: Small,
     snapshot: Snapshot,
     cleaning: Option<Cleaning>,
+    /// The bytes that cleaning is behind.
+    owed: usize,
     /// The segment in which the garbage was last counted.
     counted_in: u64,
     /// The bytes of batches since the last step of the background work.
     since_step: usize,
     recent: Recent,
-    /// The average time of a read from the log. Later reads count more.
-    read_time: Cell<Duration>,
+    /// Those of reads from the log.
+    times: ReadTimes,
+}
+
+/// A record that a [`Fetch`] has read.
+#[derive(Debug)]
+pub(super) struct Loaded {
+    at: Location,
+    /// The number that its segment had.
+    segment: u64,
+    record: Record,
 }
 
 enum Snapshot {
@@ -192,10 +204,11 @@ impl AppendEngine {
             small,
             snapshot: Snapshot::Since(0),
             cleaning: None,
+            owed: 0,
             counted_in: 0,
             since_step: 0,
             recent: Recent::new(options.cache_bytes / 4 * 3),
-            read_time: Cell::default(),
+            times: ReadTimes::default(),
         })
     }
 
@@ -254,17 +267,30 @@ impl AppendEngine {
 
     /// Reads a record that the index refers to. `None` if it is damaged.
     fn read(&self, at: Location) -> Result<Option<Record>, EngineError> {
-        match self.recent.get(at) {
+        match self.recent.peek(at) {
             Some(record) => Ok(Some(record)),
             None => self.read_log(at),
         }
     }
 
     fn read_log(&self, at: Location) -> Result<Option<Record>, EngineError> {
-        let began = Instant::now();
-        let record = self.log.read(at);
-        self.read_time.set((self.read_time.get() * 63 + began.elapsed()) / 64);
-        record
+        self.times.measure(|| self.log.read(at))
+    }
+
+    /// `None` if the record is in memory.
+    fn fetch_at(&self, at: Location) -> Option<Fetch> {
+        if self.recent.has(at) {
+            return None;
+        }
+        let (segment, read) = (self.log.number_at(at)?, self.log.reader(at)?);
+        let times = self.times.clone();
+        Some(Fetch::into_buffer(at.length(), move |buffer| {
+            Fetched(
+                times
+                    .measure(|| read(buffer))
+                    .map(|record| Loaded { at, segment, record }),
+            )
+        }))
     }
 
     /// Adds an object's record to the batch, and changes the index.
@@ -281,11 +307,20 @@ impl AppendEngine {
     }
 
     /// Writes live records again until their segment has none, if too much of the log is garbage.
-    fn clean(&mut self, mut bytes: usize) -> Result<(), EngineError> {
+    fn clean(&mut self, share: usize) -> Result<(), EngineError> {
+        let may_wait = self.owed as u64 > self.options.segment_bytes / OWED_SHARE;
+        let repaid = self.owed.min(share);
+        self.owed -= repaid;
+        let mut bytes = share + repaid;
         while bytes > 0 {
             let Some(mut cleaning) = self.cleaning.take().or_else(|| self.next_to_clean()) else {
+                self.owed = 0;
                 return Ok(());
             };
+            if !may_wait && !cleaning.is_read() {
+                (self.cleaning, self.owed) = (Some(cleaning), self.owed + bytes);
+                return Ok(());
+            }
             let begin = cleaning.offset;
             let Some(records) = self.log.next_batch(&mut cleaning) else {
                 self.counted_in = 0;
@@ -409,7 +444,7 @@ impl Engine for AppendEngine {
         if space != Space::Object {
             return self.small.get(space, key);
         }
-        let (Found::Head(Some(at)) | Found::Apart(Some(at))) = self.index.find(key) else {
+        let Some(at) = self.index.find(key).location() else {
             return Ok(None);
         };
         if let Some(record) = self.recent.get(at) {
@@ -421,15 +456,40 @@ impl Engine for AppendEngine {
     }
 
     fn reads_wait(&self) -> bool {
-        self.read_time.get() > READ_WAITS
+        self.times.are_slow() || self.small.database().reads_wait()
     }
 
-    fn prefetch(&self, space: Space, key: &[u8]) {
-        if space == Space::Object
-            && let Found::Head(Some(at)) | Found::Apart(Some(at)) = self.index.find(key)
-            && !self.recent.has(at)
+    fn fetch(&self, space: Space, key: &[u8]) -> Option<Fetch> {
+        match space {
+            Space::Object if self.times.are_slow() => self.fetch_at(self.index.find(key).location()?),
+            Space::Object => None,
+            _ => self.small.fetch(space, key),
+        }
+    }
+
+    fn fetch_range(&self, space: Space, from: &[u8], until: Option<&[u8]>, max_bytes: usize) -> Vec<Fetch> {
+        if space != Space::Object {
+            return self.small.database().fetch_range(space, from, until, max_bytes);
+        }
+        if !self.times.are_slow() || until.is_some_and(|until| until <= from) {
+            return Vec::new();
+        }
+        let mut bytes = 0;
+        let places = self.index.range(from, until).map(|(_, at)| at).take_while(|at| {
+            let is_wanted = bytes < max_bytes;
+            bytes += at.length();
+            is_wanted
+        });
+        places.filter_map(|at| self.fetch_at(at)).collect()
+    }
+
+    fn keep(&self, Fetched(loaded): Fetched) {
+        // Meanwhile the key may have been written, and the segment used again.
+        if let Some(Loaded { at, segment, record }) = loaded
+            && self.index.find(&record.key).location() == Some(at)
+            && self.log.number_at(at) == Some(segment)
         {
-            self.log.prefetch(at);
+            self.recent.insert_fetched(at, record);
         }
     }
 

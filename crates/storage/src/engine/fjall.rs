@@ -22,6 +22,7 @@
 //! - When a memtable has become a table, the worker frees it while it holds a lock that reads need. That takes up to 200 ms. So
 //!   `Memtables` keeps a reference to each, and frees them on another thread.
 //! - A failed write, flush or compaction poisons the database. So free space is checked before each batch; see [`FjallOptions`].
+//! - It does not say whether a block is in its cache. So while reads are slow, every read is first done by a [`Fetch`], which fills the cache.
 //! - Keys must not be empty. Keys that consist of zeros are stored with one more zero, which keeps their order.
 //! - A keyspace's options are stored when it is created. Later changes have no effect on it.
 
@@ -31,12 +32,12 @@ mod memtables;
 use std::borrow::Cow;
 use std::fs::{self, File};
 use std::io;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fjall::compaction::Leveled;
@@ -47,6 +48,7 @@ use fjall::{
 
 use self::memtables::Memtables;
 use super::create::create_atomically;
+use super::fetch::{BLOCK_BYTES, Fetch, Fetched, ReadTimes};
 use super::release::wait_for_release;
 use super::{
     Batch, Engine, EngineError, EngineSize, Operation, Space, Stored, Syncer, USUAL_BATCH_BYTES, Visit, check_free,
@@ -131,6 +133,7 @@ pub struct FjallEngine {
     options: FjallOptions,
     room_checked_at: u64,
     memtables: Memtables,
+    times: ReadTimes,
 }
 
 #[derive(Debug)]
@@ -183,6 +186,7 @@ impl FjallEngine {
             options,
             room_checked_at: 0,
             memtables: Memtables::default(),
+            times: ReadTimes::default(),
         })
     }
 
@@ -283,7 +287,7 @@ impl FjallEngine {
 
 impl Engine for FjallEngine {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        match self.keyspace(space).get(&*stored_key(key)) {
+        match self.times.measure(|| self.keyspace(space).get(&*stored_key(key))) {
             Ok(value) => Ok(value.map(Bytes::from)),
             Err(fjall::Error::Storage(LsmError::ChecksumMismatch { .. })) => Err(EngineError::Damaged {
                 space,
@@ -294,23 +298,36 @@ impl Engine for FjallEngine {
         }
     }
 
+    fn reads_wait(&self) -> bool {
+        self.times.are_slow()
+    }
+
+    fn fetch(&self, space: Space, key: &[u8]) -> Option<Fetch> {
+        self.reads_wait().then(|| {
+            let (keyspace, times) = (self.keyspace(space).clone(), self.times.clone());
+            let key = stored_key(key).into_owned();
+            Fetch::new(BLOCK_BYTES, move || {
+                // The read that follows reports an error.
+                let _ = times.measure(|| keyspace.get(key));
+                Fetched::default()
+            })
+        })
+    }
+
+    fn fetch_range(&self, space: Space, from: &[u8], until: Option<&[u8]>, max_bytes: usize) -> Vec<Fetch> {
+        let fetch = self.reads_wait().then(|| {
+            let (keyspace, times) = (self.keyspace(space).clone(), self.times.clone());
+            let (from, until) = (from.to_vec(), until.map(<[u8]>::to_vec));
+            Fetch::new(max_bytes, move || {
+                let _ = scan(&keyspace, &times, &from, until.as_deref(), &mut skim(max_bytes));
+                Fetched::default()
+            })
+        });
+        fetch.into_iter().collect()
+    }
+
     fn scan(&self, space: Space, from: &[u8], until: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), EngineError> {
-        if until.is_some_and(|until| until <= from) {
-            return Ok(());
-        }
-        let from = stored_key(from);
-        let until = until.map(stored_key);
-        let range = (
-            Bound::Included(&*from),
-            until.as_deref().map_or(Bound::Unbounded, Bound::Excluded),
-        );
-        for record in self.keyspace(space).range::<&[u8], _>(range) {
-            let (key, value) = record.into_inner().map_err(|error| classify("scanning", &error))?;
-            if visit(original_key(&key), &value).is_break() {
-                break;
-            }
-        }
-        Ok(())
+        scan(self.keyspace(space), &self.times, from, until, visit)
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), EngineError> {
@@ -369,6 +386,48 @@ impl Engine for FjallEngine {
         Stored {
             objects: Some(objects.approximate_len() as u64),
             bytes: objects.disk_space(),
+        }
+    }
+}
+
+fn scan(
+    keyspace: &Keyspace,
+    times: &ReadTimes,
+    from: &[u8],
+    until: Option<&[u8]>,
+    visit: &mut Visit<'_>,
+) -> Result<(), EngineError> {
+    if until.is_some_and(|until| until <= from) {
+        return Ok(());
+    }
+    let from = stored_key(from);
+    let until = until.map(stored_key);
+    let range = (
+        Bound::Included(&*from),
+        until.as_deref().map_or(Bound::Unbounded, Bound::Excluded),
+    );
+    // Only the first record is timed. The system reads the others ahead.
+    let mut began = Some(Instant::now());
+    for record in keyspace.range::<&[u8], _>(range) {
+        let (key, value) = record.into_inner().map_err(|error| classify("scanning", &error))?;
+        if let Some(began) = began.take() {
+            times.note(began.elapsed());
+        }
+        if visit(original_key(&key), &value).is_break() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// A visitor that only counts, until it has seen so many bytes.
+fn skim(mut bytes: usize) -> impl FnMut(&[u8], &[u8]) -> ControlFlow<()> {
+    move |key, value| {
+        bytes = bytes.saturating_sub(key.len() + value.len());
+        if bytes == 0 {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
         }
     }
 }

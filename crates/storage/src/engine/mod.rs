@@ -9,6 +9,7 @@ pub(crate) mod conformance;
 pub mod copy;
 mod create;
 mod error;
+pub(crate) mod fetch;
 pub mod fjall;
 pub mod memory;
 mod release;
@@ -22,6 +23,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 pub use error::EngineError;
+pub use fetch::{Fetch, Fetched};
 pub(crate) use release::wait_for_release;
 
 use crate::directory::FreeSpace;
@@ -208,18 +210,28 @@ pub struct Stored {
 /// Called by a scan with each key and value, until it returns `Break`.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
-/// A storage engine. One thread uses it; only its [`Syncer`] may move to another.
+/// A storage engine. One thread uses it; only its [`Syncer`] and its [fetches](Fetch) may move to others.
 pub trait Engine: Send {
     /// Reads a record's value.
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
-    /// Whether reads have lately waited for the disk. Then it is worth the time to call [`Engine::prefetch`].
+    /// Whether reads have lately waited for the disk. Then it is worth the time to call [`Engine::fetch`].
     fn reads_wait(&self) -> bool {
         false
     }
 
-    /// Starts to read a record from the disk, and does not wait for it. The next [`Engine::get`] of the record is then faster.
-    fn prefetch(&self, _space: Space, _key: &[u8]) {}
+    /// What another thread should read first, so that [`Engine::get`] does not wait for the disk.
+    fn fetch(&self, _space: Space, _key: &[u8]) -> Option<Fetch> {
+        None
+    }
+
+    /// The same for an [`Engine::scan`] that ends after about `max_bytes`.
+    fn fetch_range(&self, _space: Space, _from: &[u8], _until: Option<&[u8]>, _max_bytes: usize) -> Vec<Fetch> {
+        Vec::new()
+    }
+
+    /// Keeps what a fetch has read for a while, unless the record has changed since.
+    fn keep(&self, _fetched: Fetched) {}
 
     /// Visits the records with `from <= key < until` in key order, until `visit` breaks. Without `until`, scans to the end of the
     /// space.
@@ -268,8 +280,16 @@ impl Engine for Box<dyn Engine> {
         (**self).reads_wait()
     }
 
-    fn prefetch(&self, space: Space, key: &[u8]) {
-        (**self).prefetch(space, key);
+    fn fetch(&self, space: Space, key: &[u8]) -> Option<Fetch> {
+        (**self).fetch(space, key)
+    }
+
+    fn fetch_range(&self, space: Space, from: &[u8], until: Option<&[u8]>, max_bytes: usize) -> Vec<Fetch> {
+        (**self).fetch_range(space, from, until, max_bytes)
+    }
+
+    fn keep(&self, fetched: Fetched) {
+        (**self).keep(fetched);
     }
 
     fn scan(&self, space: Space, from: &[u8], until: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), EngineError> {

@@ -30,6 +30,7 @@ use bytes::{Bytes, BytesMut};
 use sled::IVec;
 
 use super::create::create_atomically;
+use super::fetch::{BLOCK_BYTES, Fetch, Fetched, ReadTimes};
 use super::release::wait_for_release;
 use super::{
     Batch, Engine, EngineError, EngineSize, MAX_ENGINE_KEY_BYTES, Operation, Space, Stored, Syncer, USUAL_BATCH_BYTES,
@@ -91,6 +92,7 @@ pub struct SledEngine {
     /// Whether any value was ever split. Otherwise overwrites need not look for old pieces.
     cut: bool,
     room_checked_at: u64,
+    times: ReadTimes,
 }
 
 #[derive(Debug)]
@@ -143,6 +145,7 @@ impl SledEngine {
             options,
             cut,
             room_checked_at: 0,
+            times: ReadTimes::default(),
         })
     }
 
@@ -260,14 +263,27 @@ impl SledEngine {
 impl Engine for SledEngine {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let tree_key = tree_key(space, key);
-        match self
-            .db
-            .get(&tree_key)
-            .map_err(|error| classify("reading a record", &error))?
-        {
+        let stored = self.times.measure(|| self.db.get(&tree_key));
+        match stored.map_err(|error| classify("reading a record", &error))? {
             None => Ok(None),
             Some(stored) => self.assemble(&tree_key, stored).map(Some),
         }
+    }
+
+    fn reads_wait(&self) -> bool {
+        self.times.are_slow()
+    }
+
+    /// Brings the record's page into sled's cache, but not the pieces of a large value.
+    fn fetch(&self, space: Space, key: &[u8]) -> Option<Fetch> {
+        self.reads_wait().then(|| {
+            let (db, times, tree_key) = (self.db.clone(), self.times.clone(), tree_key(space, key));
+            Fetch::new(BLOCK_BYTES, move || {
+                // The read that follows reports an error.
+                let _ = times.measure(|| db.get(tree_key));
+                Fetched::default()
+            })
+        })
     }
 
     fn scan(&self, space: Space, from: &[u8], until: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), EngineError> {

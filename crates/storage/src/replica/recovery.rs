@@ -335,22 +335,29 @@ impl<E: Engine> Replica<E> {
     pub fn scrub(&self, from: Option<(PartitionId, u8)>, max_bytes: usize) -> Result<Scrubbed, EngineError> {
         self.check()?;
         let mut scrubbed = Scrubbed::default();
-        let first = from.map(|(partition, _)| partition);
-        for partition in self.clocks.partitions().filter(|partition| Some(*partition) >= first) {
-            let start = from.filter(|(of, _)| *of == partition).map_or(0, |(_, index)| index);
-            for index in start..sub_ranges(self.partitions) as u8 {
-                if scrubbed.bytes >= max_bytes {
-                    scrubbed.next = Some((partition, index));
-                    return Ok(scrubbed);
-                }
-                let (matches_fingerprint, bytes) = self.matches_fingerprint(partition, usize::from(index))?;
-                scrubbed.bytes += bytes;
-                if !matches_fingerprint {
-                    scrubbed.damaged.insert(partition);
-                }
+        for (partition, index) in self.sub_ranges_from(from) {
+            if scrubbed.bytes >= max_bytes {
+                scrubbed.next = Some((partition, index));
+                break;
+            }
+            let (matches_fingerprint, bytes) = self.matches_fingerprint(partition, usize::from(index))?;
+            scrubbed.bytes += bytes;
+            if !matches_fingerprint {
+                scrubbed.damaged.insert(partition);
             }
         }
         Ok(scrubbed)
+    }
+
+    /// The sub-ranges of the partitions with data, from this one on.
+    pub(super) fn sub_ranges_from(&self, from: Option<(PartitionId, u8)>) -> impl Iterator<Item = (PartitionId, u8)> {
+        let (first, count) = (from.map(|(partition, _)| partition), sub_ranges(self.partitions) as u8);
+        let partitions = self
+            .clocks
+            .partitions()
+            .filter(move |partition| Some(*partition) >= first);
+        let all = partitions.flat_map(move |partition| (0..count).map(move |index| (partition, index)));
+        all.filter(move |range| Some(*range) >= from)
     }
 }
 

@@ -5,19 +5,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_causality::{CausalContext, Object};
+use annulus_causality::{CausalContext, Dot, Object};
 use annulus_ring::PartitionId;
 use bytes::Bytes;
 
 use super::catch_up::{OBJECT_BYTES, Supplied, Supply};
 use super::{Replica, object_key, parse_scope};
-use crate::engine::{Engine, EngineError, Space};
+use crate::engine::{Engine, EngineError, Fetch, Space};
 use crate::log::{self, LogEntry};
 use crate::log_index::KeyHash;
 use crate::record;
 
 /// Limit of keys in one page.
 const MAX_KEYS: usize = 1024;
+
+/// What fetches assume that a key takes in a page, at least.
+const SMALL_KEY_BYTES: usize = 256;
 
 struct Page {
     objects: BTreeMap<Bytes, Supplied>,
@@ -92,6 +95,39 @@ impl<E: Engine> Replica<E> {
             clock.extend(supplied.object.dots());
         }
         Ok(Supply::Objects { clock, objects, more })
+    }
+
+    /// The records of the log that [`Replica::supply`] will read.
+    pub fn fetch_log_to_supply(&self, partition: PartitionId, theirs: &CausalContext, max_bytes: usize) -> Vec<Fetch> {
+        let (_, batches) = self.batches_to_supply(partition, theirs, max_bytes);
+        let fetch = |batch| self.engine.fetch(Space::Log, &log::key(batch));
+        batches.into_iter().filter_map(fetch).collect()
+    }
+
+    /// The objects that [`Replica::supply`] will read. This reads the log.
+    pub fn fetch_supply(&self, partition: PartitionId, theirs: &CausalContext, max_bytes: usize) -> Vec<Fetch> {
+        let (missing, batches) = self.batches_to_supply(partition, theirs, max_bytes);
+        let entries = batches
+            .into_iter()
+            .filter_map(|batch| self.entries_of(batch, partition).ok()?);
+        let addresses = entries
+            .flatten()
+            .filter(|entry| missing.contains(Dot::new(entry.actor, *entry.counters.end())))
+            .filter_map(|entry| parse_scope(partition.placement, &entry.scope, self.partitions));
+        self.fetch_keys(addresses, max_bytes)
+    }
+
+    /// The missing dots, and the batches that name the first of them.
+    fn batches_to_supply(
+        &self,
+        partition: PartitionId,
+        theirs: &CausalContext,
+        max_bytes: usize,
+    ) -> (CausalContext, BTreeSet<u64>) {
+        let missing = self.clocks.get(partition).difference(theirs);
+        let named = self.log_index.find(partition, &missing).unwrap_or_default();
+        let first = named.iter().take(max_bytes.div_ceil(SMALL_KEY_BYTES).min(MAX_KEYS));
+        (missing, first.map(|(batch, _)| *batch).collect())
     }
 
     fn entries_of(&self, batch: u64, partition: PartitionId) -> Result<Option<Vec<LogEntry>>, EngineError> {

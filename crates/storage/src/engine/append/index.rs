@@ -33,6 +33,13 @@ pub(super) enum Found {
     Apart(Option<Location>),
 }
 
+impl Found {
+    pub(super) fn location(self) -> Option<Location> {
+        let (Found::Head(at) | Found::Apart(at)) = self;
+        at
+    }
+}
+
 impl Index {
     pub(super) fn find(&self, key: &[u8]) -> Found {
         match head_of(key) {

@@ -8,21 +8,20 @@
 use std::fs::{self, File};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
-use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use rustix::fs::{Advice, fadvise};
 
 use super::AppendOptions;
+use super::cleaning::Cleaning;
 use super::place::{Location, MOST_SEGMENTS, Position};
 use super::record::{self, Record};
 use super::segment::{
     BATCH_HEADER, BatchHeader, Header, Rest, SEGMENT_HEADER, Segment, Window, aligned, create_segment, open_segments,
-    path_of, read_up_to, search, seed_of,
+    path_of, read_into, read_up_to, search, seed_of,
 };
 use crate::directory::FreeSpace;
 use crate::engine::{EngineError, Syncer};
@@ -41,9 +40,8 @@ const LARGEST_SEGMENT: u64 = 1 << 30;
 /// Unused segments that are kept. More of them are deleted.
 const SPARE_SEGMENTS: usize = 4;
 
-/// How much is read at once: after a restart, and to write live records again.
+/// How much is read at once after a restart.
 const REPLAY_BYTES: usize = 1 << 20;
-const CLEAN_BYTES: usize = 128 << 10;
 
 #[derive(Debug)]
 pub(super) struct Log {
@@ -95,15 +93,6 @@ impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// A sealed segment whose live records are written again, and the offset of the next batch.
-#[derive(Debug)]
-pub(super) struct Cleaning {
-    slot: usize,
-    number: u64,
-    pub(super) offset: u32,
-    window: Window,
 }
 
 /// What is found in the log after a restart.
@@ -520,21 +509,27 @@ impl Log {
             return Ok(record::parse(&Bytes::copy_from_slice(bytes), seed));
         }
         let segment = self.segment(at.slot())?;
-        let read = read_up_to(&segment.file, at.offset().into(), at.length());
+        let read = read_record(
+            &segment.file,
+            at,
+            seed_of(self.salt, segment.number),
+            vec![0; at.length()],
+        );
         let read =
             read.inspect_err(|error| tracing::warn!("Reading the log failed: {error}. The record counts as damaged."));
-        Ok(read
-            .ok()
-            .and_then(|bytes| record::parse(&bytes, seed_of(self.salt, segment.number))))
+        Ok(read.ok().flatten())
     }
 
-    /// Asks the system to read a record from the disk in the background.
-    pub(super) fn prefetch(&self, at: Location) {
-        let length = NonZeroU64::new(at.length() as u64);
-        if let Ok(segment) = self.segment(at.slot()) {
-            // If this fails, the record is read later, as usual.
-            let _ = fadvise(&segment.file, at.offset().into(), length, Advice::WillNeed);
-        }
+    /// A function that reads a record into a buffer, on any thread.
+    pub(super) fn reader(&self, at: Location) -> Option<impl FnOnce(Vec<u8>) -> Option<Record> + use<>> {
+        let segment = self.segment(at.slot()).ok()?;
+        let (file, seed) = (segment.file.clone(), seed_of(self.salt, segment.number));
+        Some(move |buffer| read_record(&file, at, seed, buffer).ok().flatten())
+    }
+
+    /// The number of the segment that has this place now.
+    pub(super) fn number_at(&self, at: Location) -> Option<u64> {
+        self.segment(at.slot()).ok().map(|segment| segment.number)
     }
 
     /// Counts a record that the index refers to.
@@ -583,31 +578,25 @@ impl Log {
                 .then(|| (segment.bytes * 1000 / segment.capacity, slot))
         });
         let (_, slot) = sealed.min()?;
-        self.segments[slot].as_ref().map(|segment| Cleaning {
-            slot,
-            number: segment.number,
-            offset: SEGMENT_HEADER,
-            window: Window::new(segment, CLEAN_BYTES),
-        })
+        let segment = self.segments[slot].as_ref()?;
+        Some(Cleaning::new(slot, segment, seed_of(self.salt, segment.number)))
     }
 
     /// The records of the next batch. `None` at the end of the segment, if the rest is unreadable, and if the slot has another segment now.
     pub(super) fn next_batch(&mut self, cleaning: &mut Cleaning) -> Option<Vec<(Record, Location)>> {
         let segment = self.segments.get_mut(cleaning.slot).and_then(Option::as_mut);
         let segment = segment.filter(|segment| segment.number == cleaning.number)?;
-        let seed = seed_of(self.salt, segment.number);
-        let Ok(Some((records, _))) = cleaning.window.batch(cleaning.offset, seed, None) else {
+        let records = cleaning.next_batch();
+        if records.is_none() {
             segment.is_spoiled = segment.records > 0;
-            return None;
-        };
-        let begin = cleaning.offset + BATCH_HEADER as u32;
-        cleaning.offset = aligned(begin as usize + records.len()) as u32;
-        let locate = |(offset, record): (u32, Record)| {
-            let location = Location::new(cleaning.slot, begin + offset, record.length());
-            (record, location)
-        };
-        Some(record::all(records, seed).map(locate).collect())
+        }
+        records
     }
+}
+
+/// `None` if the record is damaged.
+fn read_record(file: &File, at: Location, seed: u64, buffer: Vec<u8>) -> io::Result<Option<Record>> {
+    read_into(file, at.offset().into(), buffer).map(|bytes| record::parse(&bytes, seed))
 }
 
 impl Drop for Log {

@@ -126,7 +126,7 @@ pub(super) fn seed_of(salt: u64, number: u64) -> u64 {
 }
 
 /// A part of a segment in memory.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Window {
     file: Arc<File>,
     /// How much is read at once.
@@ -145,14 +145,27 @@ impl Window {
         }
     }
 
+    /// `None` if these bytes are not in memory.
+    fn part(&self, offset: u64, length: usize) -> Option<Bytes> {
+        let begin = offset.checked_sub(self.begin)? as usize;
+        (begin + length <= self.bytes.len()).then(|| self.bytes.slice(begin..begin + length))
+    }
+
     fn take(&mut self, offset: u64, length: usize) -> io::Result<Option<Bytes>> {
-        let is_inside = offset >= self.begin && offset + length as u64 <= self.begin + self.bytes.len() as u64;
-        if !is_inside {
-            self.bytes = read_up_to(&self.file, offset, length.max(self.size))?;
-            self.begin = offset;
+        if let Some(part) = self.part(offset, length) {
+            return Ok(Some(part));
         }
-        let begin = (offset - self.begin) as usize;
-        Ok((begin + length <= self.bytes.len()).then(|| self.bytes.slice(begin..begin + length)))
+        self.bytes = read_up_to(&self.file, offset, length.max(self.size))?;
+        self.begin = offset;
+        Ok(self.part(offset, length))
+    }
+
+    /// Whether [`Window::batch`] needs no read.
+    pub(super) fn has_batch(&self, offset: u32, seed: u64) -> bool {
+        self.part(offset.into(), BATCH_HEADER).is_some_and(|header| {
+            let length = BatchHeader::parse(&header, seed).map_or(0, |(header, ..)| header.length as usize);
+            self.part(offset.into(), BATCH_HEADER + length).is_some()
+        })
     }
 
     /// Reads the records of a batch, and returns them with its checksum. `None` if there is no whole batch that follows `previous`.
@@ -164,8 +177,9 @@ impl Window {
         if previous.is_some_and(|previous| previous != header.previous) {
             return Ok(None);
         }
-        let records = self.take(u64::from(offset) + BATCH_HEADER as u64, header.length as usize)?;
-        Ok(records
+        let batch = self.take(offset.into(), BATCH_HEADER + header.length as usize)?;
+        Ok(batch
+            .map(|batch| batch.slice(BATCH_HEADER..))
             .filter(|records| xxh3_64_with_seed(records, seed) == sum)
             .map(|records| (records, chain)))
     }
@@ -215,9 +229,13 @@ fn word_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 pub(super) fn read_up_to(file: &File, offset: u64, length: usize) -> io::Result<Bytes> {
-    let mut bytes = vec![0; length];
+    read_into(file, offset, vec![0; length])
+}
+
+/// The result is shorter than the buffer if the file ends.
+pub(super) fn read_into(file: &File, offset: u64, mut bytes: Vec<u8>) -> io::Result<Bytes> {
     let mut filled = 0;
-    while filled < length {
+    while filled < bytes.len() {
         match file.read_at(&mut bytes[filled..], offset + filled as u64) {
             Ok(0) => break,
             Ok(read) => filled += read,

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::place::Position;
 use crate::engine::fjall::FjallEngine;
-use crate::engine::{Batch, Engine, EngineError, Space, Visit};
+use crate::engine::{Batch, Engine, EngineError, Fetch, Space, Visit};
 
 /// Changes of this size begin to move to the database.
 const MOVE_BYTES: usize = 8 << 20;
@@ -90,6 +90,12 @@ impl Small {
             Some(value) => Ok(value),
             None => self.database.get(space, key),
         }
+    }
+
+    pub(super) fn fetch(&self, space: Space, key: &[u8]) -> Option<Fetch> {
+        let is_here = |layer: &Layer| layer.spaces[at(space)].contains_key(key);
+        let is_needed = self.database.reads_wait() && !is_here(&self.latest) && !is_here(&self.moving);
+        is_needed.then(|| self.database.fetch(space, key))?
     }
 
     pub(super) fn scan(

@@ -1,6 +1,7 @@
 //! Tests of the engine's files: torn tails, damage, snapshots, garbage, and keys with the same head.
 
 #![allow(clippy::unwrap_used)]
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
@@ -373,4 +374,55 @@ fn missing_and_altered_files_are_errors() {
         let error = place.try_open().err().unwrap();
         assert!(error.is_damage(), "{name}: {error}");
     }
+}
+
+/// An engine without a cache, whose reads have been slow.
+fn slow(place: &Directory) -> AppendEngine {
+    let engine = uncached(place);
+    make_slow(&engine);
+    engine
+}
+
+fn make_slow(engine: &AppendEngine) {
+    (0..8).for_each(|_| engine.times.note(std::time::Duration::from_secs(1)));
+}
+
+#[test]
+fn a_fetched_record_is_read_without_the_disk() {
+    let place = Directory::empty();
+    let mut engine = slow(&place);
+    (1..=9).for_each(|number| put(&mut engine, &[number; 20], &[number; 1000]));
+    assert!(engine.fetch(Space::Object, &[10; 20]).is_none());
+    let mut fetches = engine.fetch_range(Space::Object, &[2; 20], None, 2500);
+    fetches.extend(engine.fetch(Space::Object, &[9; 20]));
+    fetches.into_iter().for_each(|fetch| engine.keep(fetch.prepare()()));
+    engine.log.replace_file(tempfile::tempfile().unwrap());
+    let is_known = |number: &u8| engine.get(Space::Object, &[*number; 20]) == Ok(Some(vec![*number; 1000].into()));
+    assert_eq!(Vec::from_iter((1..=9).filter(is_known)), [2, 3, 4, 9]);
+}
+
+#[test]
+fn a_late_fetch_never_shows_an_old_value() {
+    let place = Directory::empty();
+    let mut engine = slow(&place);
+    let (key, mut late) = ([1; 20], BTreeMap::new());
+    // Segments are used again, so the key comes back to its former places.
+    let mut returns = 0;
+    for round in 0..5000_u32 {
+        let new = round.to_be_bytes().repeat(250);
+        put(&mut engine, &key, &new);
+        engine.syncer().sync().unwrap();
+        make_slow(&engine);
+        let at = engine.index.find(&key).location().unwrap().bits();
+        let fetched = engine.fetch(Space::Object, &key).unwrap().prepare()();
+        if let Some(former) = late.insert(at, fetched) {
+            returns += 1;
+            engine.keep(former);
+        }
+        assert_eq!(value(&engine, &key), Some(new));
+        if returns == 10 {
+            return;
+        }
+    }
+    panic!("no place was used again");
 }

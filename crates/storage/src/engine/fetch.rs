@@ -1,0 +1,145 @@
+//! Reads that other threads do ahead of time, so that the engine's own thread need not wait for the disk.
+//!
+//! A fetch changes nothing that [`Engine::get`](super::Engine::get) returns. So it may be late, fail, or never run.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, Instant};
+
+use super::append::Loaded;
+
+/// What a fetch is assumed to read if the engine does not know: one block.
+pub(super) const BLOCK_BYTES: usize = 4 << 10;
+
+/// A read from the system's cache takes a few microseconds, and one from the fastest disks takes more than this.
+const SLOW_READ: Duration = Duration::from_micros(50);
+
+/// A slow read outweighs this many fast ones.
+const SLOW_WEIGHT: u32 = 128;
+
+/// After so many fast reads in a row, all slow ones are forgotten.
+const MEMORY: u32 = 8 * SLOW_WEIGHT;
+
+/// A read that would wait for the disk.
+pub struct Fetch {
+    bytes: usize,
+    /// The size of the buffer that `read` needs.
+    buffer_bytes: usize,
+    read: Box<dyn FnOnce(Vec<u8>) -> Fetched + Send>,
+}
+
+/// What a [`Fetch`] has read, for [`Engine::keep`](super::Engine::keep). It is empty if the read has filled the engine's cache by itself.
+#[derive(Debug, Default)]
+pub struct Fetched(pub(super) Option<Loaded>);
+
+impl Fetch {
+    /// A fetch that reads about so many bytes.
+    pub fn new(bytes: usize, read: impl FnOnce() -> Fetched + Send + 'static) -> Fetch {
+        Fetch {
+            buffer_bytes: 0,
+            ..Fetch::into_buffer(bytes, |_| read())
+        }
+    }
+
+    /// A fetch that gets a buffer of this size.
+    pub(super) fn into_buffer(bytes: usize, read: impl FnOnce(Vec<u8>) -> Fetched + Send + 'static) -> Fetch {
+        Fetch {
+            bytes,
+            buffer_bytes: bytes,
+            read: Box::new(read),
+        }
+    }
+
+    /// About how much it reads.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the function that reads, on any thread.
+    ///
+    /// Call this on the engine's thread, which will free the memory. The allocator is slow to reuse what another thread has freed.
+    pub fn prepare(self) -> impl FnOnce() -> Fetched + Send {
+        let buffer = vec![0; self.buffer_bytes];
+        move || (self.read)(buffer)
+    }
+}
+
+impl fmt::Debug for Fetch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Fetch({} bytes)", self.bytes)
+    }
+}
+
+/// Takes fetches until they have this size together.
+pub(crate) fn up_to(max_bytes: usize, fetches: impl Iterator<Item = Fetch>) -> Vec<Fetch> {
+    let (mut taken, mut bytes) = (Vec::new(), 0);
+    for fetch in fetches {
+        bytes += fetch.bytes;
+        taken.push(fetch);
+        if bytes >= max_bytes {
+            break;
+        }
+    }
+    taken
+}
+
+/// Finds out whether reads wait for the disk, from the time that they take. Clones share their knowledge.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ReadTimes(Arc<AtomicU32>);
+
+impl ReadTimes {
+    pub(super) fn measure<T>(&self, read: impl FnOnce() -> T) -> T {
+        let began = Instant::now();
+        let result = read();
+        self.note(began.elapsed());
+        result
+    }
+
+    /// If two threads do this at once, one of their reads is not counted.
+    pub(super) fn note(&self, took: Duration) {
+        let score = self.0.load(Ordering::Relaxed);
+        let score = if took > SLOW_READ {
+            MEMORY.min(score + SLOW_WEIGHT)
+        } else {
+            score.saturating_sub(1)
+        };
+        self.0.store(score, Ordering::Relaxed);
+    }
+
+    /// One slow read proves nothing, because its thread may have lost the processor.
+    pub(super) fn are_slow(&self) -> bool {
+        self.0.load(Ordering::Relaxed) > SLOW_WEIGHT
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The share of reads that the engine's thread does itself, if one of `period` reads is slow.
+    fn share_read_here(period: u32) -> f64 {
+        let times = ReadTimes::default();
+        let is_read_here = |number: &u32| {
+            let is_here = !times.are_slow();
+            times.note(SLOW_READ * 10 * u32::from(number.is_multiple_of(period)));
+            is_here
+        };
+        (1..=100_000).filter(is_read_here).count() as f64 / 100_000.0
+    }
+
+    #[test]
+    fn reads_leave_the_thread_if_one_in_a_hundred_is_slow() {
+        assert!(share_read_here(1) < 0.001 && share_read_here(100) < 0.01);
+        assert!(share_read_here(200) > 0.999);
+    }
+
+    #[test]
+    fn reads_come_back_when_the_disk_is_fast_again() {
+        let times = ReadTimes::default();
+        (0..100_000).for_each(|_| times.note(Duration::from_secs(1)));
+        assert!(times.are_slow());
+        (0..MEMORY).for_each(|_| times.note(Duration::ZERO));
+        assert!(!times.are_slow());
+    }
+}

@@ -1,0 +1,96 @@
+//! Says which records a call will read that are not in memory, so that other threads can fetch them first.
+//!
+//! These are guesses. If one is wrong, the call waits for the disk, and its result is the same.
+
+use annulus_ring::{Address, Bucket, PartitionId, Placement, scope};
+use bytes::Bytes;
+
+use super::{LogPosition, Replica, object_key};
+use crate::engine::fetch::up_to;
+use crate::engine::{Engine, Fetch, Fetched, Space};
+use crate::fingerprint::sub_ranges;
+use crate::{index, log};
+
+/// The size of a usual record of the index, or entry of the log.
+const NAME_BYTES: usize = 64;
+
+/// No more is fetched of one range of objects. The engine would not keep it.
+const MAX_RANGE_BYTES: usize = 8 << 20;
+
+/// One guess looks at this many sub-ranges at most.
+const MAX_SUB_RANGES: usize = 64;
+
+impl<E: Engine> Replica<E> {
+    /// Whether reads have lately waited for the disk. If not, there is nothing to fetch.
+    pub fn reads_wait(&self) -> bool {
+        self.engine.reads_wait()
+    }
+
+    /// Takes what a fetch has read.
+    pub fn keep(&self, fetched: Fetched) {
+        self.engine.keep(fetched);
+    }
+
+    /// For [`Replica::read`] and [`Replica::apply`].
+    pub fn fetch_key(&self, address: &Address) -> Option<Fetch> {
+        let key = object_key(address);
+        self.engine.fetch(Space::Object, &key).or_else(|| {
+            // The index must confirm that a missing key was not lost.
+            let fetch = self.engine.fetch(Space::Index, &index::scope_of(&key))?;
+            matches!(self.engine.get(Space::Object, &key), Ok(None)).then_some(fetch)
+        })
+    }
+
+    /// For reads of these keys that end after about `max_bytes`.
+    pub fn fetch_keys(&self, addresses: impl IntoIterator<Item = Address>, max_bytes: usize) -> Vec<Fetch> {
+        let fetches = addresses.into_iter().filter_map(|address| self.fetch_key(&address));
+        up_to(max_bytes, fetches)
+    }
+
+    /// For [`Replica::list`].
+    pub fn fetch_listing(&self, bucket: &Bucket, placement: Placement, start: &[u8], limit: usize) -> Vec<Fetch> {
+        let (from, bytes) = (scope(placement, bucket, start), limit.saturating_mul(NAME_BYTES));
+        self.engine
+            .fetch_range(Space::Index, &from, None, bytes.min(MAX_RANGE_BYTES))
+    }
+
+    /// For [`Replica::changes`].
+    pub fn fetch_changes(&self, from: LogPosition, limit: usize) -> Vec<Fetch> {
+        self.engine
+            .fetch_range(Space::Log, &log::key(from.batch), None, limit * NAME_BYTES)
+    }
+
+    /// For [`Replica::scrub`].
+    pub fn fetch_scrub(&self, from: Option<(PartitionId, u8)>, max_bytes: usize) -> Vec<Fetch> {
+        self.fetch_sub_ranges(self.sub_ranges_from(from), max_bytes)
+    }
+
+    /// For [`Replica::stream`], which reads whole sub-ranges to check them.
+    pub fn fetch_stream(&self, partition: PartitionId, from: Option<&Bytes>, max_bytes: usize) -> Vec<Fetch> {
+        let is_ahead =
+            |index: &u8| from.is_none_or(|from| *from < self.sub_range_start(partition, usize::from(*index) + 1));
+        let ahead = (0..sub_ranges(self.partitions) as u8).filter(is_ahead);
+        self.fetch_sub_ranges(ahead.map(|index| (partition, index)), max_bytes)
+    }
+
+    /// For [`Replica::apply_streamed`].
+    pub fn fetch_piece(&self, partition: PartitionId, from: &[u8], until: Option<&[u8]>) -> Vec<Fetch> {
+        let end = self.partition_end(partition);
+        self.engine
+            .fetch_range(Space::Object, from, until.or(Some(&end)), MAX_RANGE_BYTES)
+    }
+
+    fn fetch_sub_ranges(&self, ranges: impl Iterator<Item = (PartitionId, u8)>, max_bytes: usize) -> Vec<Fetch> {
+        let (mut fetches, mut bytes) = (Vec::new(), 0);
+        for (partition, index) in ranges.take(MAX_SUB_RANGES) {
+            let [from, until] = [0, 1].map(|next| self.sub_range_start(partition, usize::from(index) + next));
+            let more = self.fetch_piece(partition, &from, Some(&until));
+            bytes += more.iter().map(Fetch::bytes).sum::<usize>();
+            fetches.extend(more);
+            if bytes >= max_bytes {
+                break;
+            }
+        }
+        fetches
+    }
+}
