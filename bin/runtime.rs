@@ -20,6 +20,7 @@ mod measures;
 mod metrics;
 mod outbox;
 mod post_mortem;
+mod readers;
 mod repeats;
 mod service;
 mod sources;

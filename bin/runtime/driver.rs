@@ -22,6 +22,7 @@ use super::inbox::Inbox;
 use super::measures::Meter;
 use super::metrics::Counters;
 use super::post_mortem;
+use super::readers::Readers;
 use super::service::Clients;
 use super::sources::Sources;
 use super::syncer::{Report, SyncThread};
@@ -82,6 +83,7 @@ pub(crate) struct Driver<'a> {
     pub(crate) clients: Rc<Clients>,
     pub(crate) sources: Sources,
     pub(crate) syncer: SyncThread,
+    pub(crate) readers: &'a mut Readers,
     pub(crate) reports: mpsc::UnboundedReceiver<Report>,
     pub(crate) directory: &'a RefCell<DataDirectory>,
     pub(crate) counters: &'a Counters,
@@ -133,9 +135,11 @@ impl Driver<'_> {
                     }
                     () = self.clients.arrived() => {}
                     () = self.inbox.arrived() => {}
+                    Some(input) = self.readers.next() => inputs.push(input),
                     reason = self.connections.refused_by_all(), if self.connections.never_connected() => return Ended::Refused(reason),
                     () = timer.as_mut() => {}
                 }
+                self.readers.take(&mut inputs);
                 self.inbox.take(&mut inputs);
                 self.clients.take(&mut inputs);
                 if inputs.is_empty() && !timer.is_elapsed() {
@@ -159,7 +163,6 @@ impl Driver<'_> {
         let now = self.cell.clock.now();
         let mut node = self.cell.node.borrow_mut();
         self.counters.count_round(inputs.len());
-        node.prefetch(inputs);
         for input in inputs.drain(..) {
             node.step(now, input);
         }
@@ -214,6 +217,11 @@ impl Driver<'_> {
                 self.requested = batch;
                 self.syncer.request(batch);
             }
+            Effect::Fetch {
+                ticket,
+                priority,
+                fetches,
+            } => self.readers.add(ticket, priority, fetches),
             Effect::Formed {
                 cluster,
                 copies,

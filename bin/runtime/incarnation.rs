@@ -22,6 +22,7 @@ use super::driver::{Driver, Ended, NodeCell};
 use super::inbox::Inbox;
 use super::measures::Meter;
 use super::metrics::{Gauges, Observed};
+use super::readers::Readers;
 use super::service::Clients;
 use super::sources::Sources;
 use super::syncer::SyncThread;
@@ -140,6 +141,7 @@ impl Incarnation<'_> {
         self.clients.open();
 
         let leaving = (Rc::clone(&cell), Rc::clone(&inbox), Rc::clone(&connections));
+        let mut readers = Readers::default();
         let driver = Driver {
             cell,
             sources: Sources::new(Rc::clone(&inbox)),
@@ -147,6 +149,7 @@ impl Incarnation<'_> {
             connections: Rc::clone(&connections),
             clients: Rc::clone(&self.clients),
             syncer,
+            readers: &mut readers,
             reports,
             directory: self.directory,
             counters,
@@ -174,6 +177,7 @@ impl Incarnation<'_> {
         // These tasks hold references to the node. The engine's files stay open until all of them have ended.
         acceptor.close().await;
         connections.close().await;
+        readers.close().await;
         Ok(ended)
     }
 

@@ -205,6 +205,8 @@ mutants! {
     FeedSourceBehind,
     /// A leader serves although its copy has lost writes.
     IncompleteLeaderServes,
+    /// Any number of requests may wait for the disk.
+    UnboundedLanes,
 }
 
 impl Mutant {

@@ -6,10 +6,24 @@ use annulus_coordinator::{Followed, Load, Reply, Request, SourceCredentials, Sou
 use annulus_membership::{Contact, Hello};
 use annulus_protocol::{Heartbeat, Message};
 use annulus_ring::NodeId;
+use annulus_storage::{Fetch, Fetched};
 
 /// The number of a client's request. The runtime assigns it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ClientId(pub u64);
+
+/// The number of some fetches that are waited for together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ticket(pub(crate) u64);
+
+/// Who waits for a fetch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Priority {
+    /// A request about a few keys.
+    Client,
+    /// Work that reads many records. It must leave most of the disk to clients.
+    Background,
+}
 
 /// Something that happens to a node.
 #[derive(Debug)]
@@ -83,6 +97,13 @@ pub enum Input {
         /// The number from [`Effect::Sync`].
         batch: u64,
     },
+    /// A fetch has ended.
+    Fetched {
+        /// That of [`Effect::Fetch`].
+        ticket: Ticket,
+        /// What it has read.
+        fetched: Fetched,
+    },
     /// The disk failed. The node acknowledges nothing more until it is opened again.
     StorageFailed {
         /// The reason, for logs and clients.
@@ -141,6 +162,15 @@ pub enum Effect {
     Sync {
         /// The last batch that was applied.
         batch: u64,
+    },
+    /// Run these fetches on other threads, in any order. Pass in an [`Input::Fetched`] for each.
+    Fetch {
+        /// Identifies them.
+        ticket: Ticket,
+        /// Who waits.
+        priority: Priority,
+        /// The fetches.
+        fetches: Vec<Fetch>,
     },
     /// Record the node's cluster in the data directory, outside the engine. It is needed when the engine cannot be read.
     Formed {

@@ -16,7 +16,7 @@ mod stored;
 mod task;
 
 pub use data::request::write::MAX_SIBLINGS_BYTES;
-pub use io::{Call, ClientId, Effect, Input, Measures, Severity};
+pub use io::{Call, ClientId, Effect, Input, Measures, Priority, Severity, Ticket};
 pub use node::Node;
 pub use node::metrics::{MetricsSnapshot, Usage};
 pub use settings::{Now, Settings};

@@ -1,8 +1,11 @@
 //! Owns the parts of a node, passes each input to the one that handles it, and runs what is due.
 
 mod client;
+mod lanes;
 mod messages;
 pub(crate) mod metrics;
+mod needs;
+mod waiting;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,7 +19,7 @@ use annulus_ring::Topology;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use self::client::address_in;
+use self::lanes::Lanes;
 use self::metrics::{MetricsSnapshot, Usage};
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
@@ -51,6 +54,7 @@ pub struct Node {
     tasks: Tasks<dyn Behaviour>,
     /// See [`Control::resumed`].
     resumed: VecDeque<Declaring>,
+    lanes: Lanes,
     /// When [`Node::each_second`] is due.
     next_second: Instant,
 }
@@ -75,6 +79,7 @@ impl Node {
             plane: ControlPlane::default(),
             tasks: Tasks::default(),
             resumed: VecDeque::new(),
+            lanes: Lanes::default(),
             next_second: now.monotonic + SECOND,
         };
         let (data, cx) = &mut node.data_path();
@@ -143,26 +148,21 @@ impl Node {
         self.outbox.take_effects()
     }
 
-    /// Prepares for a round with these inputs: the disk reads all their keys at the same time. Without this, the node would wait for one
-    /// after the other.
-    pub fn prefetch(&self, inputs: &[Input]) {
-        let replica = self.store.replica();
-        if inputs.len() > 1 && replica.reads_wait() {
-            let address = |input| address_in(&self.cluster, &self.catalog, &self.store, input);
-            inputs
-                .iter()
-                .filter_map(address)
-                .for_each(|address| replica.prefetch(&address));
-        }
-    }
-
     /// Handles one input. Call [`Node::finish`] after each round of inputs.
     pub fn step(&mut self, now: Now, input: Input) {
         self.set_time(now);
         self.outbox.record_input(&input);
+        if self.lanes.is_empty() && !self.store.replica().reads_wait() {
+            self.handle(input, self.cluster.now());
+        } else if let Some(input) = self.queue_unless_ready(input) {
+            self.handle(input, self.cluster.now());
+        }
+    }
+
+    fn handle(&mut self, input: Input, arrived: Instant) {
         let (plane, control) = &mut self.control_plane();
         match input {
-            Input::Client { id, request } => self.on_client(id, request),
+            Input::Client { id, request } => self.on_client(id, request, arrived),
             Input::Message { from, message } => self.on_message(from, message),
             Input::Heartbeat { from, heartbeat } => plane.on_heartbeat(control, from, heartbeat),
             Input::ConnectionUp { hello } => plane.on_connection_up(control, &hello),
@@ -181,6 +181,7 @@ impl Node {
             Input::Accepted { hello } => plane.on_accepted(control, &hello),
             Input::Called { number, result } => plane.links.on_called(control, number, result),
             Input::Synced { batch } => self.on_synced(batch),
+            Input::Fetched { ticket, fetched } => return self.on_fetched(ticket, fetched),
             Input::StorageFailed { .. } if planted(Mutant::FailedSyncIgnored) => self.on_synced(u64::MAX),
             Input::StorageFailed { reason } => self.store.on_storage_failed(&mut self.outbox, reason),
             Input::FreeSpace { bytes } => self.cluster.on_free_space(&mut self.outbox, bytes),
@@ -246,6 +247,7 @@ impl Node {
             data.forgetting.next_deadline(&self.catalog),
             Some(data.expiry.next_deadline()),
             self.tasks.next_timer(),
+            self.lanes.next_deadline(),
             self.plane.links.next_deadline(),
             Some(self.next_second),
         ];
@@ -262,6 +264,7 @@ impl Node {
         confirm_epoch(&mut self.cluster, &mut self.store);
         self.cluster.try_end_startup();
         self.with_control(ControlPlane::leave_doubtful_incarnation);
+        self.end_overdue();
 
         let (data, cx) = &mut self.data_path();
         data.handoff.handoff_round(cx);
@@ -333,7 +336,9 @@ impl Node {
 
     /// Whether any peer waits for the result of a request that it has forwarded to this node, or has yet to take over a group.
     pub fn works_for_peers(&self) -> bool {
-        self.data.requests.tasks.any_for_peers() || self.data.requests.groups.is_needed(&self.cluster)
+        self.data.requests.tasks.any_for_peers()
+            || self.lanes.has_messages()
+            || self.data.requests.groups.is_needed(&self.cluster)
     }
 
     /// The hello for a call to this contact. `None` if the node no longer wants a connection to it.

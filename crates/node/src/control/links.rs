@@ -12,7 +12,7 @@ use std::time::Duration;
 use annulus_causality::Instant;
 use annulus_coordinator::{ChangesRequest, Followed, LinkCounts, LinkName, Reply};
 use annulus_protocol::LINKS_SINCE;
-use annulus_ring::{NodeId, Topology};
+use annulus_ring::{Bucket, NodeId, Topology};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::runner::{Runner, Tools};
@@ -52,6 +52,12 @@ impl Links {
     /// Continues the runners whose pause is over.
     pub(crate) fn on_deadline(&mut self, control: &mut Control<'_>) {
         self.for_each(control, Runner::resume_if_due);
+    }
+
+    /// The bucket of the link that has made this call.
+    pub(crate) fn bucket_of_call(&self, number: u64) -> Option<&Bucket> {
+        let mut runners = self.runners.values();
+        runners.find(|runner| runner.has_called(number)).map(Runner::bucket)
     }
 
     /// A source has answered a call, or the call has failed.

@@ -29,12 +29,13 @@ use annulus_storage::LogPosition;
 use bytes::Bytes;
 
 use self::majority::Majorities;
-use self::read::{place_in_log, read_changes};
+use self::read::{fetches_for, place_in_log, read_changes};
 use crate::cluster::Cluster;
 use crate::data::Context;
 use crate::data::replication::catch_up::CatchUp;
 use crate::data::store::Store;
 use crate::data::store::durable::Completion;
+use crate::data::store::fetches::{LOOK_FOR_FETCHES, Readahead};
 use crate::outbox::Outbox;
 use crate::requester::TaskId;
 
@@ -58,6 +59,17 @@ struct Waiting {
     deadline: Instant,
 }
 
+/// A request that this node cannot read yet.
+#[derive(Debug)]
+struct Postponed {
+    waiting: Waiting,
+    /// When to look again.
+    again: Instant,
+    /// Until when to wait for other owners.
+    give_up: Instant,
+    readahead: Readahead,
+}
+
 /// The requests for changes that wait for something.
 #[derive(Debug, Default)]
 pub(crate) struct Feeds {
@@ -77,8 +89,8 @@ pub(crate) struct Feeds {
     /// When to look for changes. `None` if there is nothing new in the log.
     look_at: Option<Instant>,
     last_look: Instant,
-    /// Requests of backups, and those about strong buckets, for which this node is behind: when to look again, and when to give up.
-    behind: BTreeMap<Asker, (Waiting, Instant, Instant)>,
+    /// Requests of backups, and those about strong buckets, for which this node is behind. Also all whose records are being fetched.
+    behind: BTreeMap<Asker, Postponed>,
     pub(crate) majorities: Majorities,
 }
 
@@ -87,7 +99,7 @@ pub(crate) type Answer = (Asker, Result<Pulled, Refusal>);
 impl Feeds {
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let first = self.deadlines.first().map(|(deadline, _)| *deadline);
-        let behind = self.behind.values().map(|(_, again, _)| *again);
+        let behind = self.behind.values().map(|postponed| postponed.again);
         first.into_iter().chain(self.look_at).chain(behind).min()
     }
 
@@ -115,15 +127,28 @@ impl Feeds {
         mut pull: Pull,
     ) {
         let now = cx.cluster.now();
-        let give_up = self
-            .behind
-            .remove(&asker)
-            .map_or(now + strong::PATIENCE, |(.., give_up)| give_up);
-        let may_wait = now < give_up && self.behind.len() < MAX_WAITING;
+        let (give_up, mut readahead) = match self.behind.remove(&asker) {
+            Some(postponed) => (postponed.give_up, postponed.readahead),
+            None => (now + strong::PATIENCE, Readahead::default()),
+        };
+        let has_room = self.behind.len() < MAX_WAITING;
+        let may_wait = now < give_up && has_room;
+        let postponed = |pull, pause: Duration, readahead| Postponed {
+            waiting: Waiting { pull, deadline },
+            again: now + pause,
+            give_up,
+            readahead,
+        };
         // In a strong bucket, the leaders have said what the page must have.
         let needs_lag =
             pull.values == Values::Objects && !pull.placement.is_strong() && matches!(pull.from, PullFrom::Log(_));
         let is_probing = needs_lag && self.majorities.should_wait(cx, pull.placement) && may_wait;
+        let cluster = cx.cluster;
+        let needed = |store: &Store, stage| fetches_for(cluster, store, &pull, stage);
+        if !is_probing && has_room && !readahead.is_done(cluster, cx.store, cx.outbox, needed) {
+            self.behind.insert(asker, postponed(pull, LOOK_FOR_FETCHES, readahead));
+            return;
+        }
         let read = if is_probing {
             Err(Refusal::Recovering)
         } else {
@@ -132,7 +157,7 @@ impl Feeds {
         match read {
             Err(Refusal::Recovering) if is_probing || (pull.placement.is_strong() && may_wait) => {
                 self.behind
-                    .insert(asker, (Waiting { pull, deadline }, now + strong::LOOK_AGAIN, give_up));
+                    .insert(asker, postponed(pull, strong::LOOK_AGAIN, readahead));
             }
             Ok(mut pulled) if is_worth_sending(&pulled, &pull) || deadline <= cx.cluster.now() => {
                 // A read of the log lacks the writes that are not in the log yet. So they must not count as seen. A read of present states has
@@ -160,8 +185,8 @@ impl Feeds {
 
     /// Lets a waiting request be answered next, even if there was no change.
     pub(crate) fn make_due(&mut self, cluster: &Cluster, asker: Asker) {
-        if let Some((waiting, ..)) = self.behind.get_mut(&asker) {
-            waiting.deadline = cluster.now();
+        if let Some(postponed) = self.behind.get_mut(&asker) {
+            postponed.waiting.deadline = cluster.now();
         }
         if let Some((_, mut waiting)) = self.take(asker) {
             waiting.deadline = cluster.now();
@@ -211,8 +236,8 @@ impl Feeds {
         due.sort_unstable();
         due.dedup();
         let mut due: Vec<(Asker, Waiting)> = due.into_iter().filter_map(|asker| self.take(asker)).collect();
-        let behind = self.behind.iter().filter(|(_, (_, again, _))| *again <= now);
-        due.extend(behind.map(|(asker, (waiting, ..))| (*asker, waiting.clone())));
+        let behind = self.behind.iter().filter(|(_, postponed)| postponed.again <= now);
+        due.extend(behind.map(|(asker, postponed)| (*asker, postponed.waiting.clone())));
         for (asker, Waiting { pull, deadline }) in due {
             self.pull(cx, catch_up, asker, deadline, pull);
         }

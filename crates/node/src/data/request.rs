@@ -15,7 +15,7 @@ pub(crate) mod read;
 mod session;
 mod strong;
 mod survey;
-mod traffic;
+pub(crate) mod traffic;
 pub(crate) mod write;
 
 use crate::data::strong::{Groups, unknown};

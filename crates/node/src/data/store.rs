@@ -6,6 +6,7 @@ mod calm;
 pub(crate) mod confirmation;
 pub(crate) mod damage;
 pub(crate) mod durable;
+pub(crate) mod fetches;
 mod frontiers;
 mod frozen;
 mod giving_back;
@@ -33,6 +34,7 @@ use bytes::Bytes;
 use self::confirmation::Confirmation;
 use self::damage::Recovery;
 use self::durable::{Completion, Durable};
+use self::fetches::Fetches;
 use self::frozen::Frozen;
 use self::giving_back::Doubt;
 use self::heard::HeardClocks;
@@ -56,6 +58,7 @@ const MAX_STAGED_BYTES: usize = 8 << 20;
 pub(crate) struct Store {
     pub(super) replica: Replica,
     pub(super) durable: Durable,
+    fetches: Fetches,
     pub(super) clock: HybridClock,
     /// The batch that stores the incarnation. The node serves only once this batch is durable. Otherwise a crash could lose the
     /// incarnation, and the next start could take it again and give the same dots to other writes.
@@ -124,6 +127,7 @@ impl Store {
         records::put_last_batches(&mut replica, witness.last_batches());
         let mut store = Store {
             durable: Durable::default(),
+            fetches: Fetches::default(),
             clock: HybridClock::continuing(replica.last_stamp()),
             incarnation_batch: replica.last_batch() + 1,
             failed: None,

@@ -1,11 +1,8 @@
 //! Passes each request of a client to the part that handles it.
 
+use annulus_causality::Instant;
 use annulus_coordinator::{Answer, Failure, Request};
-use annulus_protocol::{Message, PeerForward, PeerRead, PeerWrite};
-use annulus_ring::Address;
 
-use crate::catalog::Catalog;
-use crate::cluster::Cluster;
 use crate::control::access::on_access;
 use crate::control::backup::on_backup_request;
 use crate::control::bucket::{drop_bucket, read_bucket};
@@ -16,13 +13,12 @@ use crate::control::list_buckets::{Purpose, list_buckets};
 use crate::control::ring_change::plan::plan_change;
 use crate::control::ring_change::view::{change_view, change_views};
 use crate::control::views::{cluster_view, locate, recording_view, ring_view};
-use crate::data::store::Store;
-use crate::io::{ClientId, Input};
+use crate::io::ClientId;
 use crate::node::Node;
 use crate::requester::Requester;
 
 impl Node {
-    pub(super) fn on_client(&mut self, id: ClientId, request: Request) {
+    pub(super) fn on_client(&mut self, id: ClientId, request: Request, arrived: Instant) {
         // An open console must not slow down the background work that it shows.
         if !matches!(request, Request::Overview) {
             self.store.note_client_work(&self.cluster);
@@ -34,7 +30,7 @@ impl Node {
             Request::Repair => self.repair_now(),
             _ => {}
         }
-        let requester = Requester::Client(id, self.cluster.now());
+        let requester = Requester::Client(id, arrived);
         let (plane, control) = &mut self.control_plane();
         let admission = match request {
             Request::ChangeRing(_) | Request::CancelRingChange(_) => control.check_ring_admission(),
@@ -144,41 +140,15 @@ impl Node {
             )))),
             Request::WithRights(both) => {
                 match check_consumer_rights(control.cluster, control.catalog, control.store, &both.0, &both.1) {
-                    Ok(()) => return self.on_client(id, both.1),
+                    Ok(()) => return self.on_client(id, both.1, arrived),
                     Err(failure) => Err(failure),
                 }
             }
             Request::Explained(request) => {
                 control.outbox.recorder.trace(requester);
-                return self.on_client(id, *request);
+                return self.on_client(id, *request, arrived);
             }
         };
         control.reply(requester, reply);
-    }
-}
-
-/// The key that an input is about.
-pub(super) fn address_in(cluster: &Cluster, catalog: &Catalog, store: &Store, input: &Input) -> Option<Address> {
-    match input {
-        Input::Client {
-            request: Request::Key(request) | Request::InSession { request, .. },
-            ..
-        }
-        | Input::Message {
-            message: Message::Forward(PeerForward { request, .. }),
-            ..
-        } => {
-            let placement = catalog.bucket_config(cluster, &request.bucket).placement;
-            cluster.address(&request.bucket, &request.key, placement).ok()
-        }
-        Input::Message {
-            message: Message::Read(PeerRead { at, .. }),
-            ..
-        } => store.address_of(cluster, at),
-        Input::Message {
-            message: Message::Write(PeerWrite { delta, .. }),
-            ..
-        } => store.address_of(cluster, &delta.at),
-        _ => None,
     }
 }

@@ -69,6 +69,8 @@ gauges! {
     unfinished: u64 = "ring_change_unfinished",
     /// Requests in progress, including those that wait for late answers after their reply.
     requests: u64 = "requests_in_progress",
+    /// Requests and messages that wait until their records are read from the disk.
+    waiting_for_disk: u64 = "waiting_for_disk",
     /// Keys on this node's disk, including deleted and expired ones that are not removed yet. An estimate with fjall, and NaN with sled.
     stored_keys: f64 = "stored_keys",
     /// Bytes of these keys and their values on disk, without what was replaced.
@@ -127,6 +129,8 @@ pub struct Usage {
     pub requests: usize,
     /// Requests that have not replied yet. [`crate::Settings::max_tasks`] is the limit.
     pub waited_for: usize,
+    /// Requests and messages that wait until their records are read from the disk. They are not in progress yet.
+    pub waiting_for_disk: usize,
     /// Requests whose steps are being collected. They have not replied yet.
     pub traced: usize,
     /// Bytes staged for the next batch.
@@ -156,6 +160,7 @@ pub(super) fn usage(node: &Node) -> Usage {
         serves: node.store.readiness(&node.cluster).is_ok(),
         requests: load.tasks,
         waited_for: load.waited_for,
+        waiting_for_disk: node.lanes.len(),
         traced: node.outbox.recorder.traced(),
         staged_bytes: node.store.replica().staged_bytes(),
         hints: waiting.values().map(|waiting| waiting.hints).sum(),
@@ -213,6 +218,7 @@ impl MetricsSnapshot {
         self.gauges = Gauges {
             ready: 0,
             requests: 0,
+            waiting_for_disk: 0,
             alive: 0,
             suspect: 0,
             down: alive + suspect + down,
@@ -269,6 +275,7 @@ fn gauges(node: &Node) -> Gauges {
         epoch: node.cluster.epoch(),
         unfinished: node.store.unfinished(&node.cluster),
         requests: usage.requests as u64,
+        waiting_for_disk: usage.waiting_for_disk as u64,
         stored_keys: stored.objects.map_or(f64::NAN, |objects| objects as f64),
         stored_bytes: stored.bytes,
         hints: usage.hints,

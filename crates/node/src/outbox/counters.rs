@@ -83,6 +83,10 @@ counters! {
     supplied_bytes: "catch_up_bytes_sent_total",
     /// Times that a partition, or all of them at once, started to recover.
     recoveries: "recoveries_total",
+    /// Reads that other threads did, because the disk is slow.
+    fetches: "disk_fetches_total",
+    /// Requests and messages that were refused because too many waited for the disk, or because they waited until their deadline.
+    disk_refusals: "disk_refusals_total",
     /// Complete scrubs of all stored data.
     scrubs: "scrubs_total",
     /// Bytes checked by the scrub.

@@ -132,6 +132,7 @@ impl Outbox {
             | Input::DuplicateName { .. }
             | Input::StorageFailed { .. }
             | Input::Called { .. }
+            | Input::Fetched { .. }
             | Input::FreeSpace { .. }
             | Input::Measured(_) => {}
         }

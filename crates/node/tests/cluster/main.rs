@@ -31,6 +31,7 @@ mod review;
 mod ring_changes;
 mod scripted;
 mod sessions;
+mod slow_reads;
 mod strong;
 mod testbed;
 mod traffic;

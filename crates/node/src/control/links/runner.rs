@@ -16,6 +16,7 @@ use std::time::Duration;
 use annulus_causality::Instant;
 use annulus_coordinator::{ChangesRequest, Failure, Link, LinkCounts, LinkName, Reply};
 use annulus_protocol::{KnownSource, LinkChecks, LinkPosition, LinkProgress, SourceRole};
+use annulus_ring::Bucket;
 
 use self::applying::Applying;
 use self::asking::Question;
@@ -187,6 +188,10 @@ impl Runner {
             Step::Paused { until, .. } => Some(until),
             _ => None,
         }
+    }
+
+    pub(super) fn bucket(&self) -> &Bucket {
+        &self.link.bucket
     }
 
     pub(super) fn has_called(&self, call: u64) -> bool {

@@ -20,7 +20,7 @@ use crate::data::feeds::read::{
 use crate::data::store::Store;
 
 /// An answer reads values of about this size at most, also if it sends only their digests.
-const MAX_DIGESTED_BYTES: usize = 4 << 20;
+pub(super) const MAX_DIGESTED_BYTES: usize = 4 << 20;
 
 pub(super) fn read_keys(cx: &mut Context<'_>, pull: &Pull, start: &Bytes) -> Result<Pulled, Refusal> {
     let cluster = cx.cluster;
@@ -63,7 +63,7 @@ pub(super) fn read_keys(cx: &mut Context<'_>, pull: &Pull, start: &Bytes) -> Res
     Ok(pulled)
 }
 
-fn list_for(cluster: &Cluster, store: &Store, pull: &Pull, start: &[u8]) -> Result<Page, EngineError> {
+pub(super) fn list_for(cluster: &Cluster, store: &Store, pull: &Pull, start: &[u8]) -> Result<Page, EngineError> {
     let (placement, limit) = (pull.placement, pull.limit as usize);
     let stored = || store.replica.list_stored(&pull.bucket, placement, start, limit);
     match &pull.values {

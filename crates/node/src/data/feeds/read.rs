@@ -9,7 +9,7 @@ use annulus_coordinator::{KeyEvent, KeyState, Place, Removal, Values};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Pull, PullFrom, Pulled, Refusal};
 use annulus_ring::{Address, Key, PartitionId};
-use annulus_storage::{Done, LogPosition, LoggedChange};
+use annulus_storage::{Done, Fetch, LogPosition, LoggedChange};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -17,8 +17,9 @@ use crate::catalog::Catalog;
 use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
 use crate::data::Context;
-use crate::data::feeds::keys::read_keys;
+use crate::data::feeds::keys::{MAX_DIGESTED_BYTES, list_for, read_keys};
 use crate::data::store::Store;
+use crate::data::store::fetches::Stage;
 use crate::data::store::history::position_of;
 
 /// The values of one answer have about this size at most. Then a reader that does not read holds little memory.
@@ -68,6 +69,40 @@ pub(super) fn read_changes(cx: &mut Context<'_>, pull: &Pull) -> Result<Pulled, 
             None => read_log(cx, pull, *place),
         },
         PullFrom::Keys(start) => read_keys(cx, pull, start),
+    }
+}
+
+/// What [`read_changes`] will read that is not in memory.
+pub(super) fn fetches_for(cluster: &Cluster, store: &Store, pull: &Pull, stage: Stage) -> Vec<Fetch> {
+    let (replica, limit) = (&store.replica, pull.limit as usize);
+    let is_mine = |partition| serves_pull(cluster, pull, partition);
+    let is_wanted = |address: &Address| pull.part.positions().contains(&address.position) && is_mine(address.partition);
+    match (&pull.from, stage) {
+        (PullFrom::End, _) => Vec::new(),
+        (PullFrom::Log(place), _)
+            if !store.knows_place(cluster, *place) || position_of(*place) >= replica.log_end() =>
+        {
+            Vec::new()
+        }
+        (PullFrom::Log(place), Stage::Names) => replica.fetch_changes(position_of(*place), MAX_LOOKS),
+        (PullFrom::Log(place), Stage::Objects) => {
+            let from = position_of(*place);
+            let logged = replica.changes(&pull.bucket, pull.placement, &pull.prefix, from, MAX_LOOKS, &is_mine);
+            let changes = logged.ok().flatten().into_iter().flat_map(|logged| logged.changes);
+            let mut seen = BTreeSet::new();
+            let addresses = changes
+                .map(|change| change.address)
+                .filter(|address| is_wanted(address) && seen.insert(address.position));
+            replica.fetch_keys(addresses.take(limit), MAX_DIGESTED_BYTES)
+        }
+        (PullFrom::Keys(start), Stage::Names) => {
+            replica.fetch_listing(&pull.bucket, pull.placement, start.max(&pull.prefix), limit)
+        }
+        (PullFrom::Keys(start), Stage::Objects) => {
+            let keys = list_for(cluster, store, pull, start).unwrap_or_default().keys;
+            let address = |key| cluster.address(&pull.bucket, key, pull.placement).ok();
+            replica.fetch_keys(keys.iter().filter_map(address).filter(is_wanted), MAX_DIGESTED_BYTES)
+        }
     }
 }
 

@@ -32,6 +32,7 @@ use crate::data::replication::closing::adopt_closed;
 use crate::data::replication::pace::Pace;
 use crate::data::store::Store;
 use crate::data::store::damage::Cause;
+use crate::data::store::fetches::Readahead;
 use crate::outbox::Outbox;
 use crate::requester::FIRST_NUMBER_MASK;
 use crate::settings::Now;
@@ -83,6 +84,7 @@ struct PendingRequest {
 struct QueuedRequest {
     number: u64,
     wants: Vec<Want>,
+    readahead: Readahead,
 }
 
 /// What this node knows about a co-owner while their connection is up.

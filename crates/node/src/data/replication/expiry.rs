@@ -22,6 +22,8 @@ use crate::cluster::disk_space::Stores;
 use crate::data::Context;
 use crate::data::participants::{RequestNodes, all_owners};
 use crate::data::request::read::send_unasked;
+use crate::data::store::Store;
+use crate::data::store::fetches::{Readahead, Stage};
 use crate::settings::Now;
 
 /// Frequent enough that expired versions stay on disk for little longer than the margin requires.
@@ -40,6 +42,7 @@ pub(crate) struct Expiry {
     next_round: Instant,
     /// The last object that this pass has looked at. `None` between two passes.
     last: Option<Expiring>,
+    readahead: Readahead,
 }
 
 impl Expiry {
@@ -47,6 +50,7 @@ impl Expiry {
         Expiry {
             next_round: now.monotonic,
             last: None,
+            readahead: Readahead::default(),
         }
     }
 
@@ -97,6 +101,17 @@ impl Expiry {
                 return true;
             }
         };
+        let needed = |store: &Store, stage| {
+            let addresses = found.iter().map(|expiring| &expiring.address);
+            let own = addresses.filter(|address| is_first(&all_owners(cluster, store, address)));
+            match stage {
+                Stage::Names => Vec::new(),
+                Stage::Objects => store.replica.fetch_keys(own.take(MAX_DELETES).cloned(), VALUE_BYTES),
+            }
+        };
+        if !self.readahead.is_done(cluster, cx.store, cx.outbox, needed) {
+            return false;
+        }
         let is_last = found.len() < MAX_LOOKS;
         let (mut deletes, mut bytes) = (0, 0);
         for expiring in found {
@@ -104,8 +119,7 @@ impl Expiry {
                 return false;
             }
             let who = all_owners(cluster, cx.store, &expiring.address);
-            let is_first = who.live_owners().next() == Some(cluster.me());
-            let earliest = earliest_clock(cluster, &who).filter(|_| is_first);
+            let earliest = earliest_clock(cluster, &who).filter(|_| is_first(&who));
             if let Some(at) = earliest.map(|earliest| earliest.saturating_sub(margin(cluster)))
                 && at >= expiring.expires
             {
@@ -116,6 +130,11 @@ impl Expiry {
         }
         is_last
     }
+}
+
+/// Whether this node is the one that deletes.
+fn is_first(who: &RequestNodes) -> bool {
+    who.live_owners().next() == Some(who.me)
 }
 
 /// The earliest wall clock of the live owners. `None` if one of their clocks is unknown, or only one of several owners is

@@ -8,6 +8,7 @@ use annulus_ring::PartitionId;
 use crate::data::Context;
 use crate::data::replication::pace::Pace;
 use crate::data::store::Store;
+use crate::data::store::fetches::{LOOK_FOR_FETCHES, Readahead, Stage};
 
 /// Progress of the check of all stored data.
 #[derive(Debug)]
@@ -16,6 +17,7 @@ pub(crate) struct Scrub {
     at: Option<(PartitionId, u8)>,
     next_pass: Instant,
     pace: Pace,
+    readahead: Readahead,
 }
 
 /// How much one step reads. With small records, that takes about a millisecond.
@@ -36,12 +38,13 @@ impl Scrub {
             at: None,
             next_pass: at,
             pace: Pace::starting(at),
+            readahead: Readahead::default(),
         }
     }
 
     /// When a pass that has begun continues.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.pace.next_deadline(self.at.is_some())
+        self.pace.next_deadline(self.at.is_some() || self.readahead.has_begun())
     }
 
     /// Checks some of the stored data against its fingerprints, at the configured rate.
@@ -55,6 +58,14 @@ impl Scrub {
             || cx.store.failed.is_some()
         {
             return;
+        }
+        let at = self.at;
+        let needed = |store: &Store, stage| match stage {
+            Stage::Names => Vec::new(),
+            Stage::Objects => store.replica.fetch_scrub(at, SCRUB_BYTES),
+        };
+        if !self.readahead.is_done(cluster, cx.store, cx.outbox, needed) {
+            return self.pace.rest(now, LOOK_FOR_FETCHES);
         }
         if begins {
             self.next_pass = now + cluster.settings().scrub_interval;

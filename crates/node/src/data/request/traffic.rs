@@ -150,7 +150,7 @@ impl Days {
 }
 
 /// The size of what a request writes.
-fn written_bytes(operation: &Operation) -> usize {
+pub(crate) fn written_bytes(operation: &Operation) -> usize {
     match operation {
         Operation::Get | Operation::Merge { .. } => 0,
         Operation::Write { value, .. } => value.as_ref().map_or(0, |new| new.value.len()),

@@ -7,7 +7,7 @@ use annulus_causality::Reader;
 use annulus_consensus::log::{Committed, Envelope, OldCopy, Ready, Step};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{GroupMessage, Message};
-use annulus_ring::{Group, NodeId};
+use annulus_ring::{Address, Group, NodeId};
 use annulus_storage::{Frontier, GroupEntry, Writes};
 
 use super::tending::TEND_AFTER;
@@ -17,6 +17,7 @@ use crate::cluster::disk_space::Stores;
 use crate::data::Context;
 use crate::data::store::Store;
 use crate::data::store::durable::Completion;
+use crate::io::Priority;
 use crate::outbox::Outbox;
 
 /// Followers learn this much later what is committed, unless another entry tells them before. No client waits for that.
@@ -66,6 +67,23 @@ fn has_values(envelope: &Envelope) -> bool {
         .any(|entry| !entry.is_config && Writes::store_values(&entry.data))
 }
 
+/// Begins to read the records that these entries will replace. Nothing waits for that: they are usually there before the entries are committed.
+fn fetch_replaced(cx: &mut Context<'_>, group: Group, envelope: &Envelope) {
+    let (replica, now) = (&cx.store.replica, cx.cluster.now());
+    if let Step::Append { entries, .. } = &envelope.step
+        && replica.reads_wait()
+        && cx.store.may_fetch(now, Priority::Client)
+    {
+        let writes = entries.iter().filter(|entry| !entry.is_config);
+        let writes = writes.filter_map(|entry| Writes::from_bytes(entry.data.clone()).ok());
+        let addresses = writes
+            .flat_map(|writes| writes.writes)
+            .map(|write| Address::new(write.bucket, write.key, group.placement, replica.layout()));
+        let fetches = addresses.filter_map(|address| replica.fetch_key(&address)).collect();
+        cx.store.fetch(cx.outbox, now, Priority::Client, fetches);
+    }
+}
+
 impl Groups {
     pub(crate) fn on_messages(&mut self, cx: &mut Context<'_>, from: NodeId, messages: Vec<GroupMessage>) {
         let cluster = cx.cluster;
@@ -96,6 +114,7 @@ impl Groups {
             {
                 continue;
             }
+            fetch_replaced(cx, group, &envelope);
             if matches!(envelope.step, Step::Offer) {
                 self.tending.add(group, cluster.now() + TEND_AFTER);
             }

@@ -95,6 +95,7 @@ impl Story {
             }
             Input::DuplicateName { address } => (format!("{name} hears of another {name} at {address}"), true),
             Input::FreeSpace { bytes } => (format!("{name} has {bytes} bytes free"), true),
+            Input::Fetched { .. } => unreachable!("a script has all records in memory"),
             Input::Measured(_) => (format!("{name} is measured"), false),
         }
     }
@@ -116,6 +117,7 @@ impl Story {
                 let shown = format!("{name} -> {} {title}{colon}{details}", self.names.node(*to));
                 self.shows(message).then_some(shown)
             }
+            Effect::Fetch { .. } => unreachable!("a script has all records in memory"),
             Effect::Sync { .. } => Some(format!("{name} begins a sync")),
             Effect::Log { severity, text } => {
                 let said = match severity {

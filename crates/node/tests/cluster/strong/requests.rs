@@ -284,3 +284,16 @@ fn large_answers_leave_room_for_small_ones() {
     assert_eq!(taken.count(), 47);
     world.run_request(node, once(0, 1, vec![put(&key("a"), "2")])).unwrap();
 }
+
+#[test]
+fn leaders_and_followers_fetch_the_keys_that_are_not_in_memory() {
+    let mut world = World::strong(4);
+    world.write_all(id("n1"), "old");
+    world.advance(SECOND);
+    world.evict_all();
+    world.assert_all(id("n2"), "old");
+    world.evict_all();
+    world.sync_time = Duration::from_millis(1);
+    world.write_all(id("n3"), "new");
+    world.assert_all(id("n4"), "new");
+}

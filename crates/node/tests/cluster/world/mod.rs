@@ -2,6 +2,7 @@
 //!
 //! By default, everything that needs no time happens at once. [`World::is_stepwise`] changes that.
 
+mod cold;
 mod connections;
 mod process;
 
@@ -58,6 +59,8 @@ pub(crate) struct World<W> {
     pub(crate) is_stepwise: bool,
     /// The duration of a sync.
     pub(crate) sync_time: Duration,
+    /// The nodes whose fetches do not end.
+    pub(crate) stuck_reads: BTreeSet<NodeId>,
     /// How far the wall clocks of some nodes are ahead, in milliseconds.
     pub(crate) ahead: BTreeMap<NodeId, i64>,
     /// Answers that the caller has not taken yet, by client.
@@ -163,6 +166,11 @@ impl<W: Watch> World<W> {
         self.process(node).wipe();
     }
 
+    /// Takes all objects of a node out of memory. It must fetch each before it reads it.
+    pub(crate) fn evict(&mut self, node: NodeId) {
+        self.process(node).evict();
+    }
+
     /// Stops a process like SIGSTOP. Its connections stay up, and messages to it wait.
     pub(crate) fn pause(&mut self, node: NodeId) {
         self.process(node).paused = true;
@@ -220,13 +228,29 @@ impl<W: Watch> World<W> {
             let something_happens = if self.is_stepwise {
                 self.connect() || self.deliver(None) || self.end_due_sync()
             } else {
-                self.connect() || self.end_due_sync() || self.deliver(None)
+                self.connect() || self.end_due_sync() || self.deliver(None) || self.end_fetch()
             };
             if !something_happens {
                 return;
             }
         }
         panic!("the nodes never stop sending messages");
+    }
+
+    /// The latest fetch ends first.
+    fn end_fetch(&mut self) -> bool {
+        let mut working = self
+            .processes
+            .iter_mut()
+            .filter(|(node, _)| !self.stuck_reads.contains(node));
+        let Some((node, (ticket, fetch))) =
+            working.find_map(|(node, process)| Some((*node, process.fetches.pop_back()?)))
+        else {
+            return false;
+        };
+        let fetched = fetch.prepare()();
+        self.step(node, Input::Fetched { ticket, fetched });
+        true
     }
 
     fn end_due_sync(&mut self) -> bool {
@@ -337,6 +361,10 @@ impl<W: Watch> World<W> {
                 let due = self.now + self.sync_time;
                 let running = self.process(node).syncing.replace(Sync { batch, due });
                 assert!(running.is_none(), "a node began two syncs");
+            }
+            Effect::Fetch { ticket, fetches, .. } => {
+                let fetches = fetches.into_iter().map(|fetch| (ticket, fetch));
+                self.process(node).fetches.extend(fetches);
             }
             Effect::Log { severity, text } => {
                 assert!(severity != Severity::Error || self.has_failed(node), "{text}");

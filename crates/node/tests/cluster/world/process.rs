@@ -1,18 +1,26 @@
 //! A process: one node and its disk.
 
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_node::{Node, Now, Replica, Settings};
+use annulus_node::{Node, Now, Replica, Settings, Ticket};
 use annulus_ring::NodeId;
+use annulus_storage::engine::Space;
 use annulus_storage::engine::memory::MemoryEngine;
-use annulus_storage::{Engine, Syncer};
+use annulus_storage::{Engine, Fetch, Syncer};
+
+use super::cold::{Cold, ColdEngine};
 
 pub(super) struct Process {
     pub(super) settings: Settings,
     /// `None` while the process is down.
     pub(super) node: Option<Node>,
     pub(super) engine: MemoryEngine,
+    cold: Cold,
+    /// The fetches that have not ended.
+    pub(super) fetches: VecDeque<(Ticket, Fetch)>,
     syncer: Box<dyn Syncer>,
     pub(super) syncing: Option<Sync>,
     pub(super) started: Duration,
@@ -35,6 +43,8 @@ impl Process {
             node: None,
             syncer: engine.syncer(),
             engine,
+            cold: Cold::default(),
+            fetches: VecDeque::new(),
             syncing: None,
             started: Duration::ZERO,
             starts: 0,
@@ -46,7 +56,8 @@ impl Process {
     pub(super) fn open(&mut self, now: Now) -> u64 {
         assert!(self.node.is_none(), "the node is already running");
         self.starts += 1;
-        let mut replica = Replica::open(Box::new(self.engine.clone()), self.settings.partitions).unwrap();
+        let (records, cold) = (self.engine.clone(), self.cold.clone());
+        let mut replica = Replica::open(Box::new(ColdEngine { records, cold }), self.settings.partitions).unwrap();
         replica.set_hint_limit_bytes(self.settings.hint_bytes_per_peer);
         replica.set_history_limit_bytes(self.settings.history_bytes);
         // Each start needs other random numbers.
@@ -59,6 +70,14 @@ impl Process {
         incarnation
     }
 
+    pub(super) fn evict(&self) {
+        let visit = &mut |key: &[u8], _: &[u8]| {
+            self.cold.lock().unwrap().insert(key.to_vec());
+            ControlFlow::Continue(())
+        };
+        self.engine.scan(Space::Object, b"", None, visit).unwrap();
+    }
+
     pub(super) fn wipe(&mut self) {
         self.engine = MemoryEngine::new();
         self.syncer = self.engine.syncer();
@@ -67,6 +86,8 @@ impl Process {
     pub(super) fn lose_power(&mut self) {
         self.node = None;
         self.syncing = None;
+        self.cold = Cold::default();
+        self.fetches.clear();
         self.paused = false;
         self.engine.crash();
     }

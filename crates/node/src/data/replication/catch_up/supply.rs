@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use annulus_protocol::{Caught, CaughtObject, CaughtPart, Message, Want};
 use annulus_ring::NodeId;
-use annulus_storage::{Supplied, Supply};
+use annulus_storage::{Fetch, Supplied, Supply};
 
 use crate::data::Context;
 use crate::data::replication::catch_up::{
     ANSWER_PAUSE, ANSWERS, BUSY_ANSWER_PAUSE, BUSY_PAGE_BYTES, CatchUp, CoOwner, FULL_CONNECTION_PAUSE, MAX_QUEUED,
     MAX_WANTS, PAGE_BYTES, QueuedRequest,
 };
+use crate::data::store::Store;
+use crate::data::store::fetches::{Readahead, Stage};
 
 impl CatchUp {
     pub(crate) fn on_catch_up(&mut self, cx: &mut Context<'_>, from: NodeId, (number, wants): (u64, Vec<Want>)) {
@@ -19,7 +21,12 @@ impl CatchUp {
         }
         let co_owner = self.peers.entry(from).or_default();
         if co_owner.queue.len() < MAX_QUEUED {
-            co_owner.queue.push_back(QueuedRequest { number, wants });
+            let readahead = Readahead::default();
+            co_owner.queue.push_back(QueuedRequest {
+                number,
+                wants,
+                readahead,
+            });
         }
         self.send_answers(cx);
     }
@@ -51,9 +58,14 @@ impl CatchUp {
                 .peers
                 .iter_mut()
                 .filter(|(peer, _)| !cluster.is_connection_full(**peer));
-            let longest = open.max_by_key(|(_, peer)| peer.queue.len());
-            let next = longest.and_then(|(from, co_owner)| Some((*from, co_owner.queue.pop_front()?)));
-            let Some((from, request)) = next else { break };
+            let Some((&from, co_owner)) = open.max_by_key(|(_, peer)| peer.queue.len()) else {
+                break;
+            };
+            let next = co_owner.queue.pop_front_if(|QueuedRequest { wants, readahead, .. }| {
+                let needed = |store: &Store, stage| fetches_for(store, stage, wants, page_bytes);
+                readahead.is_done(cluster, cx.store, cx.outbox, needed)
+            });
+            let Some(request) = next else { break };
             self.answer(cx, from, request, page_bytes);
         }
         let nanos = (cx.outbox.counters.supplied_bytes - before).saturating_mul(1_000_000_000);
@@ -140,6 +152,33 @@ impl CatchUp {
             }
         }
     }
+}
+
+/// What a page will read that is not in memory.
+fn fetches_for(store: &Store, stage: Stage, wants: &[Want], mut left: usize) -> Vec<Fetch> {
+    let (replica, mut fetches) = (&store.replica, Vec::new());
+    for Want {
+        partition,
+        clock,
+        stream,
+    } in wants.iter().take(MAX_WANTS)
+    {
+        if left == 0 {
+            break;
+        }
+        if !partition.is_one_of(replica.layout()) {
+            continue;
+        }
+        let more = match (stage, stream) {
+            (Stage::Names, None) => replica.fetch_log_to_supply(*partition, clock, left),
+            (Stage::Names, Some(_)) => Vec::new(),
+            (Stage::Objects, None) => replica.fetch_supply(*partition, clock, left),
+            (Stage::Objects, Some(stream)) => replica.fetch_stream(*partition, stream.from.as_ref(), left),
+        };
+        left = left.saturating_sub(more.iter().map(Fetch::bytes).sum());
+        fetches.extend(more);
+    }
+    fetches
 }
 
 fn caught_object(supplied: Supplied) -> CaughtObject {

@@ -1,0 +1,158 @@
+//! Keeps track of the records that other threads read for this node.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use annulus_causality::Instant;
+use annulus_storage::{Fetch, Fetched};
+
+use crate::cluster::Cluster;
+use crate::data::store::Store;
+use crate::io::{Effect, Priority, Ticket};
+use crate::outbox::Outbox;
+
+/// After this time, work goes on without its fetches. If the disk hangs, so does the node then, and its peers continue without it.
+pub(crate) const LONGEST_FETCH: Duration = Duration::from_secs(10);
+
+/// How often background work looks whether its fetches have ended.
+pub(crate) const LOOK_FOR_FETCHES: Duration = Duration::from_millis(1);
+
+/// No more fetches of a priority begin while so many have not ended.
+const MAX_FETCHES: usize = 8192;
+
+/// Nor do they if the disk has more than it can do at once, and one has waited for this long. Otherwise all would end after their deadlines.
+const BUSY_FETCHES: usize = 64;
+const BUSY_WAIT: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Fetches {
+    last_ticket: u64,
+    clients: Running,
+    background: Running,
+}
+
+#[derive(Debug, Default)]
+struct Running {
+    /// When the fetches of each ticket began, and how many are left.
+    tickets: BTreeMap<Ticket, (Instant, usize)>,
+    left: usize,
+}
+
+impl Fetches {
+    fn of(&self, priority: Priority) -> &Running {
+        match priority {
+            Priority::Client => &self.clients,
+            Priority::Background => &self.background,
+        }
+    }
+}
+
+impl Store {
+    /// Whether the disk can take more fetches.
+    pub(crate) fn may_fetch(&self, now: Instant, priority: Priority) -> bool {
+        let Running { tickets, left } = self.fetches.of(priority);
+        let is_behind = || {
+            tickets
+                .values()
+                .next()
+                .is_some_and(|(began, _)| *began + BUSY_WAIT < now)
+        };
+        *left < MAX_FETCHES && (*left < BUSY_FETCHES || !is_behind())
+    }
+
+    /// `None` if there is nothing to fetch.
+    pub(crate) fn fetch(
+        &mut self,
+        outbox: &mut Outbox,
+        now: Instant,
+        priority: Priority,
+        fetches: Vec<Fetch>,
+    ) -> Option<Ticket> {
+        if fetches.is_empty() {
+            return None;
+        }
+        self.fetches.last_ticket += 1;
+        let ticket = Ticket(self.fetches.last_ticket);
+        let running = match priority {
+            Priority::Client => &mut self.fetches.clients,
+            Priority::Background => &mut self.fetches.background,
+        };
+        running.tickets.insert(ticket, (now, fetches.len()));
+        running.left += fetches.len();
+        outbox.counters.fetches += fetches.len() as u64;
+        outbox.push(Effect::Fetch {
+            ticket,
+            priority,
+            fetches,
+        });
+        Some(ticket)
+    }
+
+    /// Returns whether this was the last fetch of its ticket.
+    pub(crate) fn on_fetched(&mut self, ticket: Ticket, fetched: Fetched) -> bool {
+        self.replica.keep(fetched);
+        for running in [&mut self.fetches.clients, &mut self.fetches.background] {
+            if let Some((_, left)) = running.tickets.get_mut(&ticket) {
+                *left -= 1;
+                running.left -= 1;
+                return *left == 0 && running.tickets.remove(&ticket).is_some();
+            }
+        }
+        false
+    }
+
+    /// Whether it is still worth waiting for this ticket.
+    pub(crate) fn is_fetching(&self, ticket: Ticket, now: Instant) -> bool {
+        let mut both = [&self.fetches.clients, &self.fetches.background].into_iter();
+        let running = both.find_map(|running| running.tickets.get(&ticket));
+        running.is_some_and(|(began, _)| now < *began + LONGEST_FETCH)
+    }
+}
+
+/// What is fetched for a step of background work, in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stage {
+    /// The records of the index or the log that say which keys it needs.
+    Names,
+    Objects,
+}
+
+/// How far the records for the next step of some background work are fetched.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Readahead(Option<(Stage, Ticket)>);
+
+impl Readahead {
+    pub(crate) fn has_begun(self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Whether the step can be done now. Otherwise ask again after [`LOOK_FOR_FETCHES`].
+    pub(crate) fn is_done(
+        &mut self,
+        cluster: &Cluster,
+        store: &mut Store,
+        outbox: &mut Outbox,
+        needed: impl Fn(&Store, Stage) -> Vec<Fetch>,
+    ) -> bool {
+        let now = cluster.now();
+        if self.0.is_some_and(|(_, ticket)| store.is_fetching(ticket, now)) {
+            return false;
+        }
+        let last = self.0.map(|(stage, _)| stage);
+        for stage in [Stage::Names, Stage::Objects] {
+            if Some(stage) <= last || !store.replica.reads_wait() {
+                continue;
+            }
+            if !store.may_fetch(now, Priority::Background) {
+                return false;
+            }
+            let fetches = needed(store, stage);
+            if let Some(ticket) = store.fetch(outbox, now, Priority::Background, fetches) {
+                self.0 = Some((stage, ticket));
+                return false;
+            }
+        }
+        self.0 = None;
+        true
+    }
+}

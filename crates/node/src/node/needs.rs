@@ -1,0 +1,213 @@
+//! Says which records an input will read, in which lane it waits for them, and for how long.
+
+use std::time::Duration;
+
+use annulus_causality::Instant;
+use annulus_coordinator::{Action, KeyRequest, MAX_PAGE, Request, Transaction};
+use annulus_protocol::{Caught, CaughtPart, Delta, Message, WireKey, Wish};
+use annulus_ring::{Address, Bucket, Key, NodeId};
+use annulus_storage::Fetch;
+
+use super::Node;
+use super::lanes::Lane;
+use crate::data::request::traffic::written_bytes;
+use crate::io::{Input, Priority};
+
+/// No more is fetched for one input.
+const MAX_FETCHED_BYTES: usize = 8 << 20;
+
+/// What an input needs from the disk.
+pub(super) struct Need<'a> {
+    pub(super) lane: Lane,
+    reads: Reads<'a>,
+    /// A message is refused after this time, without a read.
+    pub(super) deadline: Option<Instant>,
+    /// About the size of its values.
+    pub(super) bytes: usize,
+}
+
+enum Reads<'a> {
+    /// It only has to keep its place in the lane.
+    Nothing,
+    Key(Address),
+    Keys(Vec<Address>),
+    /// A page of a bucket's keys from this one on.
+    Listing(&'a Bucket, &'a [u8], usize),
+    Page(&'a [Caught]),
+}
+
+impl<'a> Need<'a> {
+    fn new(lane: Lane, reads: Reads<'a>) -> Need<'a> {
+        Need {
+            lane,
+            reads,
+            deadline: None,
+            bytes: 0,
+        }
+    }
+
+    fn of_key(address: Address) -> Need<'a> {
+        Need::new(Lane::Key(address.position), Reads::Key(address))
+    }
+
+    fn until(self, deadline: Instant) -> Need<'a> {
+        let deadline = Some(deadline);
+        Need { deadline, ..self }
+    }
+
+    fn holding(self, bytes: usize) -> Need<'a> {
+        Need { bytes, ..self }
+    }
+
+    pub(super) fn priority(&self) -> Priority {
+        match self.lane {
+            Lane::Key(_) | Lane::Asks(_) | Lane::Listings(_) | Lane::Batch(_) => Priority::Client,
+            Lane::CatchUp(_) | Lane::Hints(_) | Lane::Page(_) => Priority::Background,
+        }
+    }
+}
+
+impl Node {
+    /// `None` if the input never waits.
+    pub(super) fn need_of<'a>(&self, input: &'a Input) -> Option<Need<'a>> {
+        match input {
+            Input::Client { id, request } => self.need_of_request(id.0, request),
+            Input::Message { from, message } => self.need_of_message(*from, message),
+            Input::Called {
+                number,
+                result: Ok(Some(followed)),
+            } => {
+                let (bucket, page) = (self.plane.links.bucket_of_call(*number)?, followed.page.as_ref().ok()?);
+                let keys = page.keys.iter().map(|(key, _)| key);
+                Some(Need::new(Lane::Page(*number), self.reads_of(bucket, keys)))
+            }
+            _ => None,
+        }
+    }
+
+    fn need_of_request<'a>(&self, number: u64, request: &'a Request) -> Option<Need<'a>> {
+        match request {
+            Request::Key(request) | Request::InSession { request, .. } => self.need_of_key(request),
+            Request::Transaction(transaction) => Some(self.need_of_transaction(Lane::Batch(number), transaction)),
+            Request::List(list) => {
+                let reads = Reads::Listing(&list.bucket, (&list.start).max(&list.prefix), list.limit);
+                Some(Need::new(Lane::Listings(self.cluster.me()), reads))
+            }
+            Request::WithRights(both) => self.need_of_request(number, &both.1),
+            Request::Explained(request) => self.need_of_request(number, request),
+            _ => None,
+        }
+    }
+
+    fn need_of_message<'a>(&self, from: NodeId, message: &'a Message) -> Option<Need<'a>> {
+        let address = |at: &WireKey| self.store.address_of(&self.cluster, at);
+        Some(match message {
+            Message::Write(write) | Message::Relayed { write, .. } => Need::of_key(address(&write.delta.at)?)
+                .until(write.deadline)
+                .holding(value_bytes(&write.delta)),
+            Message::Relay(relay) => Need::of_key(address(&relay.write.delta.at)?)
+                .until(relay.write.deadline)
+                .holding(value_bytes(&relay.write.delta)),
+            Message::Read(read) => Need::of_key(address(&read.at)?).until(read.deadline),
+            Message::Forward(forward) => self.need_of_key(&forward.request)?.until(forward.start_by),
+            Message::List(list) => {
+                let reads = Reads::Listing(&list.bucket, (&list.start).max(&list.prefix), list.limit as usize);
+                Need::new(Lane::Listings(from), reads).until(list.deadline)
+            }
+            Message::Ask(ask) => {
+                let lane = Lane::Asks(from);
+                let need = match &ask.wish {
+                    Wish::Transaction(transaction) => self.need_of_transaction(lane, transaction),
+                    Wish::Stale { bucket, key } => Need::new(lane, self.reads_of(bucket, [key])),
+                    Wish::List { .. } | Wish::Dots { .. } => Need::new(lane, Reads::Nothing),
+                };
+                need.until(ask.deadline)
+            }
+            Message::HintsWait { offers } => {
+                let addresses = offers.iter().filter_map(|offer| address(&offer.at));
+                Need::new(Lane::Hints(from), Reads::Keys(addresses.collect()))
+            }
+            Message::Hint { delta, .. } => {
+                let reads = address(&delta.at).map_or(Reads::Nothing, Reads::Key);
+                Need::new(Lane::Hints(from), reads).holding(value_bytes(delta))
+            }
+            Message::CaughtUp { caught, .. } => Need::new(Lane::CatchUp(from), Reads::Page(caught)),
+            Message::ClockHashes { .. }
+            | Message::ClocksWanted(_)
+            | Message::Clocks { .. }
+            | Message::CatchUp { .. }
+            | Message::Closing { .. } => Need::new(Lane::CatchUp(from), Reads::Nothing),
+            _ => return None,
+        })
+    }
+
+    fn need_of_key<'a>(&self, request: &KeyRequest) -> Option<Need<'a>> {
+        let placement = self.catalog.bucket_config(&self.cluster, &request.bucket).placement;
+        let address = self.cluster.address(&request.bucket, &request.key, placement).ok()?;
+        Some(Need::of_key(address).holding(written_bytes(&request.operation)))
+    }
+
+    fn need_of_transaction<'a>(&self, lane: Lane, transaction: &Transaction) -> Need<'a> {
+        let lines = &transaction.lines;
+        let bytes = lines.iter().map(|line| match &line.action {
+            Action::Put(new) => new.value.len(),
+            _ => 0,
+        });
+        let reads = self.reads_of(&transaction.bucket, lines.iter().map(|line| &line.key));
+        Need::new(lane, reads).holding(bytes.sum())
+    }
+
+    fn reads_of<'a, 'k>(&self, bucket: &Bucket, keys: impl IntoIterator<Item = &'k Key>) -> Reads<'a> {
+        let placement = self.catalog.bucket_config(&self.cluster, bucket).placement;
+        let address = |key| self.cluster.address(bucket, key, placement).ok();
+        Reads::Keys(keys.into_iter().filter_map(address).collect())
+    }
+
+    /// The records of a need that are not in memory.
+    pub(super) fn fetches_for(&self, need: &Need<'_>) -> Vec<Fetch> {
+        let (cluster, replica) = (&self.cluster, self.store.replica());
+        let is_here = |address: &&Address| cluster.holds(address.partition);
+        match &need.reads {
+            Reads::Nothing => Vec::new(),
+            Reads::Key(address) => Vec::from_iter(is_here(&address).then(|| replica.fetch_key(address)).flatten()),
+            Reads::Keys(addresses) => replica.fetch_keys(addresses.iter().filter(is_here).cloned(), MAX_FETCHED_BYTES),
+            Reads::Listing(bucket, start, limit) => {
+                let placement = self.catalog.bucket_config(cluster, bucket).placement;
+                replica.fetch_listing(bucket, placement, start, MAX_PAGE.min(*limit) + 1)
+            }
+            Reads::Page(caught) => caught.iter().flat_map(|part| self.fetches_for_part(part)).collect(),
+        }
+    }
+
+    fn fetches_for_part(&self, Caught { partition, part }: &Caught) -> Vec<Fetch> {
+        let replica = self.store.replica();
+        match part {
+            CaughtPart::Objects { objects, .. } => {
+                let address = |bucket, key| self.cluster.address(bucket, key, partition.placement).ok();
+                let addresses = objects.iter().filter_map(|object| address(&object.bucket, &object.key));
+                replica.fetch_keys(addresses, MAX_FETCHED_BYTES)
+            }
+            CaughtPart::Streamed { from, until, .. } if self.cluster.holds(*partition) => {
+                replica.fetch_piece(*partition, from, until.as_deref())
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+fn value_bytes(delta: &Delta) -> usize {
+    let versions = delta.object.versions().iter();
+    versions.map(|(_, version)| version.value.len()).sum()
+}
+
+/// The time that a request may take, for those that can wait for the disk.
+pub(super) fn timeout_of(request: &mut Request) -> Option<&mut Option<Duration>> {
+    match request {
+        Request::Key(request) | Request::InSession { request, .. } => Some(&mut request.options.timeout),
+        Request::Transaction(transaction) => Some(&mut transaction.timeout),
+        Request::List(list) => Some(&mut list.options.timeout),
+        Request::WithRights(both) => timeout_of(&mut both.1),
+        Request::Explained(request) => timeout_of(request),
+        _ => None,
+    }
+}

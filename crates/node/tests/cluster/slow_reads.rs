@@ -1,0 +1,211 @@
+//! Objects that are not in memory. The engine of these tests panics if a node reads one without a fetch.
+
+use std::time::Duration;
+
+use annulus_coordinator::{Answer, Failure, Level, Operation, Options, Outcome, Request, Since};
+
+use crate::feeds;
+use crate::testbed::{MINUTE, SECOND, World, id, on_key, put, values, within};
+
+fn all() -> Options {
+    Options {
+        r: Some(Level::All),
+        w: Some(Level::All),
+        ..Options::default()
+    }
+}
+
+fn keys() -> impl Iterator<Item = String> {
+    (0..20).map(|number| format!("k{number}"))
+}
+
+fn get(key: &str, options: Options) -> Request {
+    on_key("b", key, Operation::Get, options)
+}
+
+impl World {
+    fn fill(&mut self, value: &str, options: Options) {
+        keys().for_each(|key| _ = self.put(id("n1"), &key, value, None, options).unwrap());
+    }
+
+    pub(crate) fn evict_all(&mut self) {
+        self.nodes().into_iter().for_each(|node| self.evict(node));
+    }
+}
+
+#[test]
+fn reads_overwrites_and_deletes_fetch_their_key_on_every_node() {
+    let mut world = World::formed(5);
+    world.fill("old", all());
+    world.evict_all();
+    world.fill("new", all());
+    for key in keys() {
+        world.evict_all();
+        assert_eq!(values(&world.get(id("n2"), &key, all()).unwrap()), ["new"]);
+        world.evict_all();
+        world.delete(id("n3"), &key, all()).unwrap();
+        assert!(world.get(id("n4"), &key, all()).unwrap().versions.is_empty());
+    }
+}
+
+#[test]
+fn other_keys_are_served_meanwhile_and_one_key_keeps_its_order() {
+    let (mut world, node) = (World::formed(1), id("n1"));
+    world.fill("0", all());
+    world.evict(node);
+    world.get(node, "k1", all()).unwrap();
+    world.stuck_reads.insert(node);
+    let fetches = world.metric(node, "disk_fetches_total");
+    let requests = [
+        put("b", "k0", "1", None, all()),
+        put("b", "k0", "2", None, all()),
+        get("k0", all()),
+    ];
+    let clients = requests.map(|request| world.send(node, request));
+    let other = world.send(node, get("k1", all()));
+    assert_eq!(Vec::from_iter(world.replies.keys()), [&other]);
+    assert_eq!(world.metric(node, "waiting_for_disk"), 3);
+    assert_eq!(world.metric(node, "disk_fetches_total"), fetches + 1);
+    world.stuck_reads.clear();
+    world.advance(SECOND);
+    let [first, second, read] = clients.map(|client| world.reply(client).unwrap().unwrap());
+    assert!(matches!([first, second], [Answer::Written(_), Answer::Written(_)]));
+    assert!(matches!(read, Answer::Found(found) if values(&found) == ["2"]));
+}
+
+#[test]
+fn a_request_that_waits_until_its_deadline_is_refused_and_never_done() {
+    let (mut world, node) = (World::formed(1), id("n1"));
+    world.fill("old", all());
+    world.evict(node);
+    world.stuck_reads.insert(node);
+    let patient = world.send(node, get("k0", all()));
+    let hasty = world.send(node, put("b", "k0", "new", None, within(SECOND)));
+    world.advance(SECOND - Duration::from_millis(1));
+    assert!(world.replies.is_empty());
+    world.advance(Duration::from_millis(1));
+    assert_eq!(world.reply(hasty).unwrap().unwrap_err().outcome(), Outcome::None);
+    world.stuck_reads.clear();
+    world.advance(SECOND);
+    assert!(world.reply(patient).unwrap().is_ok());
+    assert_eq!(values(&world.get(node, "k0", all()).unwrap()), ["old"]);
+}
+
+#[test]
+fn the_wait_for_the_disk_counts_towards_the_timeout() {
+    let mut world = World::formed(3);
+    world.fill("old", all());
+    world.evict_all();
+    world.stuck_reads.extend(world.nodes());
+    let client = world.send(id("n1"), get("k0", within(SECOND)));
+    world.advance(SECOND / 2);
+    world.stuck_reads.remove(&id("n1"));
+    world.advance(SECOND / 2);
+    assert!(matches!(world.reply(client), Some(Err(Failure::TimedOut { .. }))));
+}
+
+#[test]
+fn only_so_many_requests_wait() {
+    let (mut world, node) = (World::with(1, |settings| settings.max_tasks = 8), id("n1"));
+    world.fill("old", all());
+    world.evict(node);
+    world.stuck_reads.insert(node);
+    keys().for_each(|key| _ = world.send(node, get(&key, all())));
+    assert!(
+        world
+            .replies
+            .values()
+            .all(|reply| matches!(reply, Err(Failure::Overloaded { .. })))
+    );
+    assert_eq!(
+        (world.replies.len(), world.metric(node, "disk_refusals_total")),
+        (12, 12)
+    );
+}
+
+#[test]
+fn an_owner_whose_reads_hang_delays_nobody_and_catches_up_later() {
+    let (mut world, slow) = (World::formed(3), id("n3"));
+    world.fill("old", all());
+    world.evict(slow);
+    world.stuck_reads.insert(slow);
+    world.fill("new", Options::default());
+    world.advance(6 * SECOND);
+    assert_eq!(
+        world.metric(slow, "members_alive"),
+        world.metric(id("n1"), "members_alive")
+    );
+    assert!(world.metric(slow, "peer_requests_expired_total") > 0);
+    world.stuck_reads.clear();
+    world.advance(MINUTE);
+    world.kill(id("n1"));
+    world.kill(id("n2"));
+    let alone = Options {
+        r: Some(Level::One),
+        ..Options::default()
+    };
+    keys().for_each(|key| assert_eq!(values(&world.get(slow, &key, alone).unwrap()), ["new"]));
+}
+
+#[test]
+fn owners_fetch_what_they_send_to_one_that_catches_up() {
+    for is_streamed in [false, true] {
+        let (mut world, behind) = (World::formed(3), id("n3"));
+        world.fill("old", all());
+        world.kill(behind);
+        world.fill("new", Options::default());
+        if is_streamed {
+            world.wipe(behind);
+        }
+        world.evict_all();
+        world.start(behind);
+        world.advance(MINUTE);
+        assert!(world.metric(behind, "catch_up_objects_taken_total") >= 20);
+    }
+}
+
+#[test]
+fn hints_wait_for_the_records_that_they_replace() {
+    let (mut world, away) = (World::formed(4), id("n4"));
+    world.fill("old", all());
+    world.kill(away);
+    world.fill("new", Options::default());
+    world.watch.lose.push("CatchUp");
+    world.evict_all();
+    world.start(away);
+    world.advance(MINUTE);
+    assert!(world.metric(away, "hints_taken_total") > 0);
+}
+
+#[test]
+fn feeds_fetch_the_keys_of_a_page() {
+    let mut world = World::formed(3);
+    let before = feeds::ask(&mut world, id("n1"), feeds::request(Since::Now)).unwrap();
+    world.fill("v", all());
+    for since in [Since::Token(before.token.clone()), Since::Beginning] {
+        world.evict_all();
+        let page = feeds::ask(&mut world, id("n2"), feeds::request(since)).unwrap();
+        assert!(page.events.len() >= 20, "{page:?}");
+    }
+}
+
+#[test]
+fn the_scrub_and_expiry_fetch_what_they_read() {
+    let (mut world, node) = (World::formed(1), id("n1"));
+    world.fill(
+        "v",
+        Options {
+            ttl: Some(MINUTE),
+            ..all()
+        },
+    );
+    world.advance(10 * SECOND);
+    world.evict(node);
+    let scrubs = world.metric(node, "scrubs_total");
+    world.ask(node, Request::Repair).unwrap();
+    world.advance(10 * SECOND);
+    assert_eq!(world.metric(node, "scrubs_total"), scrubs + 1);
+    world.evict(node);
+    world.advance(3 * MINUTE);
+    assert_eq!(world.metric(node, "expired_versions_dropped_total"), 20);
+}
