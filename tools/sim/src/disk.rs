@@ -2,6 +2,7 @@
 //!
 //! This is how a log with checksums behaves: when it is read again, the first torn batch and all later ones are dropped.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use annulus_ring::NodeId;
 use annulus_storage::engine::memory::Records;
 use annulus_storage::engine::{Batch, EngineSize, Operation, Space, Stored, Visit};
-use annulus_storage::{Engine, EngineError, Syncer};
+use annulus_storage::{Engine, EngineError, Fetch, Fetched, Syncer};
 use bytes::Bytes;
 
 /// A node with less free space than this refuses even deletes. Real engines have a reserve, too.
@@ -21,6 +22,8 @@ pub(crate) struct Disk {
     /// The node that the data directory belongs to.
     owner: NodeId,
     shared: Arc<Mutex<State>>,
+    /// Decides which records are not in memory. `None` if all are.
+    cold: Option<Cell<u64>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -45,6 +48,7 @@ impl Disk {
         Disk {
             owner,
             shared: Arc::default(),
+            cold: None,
         }
     }
 
@@ -60,6 +64,20 @@ impl Disk {
         } else {
             Err(format!("the directory belongs to {}, not to {asked}", self.owner))
         }
+    }
+
+    /// From now on, this handle finds records at random not to be in memory.
+    pub(crate) fn make_cold(&mut self, seed: u64) {
+        self.cold = Some(Cell::new(seed));
+    }
+
+    /// So many fetches at most. They change nothing, and the world decides how long each takes.
+    fn some_fetches(&self, most: u64) -> impl Iterator<Item = Fetch> {
+        let count = self.cold.as_ref().map_or(0, |dice| {
+            dice.set(xxhash_rust::xxh3::xxh3_64(&dice.get().to_le_bytes()));
+            dice.get() % (most + 1)
+        });
+        (0..count).map(|_| Fetch::new(1 << 10, Fetched::default))
     }
 
     pub(crate) fn mark(&self) -> Mark {
@@ -141,8 +159,8 @@ impl Disk {
         state.unsynced.clear();
         state.capacity_bytes = None;
         Disk {
-            owner: self.owner,
             shared: Arc::new(Mutex::new(state)),
+            ..Disk::of(self.owner)
         }
     }
 
@@ -150,8 +168,8 @@ impl Disk {
     pub(crate) fn after_power_loss(&self) -> Disk {
         let state = self.state().clone();
         let disk = Disk {
-            owner: self.owner,
             shared: Arc::new(Mutex::new(state)),
+            ..Disk::of(self.owner)
         };
         disk.lose_power(0);
         disk
@@ -260,6 +278,18 @@ impl Engine for Disk {
         state.check_read()?;
         state.records.scan(space, from, until, visit);
         Ok(())
+    }
+
+    fn reads_wait(&self) -> bool {
+        self.cold.is_some()
+    }
+
+    fn fetch(&self, _: Space, _: &[u8]) -> Option<Fetch> {
+        self.some_fetches(1).next()
+    }
+
+    fn fetch_range(&self, _: Space, _: &[u8], _: Option<&[u8]>, _: usize) -> Vec<Fetch> {
+        self.some_fetches(2).collect()
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), EngineError> {

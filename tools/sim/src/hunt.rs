@@ -83,6 +83,7 @@ fn can_show(mutant: Mutant, plan: &Plan) -> bool {
         Mutant::RestartForgetsLag => plan.only_regions_go_away() && !plan.is_quiet(),
         Mutant::ClosedSpanBelieved => has(Mishap::LossWhileUnlinked) && plan.replicas == 1,
         Mutant::OldEpochAccepted => pauses_joiner_during_change(plan),
+        Mutant::UnboundedLanes => plan.has_cold_reads && plan.max_tasks < 100,
         Mutant::LossNotAnnounced => has(Mishap::SourceLosesDisk),
         Mutant::LostTotalCountsTwice => {
             has(Mishap::SourceRestored) && crate::linked::buckets_of(plan)[1].0 == "counters"
@@ -172,6 +173,7 @@ fn scope(mutant: Mutant) -> Scope {
             &["own-keys", "registers"],
             Some(5),
         ),
+        Mutant::UnboundedLanes => (&["slow-disk"], &["batches"], Some(3)),
         Mutant::BusyKeySkipped => (&["slow-disk"], &["hot", "registers"], Some(3)),
         Mutant::PointWithoutMajority => (
             &["isolate", "one-way", "no-catch-up"],

@@ -51,6 +51,9 @@ pub struct Plan {
     pub(crate) network: Network,
     /// Shortest and longest duration of a sync.
     pub(crate) sync: (Nanos, Nanos),
+    /// Whether many records are not in memory, so that other threads must fetch them.
+    #[serde(default)]
+    pub(crate) has_cold_reads: bool,
     /// How much faster than real time each node's monotonic clock runs, in parts per million.
     pub(crate) drift_ppm: Vec<i64>,
     /// Which consistency levels clients prefer.
@@ -214,6 +217,7 @@ impl Plan {
                 .unwrap_or(&(256 << 20)),
             network,
             sync,
+            has_cold_reads: seed.is_multiple_of(3),
             drift_ppm,
             style: match rng.random_range(0..10) {
                 0..4 => Style::WriteOneReadAll,
@@ -281,6 +285,7 @@ impl Plan {
         self.network.delay = (100 * MICROSECOND, 500 * MICROSECOND);
         self.network.lost_per_million = 0;
         self.network.twice_per_million = 0;
+        self.has_cold_reads = false;
         self.sync = (200 * MICROSECOND, MILLISECOND);
         self.length = Nanos::from(seconds) * SECOND;
         self.lost_node = None;
@@ -442,6 +447,7 @@ impl Plan {
                 self.lost_node,
             ),
         ];
+        lines.extend(self.has_cold_reads.then(|| "many reads wait for the disk".to_owned()));
         if let Some(regions) = &self.regions {
             let distance = regions.distance / MILLISECOND;
             lines.push(format!("{} regions, {distance} ms apart", regions.count));

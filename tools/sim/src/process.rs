@@ -47,7 +47,7 @@ pub(crate) struct Process {
     /// When the node was last told the free space of its disk.
     pub(crate) looked_at_disk: Option<Nanos>,
     pub(crate) clock: Clock,
-    /// Time that slow-disk faults add to each sync.
+    /// Time that slow-disk faults add to each sync, and at most to each fetch.
     pub(crate) extra_sync: Nanos,
 }
 

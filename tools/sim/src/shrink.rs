@@ -19,7 +19,8 @@ pub(crate) fn shrink(plan: &Plan, report: Report, promise: &str, run: &dyn Fn(&P
         run,
         left: BUDGET,
     };
-    let cuts: [fn(&Plan) -> Option<Plan>; 11] = [
+    let cuts: [fn(&Plan) -> Option<Plan>; 12] = [
+        all_in_memory,
         no_backup,
         no_strong,
         only_strong,
@@ -125,6 +126,13 @@ impl Search<'_> {
 fn no_backup(plan: &Plan) -> Option<Plan> {
     plan.backup.map(|_| Plan {
         backup: None,
+        ..plan.clone()
+    })
+}
+
+fn all_in_memory(plan: &Plan) -> Option<Plan> {
+    plan.has_cold_reads.then(|| Plan {
+        has_cold_reads: false,
         ..plan.clone()
     })
 }

@@ -1,5 +1,6 @@
 //! The simulated world: all processes, disks and connections, and a queue of events that happen one after the other.
 
+mod fetches;
 mod requests;
 
 use std::time::Duration;
@@ -53,7 +54,7 @@ pub(crate) enum Event {
         from: usize,
         to: usize,
     },
-    /// Something that a process notices about its connections.
+    /// Something that a process notices about its connections or its fetches.
     Noticed {
         node: usize,
         starts: u32,
@@ -133,6 +134,7 @@ pub(crate) struct World {
     pub(crate) seed: u64,
     pub(crate) network: crate::plan::Network,
     pub(crate) sync: (Nanos, Nanos),
+    has_cold_reads: bool,
     pub(crate) partitions: Partitions,
     /// The first `founders` processes form the cluster. The others join later as members outside the ring, and own no data.
     pub(crate) founders: usize,
@@ -177,6 +179,7 @@ impl World {
             seed: plan.seed,
             network: plan.network,
             sync: plan.sync,
+            has_cold_reads: plan.has_cold_reads,
             partitions,
             founders,
             regions: plan.regions.clone(),
@@ -392,7 +395,10 @@ impl World {
         let opened = process
             .disk
             .open(process.id)
-            .and_then(|disk| {
+            .and_then(|mut disk| {
+                if self.has_cold_reads {
+                    disk.make_cold(self.rng.random());
+                }
                 let disk = Box::new(disk);
                 annulus_node::Replica::open(disk, process.settings.partitions).map_err(|error| error.to_string())
             })
@@ -610,6 +616,7 @@ impl World {
                         },
                     );
                 }
+                Effect::Fetch { ticket, fetches, .. } => self.fetch(node, ticket, fetches),
                 Effect::Connect { contact } => {
                     let mut processes = self.processes.iter();
                     let to = processes.position(|process| process.settings.peer == contact.address);

@@ -1,4 +1,4 @@
-//! The syncs of a disk are slow.
+//! The syncs of a disk are slow, and the reads of records that are not in memory.
 
 use super::{Dice, Fault};
 use crate::queue::{MILLISECOND, Nanos};
@@ -12,7 +12,7 @@ impl Fault for SlowDisk {
     }
 
     fn about(&self) -> &'static str {
-        "each sync of one disk takes up to 4 s longer"
+        "each sync and each fetch of one disk takes up to 4 s longer"
     }
 
     fn spares_processes(&self) -> bool {

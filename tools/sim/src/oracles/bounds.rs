@@ -1,4 +1,4 @@
-//! Checks the limits of a node: requests in progress, staged bytes, and hints per owner.
+//! Checks the limits of a node: requests in progress, those that wait for the disk, staged bytes, and hints per owner.
 
 use annulus_node::{Settings, Usage};
 
@@ -25,6 +25,9 @@ pub(crate) fn check(usage: &Usage, settings: &Settings) -> Result<(), String> {
             "{} requests are kept, including those already answered",
             usage.requests
         ));
+    }
+    if usage.waiting_for_disk > limit * 2 {
+        return Err(format!("{} inputs wait for the disk", usage.waiting_for_disk));
     }
     if usage.traced > usage.waited_for {
         return Err(format!(
