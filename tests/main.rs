@@ -25,6 +25,8 @@ mod ring;
 mod security;
 mod sessions;
 mod siblings;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod slow_disk;
 mod stopped_nodes;
 mod strong;
 mod surface;

@@ -255,8 +255,14 @@ impl Cluster {
     }
 
     pub(crate) fn launch(&mut self, index: usize) {
+        self.launch_with(index, &[]);
+    }
+
+    /// Like [`Cluster::launch`], with these variables in the environment.
+    pub(crate) fn launch_with(&mut self, index: usize, variables: &[(&str, &Path)]) {
         let process = &mut self.processes[index];
         let mut command = Command::new(BINARY);
+        command.envs(variables.iter().copied());
         command.arg("serve").args(&process.arguments);
         process.child = Some(Process::start_attached(&mut command, &process.log).unwrap());
     }
