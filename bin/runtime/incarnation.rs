@@ -70,7 +70,7 @@ async fn leave(cell: &NodeCell, acceptor: &Acceptor, inbox: &Inbox, connections:
     }
     acceptor.leave().await;
     // Their last messages are still answered.
-    while inbox.len() > 0 || connections.gauges().1 > 0 {
+    while inbox.len() > 0 || cell.node.borrow().has_waiting_messages() || connections.gauges().1 > 0 {
         tokio::time::sleep(LEAVE_INTERVAL).await;
     }
 }

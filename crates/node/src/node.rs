@@ -336,9 +336,12 @@ impl Node {
 
     /// Whether any peer waits for the result of a request that it has forwarded to this node, or has yet to take over a group.
     pub fn works_for_peers(&self) -> bool {
-        self.data.requests.tasks.any_for_peers()
-            || self.lanes.has_messages()
-            || self.data.requests.groups.is_needed(&self.cluster)
+        self.data.requests.tasks.any_for_peers() || self.data.requests.groups.is_needed(&self.cluster)
+    }
+
+    /// Whether messages of peers wait for the disk.
+    pub fn has_waiting_messages(&self) -> bool {
+        self.lanes.has_messages()
     }
 
     /// The hello for a call to this contact. `None` if the node no longer wants a connection to it.

@@ -76,7 +76,7 @@ impl Node {
     }
 
     pub(super) fn on_fetched(&mut self, ticket: Ticket, fetched: Fetched) {
-        if self.store.on_fetched(ticket, fetched)
+        if self.store.on_fetched(self.cluster.now(), ticket, fetched)
             && let Some(lane) = self.lanes.end_ticket(ticket)
         {
             self.advance(lane);

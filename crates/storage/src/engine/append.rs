@@ -31,7 +31,7 @@ use self::recent::Recent;
 use self::record::{Head, Record};
 use self::small::Small;
 use super::create::create_atomically;
-use super::fetch::{Fetch, Fetched, ReadTimes};
+use super::fetch::{Fetch, Fetched, ReadTimes, SLOW_READ};
 use super::fjall::{FjallEngine, FjallOptions};
 use super::{
     Batch, Engine, EngineError, EngineSize, Operation, Space, Stored, Syncer, Visit, check_free, wait_for_release,
@@ -115,6 +115,7 @@ pub struct AppendEngine {
     recent: Recent,
     /// Those of reads from the log.
     times: ReadTimes,
+    scan_times: ReadTimes,
 }
 
 /// A record that a [`Fetch`] has read.
@@ -208,7 +209,8 @@ impl AppendEngine {
             counted_in: 0,
             since_step: 0,
             recent: Recent::new(options.cache_bytes / 4 * 3),
-            times: ReadTimes::default(),
+            times: ReadTimes::new(SLOW_READ),
+            scan_times: ReadTimes::new(SLOW_READ),
         })
     }
 
@@ -244,7 +246,7 @@ impl AppendEngine {
             Found::Apart(None) | Found::Head(None) if value.is_none() => return Ok(()),
             Found::Apart(_) => true,
             Found::Head(None) => false,
-            Found::Head(Some(at)) => match self.read(at)? {
+            Found::Head(Some(at)) => match self.read(at, &self.times)? {
                 // From now on, the index keeps both keys whole.
                 Some(other) if other.key != key => {
                     if value.is_none() {
@@ -266,24 +268,22 @@ impl AppendEngine {
     }
 
     /// Reads a record that the index refers to. `None` if it is damaged.
-    fn read(&self, at: Location) -> Result<Option<Record>, EngineError> {
+    fn read(&self, at: Location, times: &ReadTimes) -> Result<Option<Record>, EngineError> {
         match self.recent.peek(at) {
             Some(record) => Ok(Some(record)),
-            None => self.read_log(at),
+            // A fetch may have brought it into the system's cache, so its time says nothing.
+            None if times.are_slow() => self.log.read(at),
+            None => times.measure(|| self.log.read(at)),
         }
     }
 
-    fn read_log(&self, at: Location) -> Result<Option<Record>, EngineError> {
-        self.times.measure(|| self.log.read(at))
-    }
-
     /// `None` if the record is in memory.
-    fn fetch_at(&self, at: Location) -> Option<Fetch> {
+    fn fetch_at(&self, at: Location, times: &ReadTimes) -> Option<Fetch> {
         if self.recent.has(at) {
             return None;
         }
         let (segment, read) = (self.log.number_at(at)?, self.log.reader(at)?);
-        let times = self.times.clone();
+        let times = times.clone();
         Some(Fetch::into_buffer(at.length(), move |buffer| {
             Fetched(
                 times
@@ -450,18 +450,18 @@ impl Engine for AppendEngine {
         if let Some(record) = self.recent.get(at) {
             return Ok(record.value.filter(|_| record.key == key));
         }
-        let record = self.read_log(at)?.ok_or_else(|| damaged(key))?;
+        let record = self.read(at, &self.times)?.ok_or_else(|| damaged(key))?;
         self.recent.insert(at, record.clone());
         Ok(record.value.filter(|_| record.key == key))
     }
 
     fn reads_wait(&self) -> bool {
-        self.times.are_slow() || self.small.database().reads_wait()
+        self.times.are_slow() || self.scan_times.are_slow() || self.small.database().reads_wait()
     }
 
     fn fetch(&self, space: Space, key: &[u8]) -> Option<Fetch> {
         match space {
-            Space::Object if self.times.are_slow() => self.fetch_at(self.index.find(key).location()?),
+            Space::Object if self.times.are_slow() => self.fetch_at(self.index.find(key).location()?, &self.times),
             Space::Object => None,
             _ => self.small.fetch(space, key),
         }
@@ -471,7 +471,7 @@ impl Engine for AppendEngine {
         if space != Space::Object {
             return self.small.database().fetch_range(space, from, until, max_bytes);
         }
-        if !self.times.are_slow() || until.is_some_and(|until| until <= from) {
+        if !(self.times.are_slow() || self.scan_times.are_slow()) || until.is_some_and(|until| until <= from) {
             return Vec::new();
         }
         let mut bytes = 0;
@@ -480,7 +480,7 @@ impl Engine for AppendEngine {
             bytes += at.length();
             is_wanted
         });
-        places.filter_map(|at| self.fetch_at(at)).collect()
+        places.filter_map(|at| self.fetch_at(at, &self.scan_times)).collect()
     }
 
     fn keep(&self, Fetched(loaded): Fetched) {
@@ -501,7 +501,7 @@ impl Engine for AppendEngine {
             return self.small.scan(space, from, until, visit);
         }
         for (head, at) in self.index.range(from, until) {
-            let Some(record) = self.read(at)? else {
+            let Some(record) = self.read(at, &self.scan_times)? else {
                 // The caller sees a damaged record, because no checksum fits to this key and value.
                 let is_inside = head[..] >= *from && until.is_none_or(|until| head[..] < *until);
                 if is_inside && visit(&head, &[]).is_break() {

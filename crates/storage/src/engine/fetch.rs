@@ -4,7 +4,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::append::Loaded;
@@ -12,14 +12,19 @@ use super::append::Loaded;
 /// What a fetch is assumed to read if the engine does not know: one block.
 pub(super) const BLOCK_BYTES: usize = 4 << 10;
 
-/// A read from the system's cache takes a few microseconds, and one from the fastest disks takes more than this.
-const SLOW_READ: Duration = Duration::from_micros(50);
+/// One read from the system's cache takes a few microseconds, and one from the fastest disks takes more than this.
+pub(super) const SLOW_READ: Duration = Duration::from_micros(50);
+
+/// The same for a look-up in a tree, which may read several blocks, and for the first record of a scan of it.
+pub(super) const SLOW_LOOKUP: Duration = Duration::from_micros(100);
+pub(super) const SLOW_SEEK: Duration = Duration::from_micros(300);
 
 /// A slow read outweighs this many fast ones.
 const SLOW_WEIGHT: u32 = 128;
 
-/// After so many fast reads in a row, all slow ones are forgotten.
+/// After so many fast reads in a row, or so many seconds without a slow one, all slow ones are forgotten.
 const MEMORY: u32 = 8 * SLOW_WEIGHT;
+const MEMORY_SECONDS: u64 = 60;
 
 /// A read that would wait for the disk.
 pub struct Fetch {
@@ -85,10 +90,31 @@ pub(crate) fn up_to(max_bytes: usize, fetches: impl Iterator<Item = Fetch>) -> V
 }
 
 /// Finds out whether reads wait for the disk, from the time that they take. Clones share their knowledge.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ReadTimes(Arc<AtomicU32>);
+///
+/// Scans need one of their own. They find the records that nobody asks for on the disk, while clients find theirs in the system's cache.
+#[derive(Clone, Debug)]
+pub(super) struct ReadTimes(Arc<Times>);
+
+#[derive(Debug)]
+struct Times {
+    slow: Duration,
+    score: AtomicU32,
+    created: Instant,
+    /// When the last read was slow, in seconds since `created`.
+    last_slow: AtomicU64,
+}
 
 impl ReadTimes {
+    /// A read that takes longer than `slow` has waited for the disk.
+    pub(super) fn new(slow: Duration) -> ReadTimes {
+        ReadTimes(Arc::new(Times {
+            slow,
+            score: AtomicU32::new(0),
+            created: Instant::now(),
+            last_slow: AtomicU64::new(0),
+        }))
+    }
+
     pub(super) fn measure<T>(&self, read: impl FnOnce() -> T) -> T {
         let began = Instant::now();
         let result = read();
@@ -98,18 +124,23 @@ impl ReadTimes {
 
     /// If two threads do this at once, one of their reads is not counted.
     pub(super) fn note(&self, took: Duration) {
-        let score = self.0.load(Ordering::Relaxed);
-        let score = if took > SLOW_READ {
-            MEMORY.min(score + SLOW_WEIGHT)
+        let times = &*self.0;
+        let score = times.score.load(Ordering::Relaxed);
+        if took > times.slow {
+            times.score.store(MEMORY.min(score + SLOW_WEIGHT), Ordering::Relaxed);
+            times
+                .last_slow
+                .store(times.created.elapsed().as_secs(), Ordering::Relaxed);
         } else {
-            score.saturating_sub(1)
-        };
-        self.0.store(score, Ordering::Relaxed);
+            times.score.store(score.saturating_sub(1), Ordering::Relaxed);
+        }
     }
 
     /// One slow read proves nothing, because its thread may have lost the processor.
     pub(super) fn are_slow(&self) -> bool {
-        self.0.load(Ordering::Relaxed) > SLOW_WEIGHT
+        let times = &*self.0;
+        times.score.load(Ordering::Relaxed) > SLOW_WEIGHT
+            && times.created.elapsed().as_secs() < times.last_slow.load(Ordering::Relaxed) + MEMORY_SECONDS
     }
 }
 
@@ -119,7 +150,7 @@ mod tests {
 
     /// The share of reads that the engine's thread does itself, if one of `period` reads is slow.
     fn share_read_here(period: u32) -> f64 {
-        let times = ReadTimes::default();
+        let times = ReadTimes::new(SLOW_READ);
         let is_read_here = |number: &u32| {
             let is_here = !times.are_slow();
             times.note(SLOW_READ * 10 * u32::from(number.is_multiple_of(period)));
@@ -136,7 +167,7 @@ mod tests {
 
     #[test]
     fn reads_come_back_when_the_disk_is_fast_again() {
-        let times = ReadTimes::default();
+        let times = ReadTimes::new(SLOW_READ);
         (0..100_000).for_each(|_| times.note(Duration::from_secs(1)));
         assert!(times.are_slow());
         (0..MEMORY).for_each(|_| times.note(Duration::ZERO));

@@ -48,7 +48,7 @@ use fjall::{
 
 use self::memtables::Memtables;
 use super::create::create_atomically;
-use super::fetch::{BLOCK_BYTES, Fetch, Fetched, ReadTimes};
+use super::fetch::{BLOCK_BYTES, Fetch, Fetched, ReadTimes, SLOW_LOOKUP, SLOW_SEEK};
 use super::release::wait_for_release;
 use super::{
     Batch, Engine, EngineError, EngineSize, Operation, Space, Stored, Syncer, USUAL_BATCH_BYTES, Visit, check_free,
@@ -134,6 +134,7 @@ pub struct FjallEngine {
     room_checked_at: u64,
     memtables: Memtables,
     times: ReadTimes,
+    scan_times: ReadTimes,
 }
 
 #[derive(Debug)]
@@ -186,7 +187,8 @@ impl FjallEngine {
             options,
             room_checked_at: 0,
             memtables: Memtables::default(),
-            times: ReadTimes::default(),
+            times: ReadTimes::new(SLOW_LOOKUP),
+            scan_times: ReadTimes::new(SLOW_SEEK),
         })
     }
 
@@ -299,11 +301,11 @@ impl Engine for FjallEngine {
     }
 
     fn reads_wait(&self) -> bool {
-        self.times.are_slow()
+        self.times.are_slow() || self.scan_times.are_slow()
     }
 
     fn fetch(&self, space: Space, key: &[u8]) -> Option<Fetch> {
-        self.reads_wait().then(|| {
+        self.times.are_slow().then(|| {
             let (keyspace, times) = (self.keyspace(space).clone(), self.times.clone());
             let key = stored_key(key).into_owned();
             Fetch::new(BLOCK_BYTES, move || {
@@ -316,7 +318,7 @@ impl Engine for FjallEngine {
 
     fn fetch_range(&self, space: Space, from: &[u8], until: Option<&[u8]>, max_bytes: usize) -> Vec<Fetch> {
         let fetch = self.reads_wait().then(|| {
-            let (keyspace, times) = (self.keyspace(space).clone(), self.times.clone());
+            let (keyspace, times) = (self.keyspace(space).clone(), self.scan_times.clone());
             let (from, until) = (from.to_vec(), until.map(<[u8]>::to_vec));
             Fetch::new(max_bytes, move || {
                 let _ = scan(&keyspace, &times, &from, until.as_deref(), &mut skim(max_bytes));
@@ -327,7 +329,7 @@ impl Engine for FjallEngine {
     }
 
     fn scan(&self, space: Space, from: &[u8], until: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), EngineError> {
-        scan(self.keyspace(space), &self.times, from, until, visit)
+        scan(self.keyspace(space), &self.scan_times, from, until, visit)
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), EngineError> {

@@ -30,7 +30,7 @@ use bytes::{Bytes, BytesMut};
 use sled::IVec;
 
 use super::create::create_atomically;
-use super::fetch::{BLOCK_BYTES, Fetch, Fetched, ReadTimes};
+use super::fetch::{BLOCK_BYTES, Fetch, Fetched, ReadTimes, SLOW_LOOKUP};
 use super::release::wait_for_release;
 use super::{
     Batch, Engine, EngineError, EngineSize, MAX_ENGINE_KEY_BYTES, Operation, Space, Stored, Syncer, USUAL_BATCH_BYTES,
@@ -145,7 +145,7 @@ impl SledEngine {
             options,
             cut,
             room_checked_at: 0,
-            times: ReadTimes::default(),
+            times: ReadTimes::new(SLOW_LOOKUP),
         })
     }
 

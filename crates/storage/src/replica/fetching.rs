@@ -14,8 +14,8 @@ use crate::{index, log};
 /// The size of a usual record of the index, or entry of the log.
 const NAME_BYTES: usize = 64;
 
-/// No more is fetched of one range of objects. The engine would not keep it.
-const MAX_RANGE_BYTES: usize = 8 << 20;
+/// No more is fetched of one range of objects. What the engine does not keep of it is still in the system's cache.
+const MAX_RANGE_BYTES: usize = 64 << 20;
 
 /// One guess looks at this many sub-ranges at most.
 const MAX_SUB_RANGES: usize = 64;

@@ -11,7 +11,7 @@ use crate::data::store::Store;
 use crate::io::{Effect, Priority, Ticket};
 use crate::outbox::Outbox;
 
-/// After this time, work goes on without its fetches. If the disk hangs, so does the node then, and its peers continue without it.
+/// If nothing ends for this time, work goes on without its fetches. If the disk hangs, so does the node then, and its peers continue without it.
 pub(crate) const LONGEST_FETCH: Duration = Duration::from_secs(10);
 
 /// How often background work looks whether its fetches have ended.
@@ -33,8 +33,15 @@ pub(super) struct Fetches {
 
 #[derive(Debug, Default)]
 struct Running {
-    /// When the fetches of each ticket began, and how many are left.
-    tickets: BTreeMap<Ticket, (Instant, usize)>,
+    tickets: BTreeMap<Ticket, Progress>,
+    left: usize,
+}
+
+#[derive(Debug)]
+struct Progress {
+    began: Instant,
+    /// When the last of its fetches has ended, or `began`.
+    advanced: Instant,
     left: usize,
 }
 
@@ -55,7 +62,7 @@ impl Store {
             tickets
                 .values()
                 .next()
-                .is_some_and(|(began, _)| *began + BUSY_WAIT < now)
+                .is_some_and(|oldest| oldest.began + BUSY_WAIT < now)
         };
         *left < MAX_FETCHES && (*left < BUSY_FETCHES || !is_behind())
     }
@@ -77,7 +84,12 @@ impl Store {
             Priority::Client => &mut self.fetches.clients,
             Priority::Background => &mut self.fetches.background,
         };
-        running.tickets.insert(ticket, (now, fetches.len()));
+        let progress = Progress {
+            began: now,
+            advanced: now,
+            left: fetches.len(),
+        };
+        running.tickets.insert(ticket, progress);
         running.left += fetches.len();
         outbox.counters.fetches += fetches.len() as u64;
         outbox.push(Effect::Fetch {
@@ -89,10 +101,11 @@ impl Store {
     }
 
     /// Returns whether this was the last fetch of its ticket.
-    pub(crate) fn on_fetched(&mut self, ticket: Ticket, fetched: Fetched) -> bool {
+    pub(crate) fn on_fetched(&mut self, now: Instant, ticket: Ticket, fetched: Fetched) -> bool {
         self.replica.keep(fetched);
         for running in [&mut self.fetches.clients, &mut self.fetches.background] {
-            if let Some((_, left)) = running.tickets.get_mut(&ticket) {
+            if let Some(Progress { advanced, left, .. }) = running.tickets.get_mut(&ticket) {
+                *advanced = now;
                 *left -= 1;
                 running.left -= 1;
                 return *left == 0 && running.tickets.remove(&ticket).is_some();
@@ -103,9 +116,13 @@ impl Store {
 
     /// Whether it is still worth waiting for this ticket.
     pub(crate) fn is_fetching(&self, ticket: Ticket, now: Instant) -> bool {
-        let mut both = [&self.fetches.clients, &self.fetches.background].into_iter();
-        let running = both.find_map(|running| running.tickets.get(&ticket));
-        running.is_some_and(|(began, _)| now < *began + LONGEST_FETCH)
+        [&self.fetches.clients, &self.fetches.background]
+            .into_iter()
+            .any(|Running { tickets, .. }| {
+                // Its fetches may still wait behind those of the oldest ticket.
+                let both = tickets.get(&ticket).zip(tickets.values().next());
+                both.is_some_and(|(own, oldest)| now < own.advanced.max(oldest.advanced) + LONGEST_FETCH)
+            })
     }
 }
 
