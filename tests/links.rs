@@ -297,6 +297,8 @@ fn after_a_disaster_the_returning_source_brings_what_was_missing() {
         source.write(key, "first");
     }
     standby.await_value("b/deleted", Some("first"));
+    // A read also shows what is not on the disk yet. The sync of this write covers it.
+    standby.write("other/k", "v");
     standby.kill(0);
     source.write("b/both", "at the source");
     source.write("b/missing", "late");

@@ -7,8 +7,12 @@ use crate::support::{Cluster, eventually};
 
 #[test]
 fn a_node_serves_what_is_in_memory_while_reads_hang() {
-    let mut cluster = Cluster::start_with(1, &["--scrub-rate", "0"]);
+    let mut cluster = Cluster::start_with(1, &["--scrub-rate", "0", "--partitions", "8"]);
     let path = |number: u32| format!("/v1/kv/b/{number}?timeout=60s");
+    // After a start, the node reads the first few kilobytes of each partition. These keys fill them.
+    for number in 100..200 {
+        assert_eq!(cluster.put(0, &path(number), &[0; 10_000]).status, 204);
+    }
     (0..20).for_each(|number| assert_eq!(cluster.put(0, &path(number), b"old").status, 204));
     let (library, control) = (cluster.path().join("slow_disk.so"), cluster.path().join("delay"));
     let mut compiler = Command::new("cc");

@@ -134,8 +134,8 @@ fn a_backup_of_format_1_is_restored() {
 fn reading_many_large_files_takes_little_memory() {
     let (cluster, place) = (Cluster::start(1), Place::new());
     let backup = place.back_up(&cluster, "");
-    while place.files().len() < 30 {
-        put(&cluster, "b/k", "v");
+    for number in 0..30 {
+        put(&cluster, &format!("b/{number}"), "v");
         place.next_point();
     }
     backup.stop();

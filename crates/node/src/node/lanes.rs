@@ -1,11 +1,15 @@
 //! Inputs that wait until their records are read from the disk, and those that must not overtake them.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_ring::{NodeId, Position};
 
 use crate::io::{Input, Ticket};
+
+/// Least time between two searches for overdue inputs. Each looks at all of them.
+const SEARCH_PAUSE: Duration = Duration::from_millis(10);
 
 /// The inputs of one lane are handled in the order of their arrival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,7 +48,7 @@ pub(super) struct Lanes {
     tickets: BTreeMap<Ticket, Lane>,
     len: usize,
     bytes: usize,
-    /// No input's time is over before this.
+    /// When to search for inputs whose time is over.
     next_deadline: Option<Instant>,
 }
 
@@ -123,7 +127,8 @@ impl Lanes {
         self.len -= requests.len();
         self.bytes -= requests.iter().map(|queued| queued.bytes).sum::<usize>();
         let times = self.queues.values().flatten().map(|queued| queued.until);
-        self.next_deadline = times.filter(|until| *until > now).min();
+        let next = times.filter(|until| *until > now).min();
+        self.next_deadline = next.map(|next| next.max(now + SEARCH_PAUSE));
         (lanes, requests)
     }
 }

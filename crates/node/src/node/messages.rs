@@ -21,12 +21,16 @@ use crate::data::store::durable::Completion;
 use crate::node::Node;
 
 impl Node {
+    /// Otherwise the message is dropped.
+    pub(super) fn accepts(&mut self, from: NodeId, message: &Message) -> bool {
+        is_plausible(&self.cluster, &mut self.outbox, from, message)
+            && (self.cluster.is_epoch_confirmed() || !exchanges_dots(message))
+            && self.cluster.screen_generation(&mut self.outbox, from, message)
+    }
+
     pub(super) fn on_message(&mut self, from: NodeId, message: Message) {
         self.store.note_heard(from);
-        if !is_plausible(&self.cluster, &mut self.outbox, from, &message)
-            || (!self.cluster.is_epoch_confirmed() && exchanges_dots(&message))
-            || !self.cluster.screen_generation(&mut self.outbox, from, &message)
-        {
+        if !self.accepts(from, &message) {
             return;
         }
         let (data, cx) = &mut self.data_path();
@@ -54,7 +58,7 @@ impl Node {
                 None => self
                     .with_control(|plane, control| plane.overviews.on_read_for_survey(control, request, from, result)),
             },
-            Message::Forward(forward) => data.requests.on_forward(cx, from, forward),
+            Message::Forward(forward) => data.requests.on_forward(cx, from, forward, Ok(())),
             Message::Forwarded {
                 number,
                 attempt,

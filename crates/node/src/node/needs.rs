@@ -13,7 +13,7 @@ use super::lanes::Lane;
 use crate::data::request::traffic::written_bytes;
 use crate::io::{Input, Priority};
 
-/// No more is fetched for one input.
+/// No more is fetched for one list of keys.
 const MAX_FETCHED_BYTES: usize = 8 << 20;
 
 /// What an input needs from the disk.
@@ -33,7 +33,8 @@ enum Reads<'a> {
     Keys(Vec<Address>),
     /// A page of a bucket's keys from this one on.
     Listing(&'a Bucket, &'a [u8], usize),
-    Page(&'a [Caught]),
+    /// The parts of a page that this node has asked for.
+    Page(Vec<&'a Caught>),
 }
 
 impl<'a> Need<'a> {
@@ -131,7 +132,10 @@ impl Node {
                 let reads = address(&delta.at).map_or(Reads::Nothing, Reads::Key);
                 Need::new(Lane::Hints(from), reads).holding(value_bytes(delta))
             }
-            Message::CaughtUp { caught, .. } => Need::new(Lane::CatchUp(from), Reads::Page(caught)),
+            Message::CaughtUp { request, caught } => {
+                let parts = self.data.catch_up.requested_parts(from, *request, caught);
+                Need::new(Lane::CatchUp(from), Reads::Page(parts))
+            }
             Message::ClockHashes { .. }
             | Message::ClocksWanted(_)
             | Message::Clocks { .. }

@@ -1,18 +1,20 @@
 //! Lets an input wait until other threads have read its records, and handles other inputs meanwhile (ADR 2).
 //!
-//! To the rest of the node, such an input has only arrived later. Nothing was done for it so far, so it can also be refused or dropped.
+//! Nothing was done for such an input so far, so it can also be refused or dropped.
 
 use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_coordinator::Failure;
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{Message, Refusal};
+use annulus_protocol::Message;
+use annulus_ring::NodeId;
 use annulus_storage::Fetched;
 
 use super::Node;
 use super::lanes::{Lane, Queued};
 use super::needs::timeout_of;
+use crate::data::request::peer_write::pass_on;
 use crate::data::store::fetches::LONGEST_FETCH;
 use crate::io::{Input, Ticket};
 use crate::requester::Requester;
@@ -26,53 +28,92 @@ const MESSAGES_PER_REQUEST: usize = 4;
 impl Node {
     /// Returns the input if it can be handled now.
     pub(super) fn queue_unless_ready(&mut self, mut input: Input) -> Option<Input> {
-        if let Input::Accepted { hello } | Input::ConnectionUp { hello } = &input {
-            // The peer may have another disk now. What it has said of the old one is lost with the connection.
-            self.lanes.clear(Lane::CatchUp(hello.record.id()));
+        if let Some(peer) = self.outdates_clocks_of(&input) {
+            self.lanes.clear(Lane::CatchUp(peer));
         }
         let Some(need) = self.need_of(&input) else {
             return Some(input);
         };
         let (now, lane, priority, bytes) = (self.cluster.now(), need.lane, need.priority(), need.bytes);
         let before = self.lanes.last(lane).map(|queued| queued.ticket);
-        let shared = before.flatten().filter(|_| matches!(lane, Lane::Key(_)));
-        let is_late = need.deadline.is_some_and(|deadline| deadline < now);
-        let fetches = match shared {
-            None if !is_late => self.fetches_for(&need),
-            _ => Vec::new(),
+        let deadline = need.deadline.unwrap_or(Instant::FAR_FUTURE);
+        let (shared, mut fetches) = match before.flatten() {
+            _ if deadline < now => (None, Vec::new()),
+            Some(ticket) if matches!(lane, Lane::Key(_)) => (Some(ticket), Vec::new()),
+            _ => (None, self.fetches_for(&need)),
         };
         if fetches.is_empty() && before.is_none() {
             return Some(input);
         }
-        let latest = need.deadline.unwrap_or(Instant::FAR_FUTURE).min(now + LONGEST_FETCH);
-        let mut until = latest + Duration::from_nanos(1);
-        let settings = self.cluster.settings();
-        let mut limit = MESSAGES_PER_REQUEST * settings.max_tasks;
-        if let Input::Client { request, .. } = &mut input {
-            let timeout = timeout_of(request).and_then(|timeout| *timeout);
-            until = now + timeout.unwrap_or(settings.timeout).min(LONGEST_FETCH);
-            limit = settings.max_tasks;
+        if let Input::Message { from, message } = &mut input {
+            // What is wrong now must not count later.
+            if !self.accepts(*from, message) {
+                return None;
+            }
+            if let Message::Relay(relay) = message {
+                pass_on(&self.cluster, &mut self.outbox, *from, relay);
+            }
         }
+        let is_request = matches!(input, Input::Client { .. });
+        let limit = self.cluster.settings().max_tasks * if is_request { 1 } else { MESSAGES_PER_REQUEST };
         let is_full = self.lanes.len() >= limit || self.lanes.bytes() >= MAX_WAITING_BYTES;
-        if (is_full && !planted(Mutant::UnboundedLanes))
-            || (!fetches.is_empty() && !self.store.may_fetch(now, priority))
+        let is_full = is_full && !planted(Mutant::UnboundedLanes);
+        // This node has asked for each page, and asks for only a few at a time.
+        let is_wanted = matches!(lane, Lane::CatchUp(_) | Lane::Page(_));
+        if (is_full && !matches!(lane, Lane::Page(_)))
+            || !(fetches.is_empty() || is_wanted || self.store.may_fetch(now, priority))
         {
-            let detail = "too many requests wait for its disk".to_owned();
-            return self.refuse(input, now, Failure::Overloaded { detail });
+            self.outbox.counters.disk_refusals += 1;
+            if is_request || before.is_none() {
+                let detail = "too many requests wait for its disk".to_owned();
+                self.refuse(input, now, Failure::Overloaded { detail });
+                return None;
+            }
+            // An answer must not overtake the lane, which may have an earlier attempt.
+            if is_full || !make_late(&mut input) {
+                return None;
+            }
+            fetches.clear();
         }
-        let ticket = self.store.fetch(&mut self.outbox, now, priority, fetches);
-        if let Some(ticket) = ticket {
+        let own = self.store.fetch(&mut self.outbox, now, priority, fetches);
+        if let Some(ticket) = own {
             self.lanes.await_ticket(ticket, lane);
         }
+        let ticket = own.or(shared);
+        let until = match &mut input {
+            Input::Client { request, .. } => {
+                let timeout = timeout_of(request).and_then(|timeout| *timeout);
+                now + timeout.unwrap_or(self.cluster.settings().timeout).min(LONGEST_FETCH)
+            }
+            _ if ticket.is_none() => Instant::FAR_FUTURE,
+            _ => deadline.min(now + LONGEST_FETCH) + Duration::from_nanos(1),
+        };
         let queued = Queued {
             input,
             arrived: now,
             until,
-            ticket: ticket.or(shared),
+            ticket,
             bytes,
         };
         self.lanes.push(lane, queued);
         None
+    }
+
+    /// A peer's clock counts as one of the disk and the epoch that the peer has named last. So clocks that wait are dropped when it names others.
+    fn outdates_clocks_of(&self, input: &Input) -> Option<NodeId> {
+        match input {
+            Input::Accepted { hello } | Input::ConnectionUp { hello } => Some(hello.record.id()),
+            Input::Message {
+                from,
+                message: Message::Gossip { gossip, .. },
+            } => {
+                let known = self.cluster.membership().advertised_by(*from);
+                known
+                    .is_none_or(|known| known.epoch != gossip.advertised.epoch)
+                    .then_some(*from)
+            }
+            _ => None,
+        }
     }
 
     pub(super) fn on_fetched(&mut self, ticket: Ticket, fetched: Fetched) {
@@ -116,8 +157,8 @@ impl Node {
         if let Input::Client { request, .. } = &mut input {
             if until <= now {
                 let reason = "its disk has not returned the data in time; ask another node".to_owned();
-                self.refuse(input, arrived, Failure::NotReady { reason });
-                return;
+                self.outbox.counters.disk_refusals += 1;
+                return self.refuse(input, arrived, Failure::NotReady { reason });
             }
             if let Some(timeout) = timeout_of(request) {
                 let whole = timeout.unwrap_or(self.cluster.settings().timeout);
@@ -127,27 +168,38 @@ impl Node {
         self.handle(input, arrived);
     }
 
-    /// Returns the input if it cannot be refused. A message without an answer here is sent again, or goes to another node.
-    fn refuse(&mut self, input: Input, arrived: Instant, failure: Failure) -> Option<Input> {
-        match input {
-            Input::Client { id, .. } => {
-                let (data, cx) = &mut self.data_path();
-                data.requests.reply(cx, Requester::Client(id, arrived), Err(failure));
-            }
-            Input::Message { from, message } => match message {
-                Message::Write(write) if write.request != 0 => {
-                    let (request, result) = (write.request, Err(Refusal::Overloaded));
-                    self.outbox.send(from, Message::WriteDone { request, result });
-                }
-                Message::Read(read) => {
-                    let (request, result) = (read.request, Err(Refusal::Overloaded));
-                    self.outbox.send(from, Message::ReadDone { request, result });
-                }
-                _ => {}
-            },
-            input => return Some(input),
+    /// A message that gets no answer here is sent again later.
+    fn refuse(&mut self, mut input: Input, arrived: Instant, failure: Failure) {
+        if make_late(&mut input) {
+            return self.handle(input, arrived);
         }
-        self.outbox.counters.disk_refusals += 1;
-        None
+        let (data, cx) = &mut self.data_path();
+        match input {
+            Input::Client { id, .. } => data.requests.reply(cx, Requester::Client(id, arrived), Err(failure)),
+            Input::Message {
+                from,
+                message: Message::Forward(forward),
+            } => data.requests.on_forward(cx, from, forward, Err(failure)),
+            _ => {}
+        }
     }
+}
+
+/// Ends the time of a peer's request, so that its handler refuses it without a read. Returns whether it is such a request.
+///
+/// A forwarded request is none: its refusal must be remembered, because a duplicate would still be in time.
+fn make_late(input: &mut Input) -> bool {
+    let Input::Message { message, .. } = input else {
+        return false;
+    };
+    let deadline = match message {
+        Message::Write(write) | Message::Relayed { write, .. } => &mut write.deadline,
+        Message::Relay(relay) => &mut relay.write.deadline,
+        Message::Read(read) => &mut read.deadline,
+        Message::List(list) => &mut list.deadline,
+        Message::Ask(ask) => &mut ask.deadline,
+        _ => return false,
+    };
+    *deadline = Instant::ZERO;
+    true
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use annulus_coordinator::{Answer, Failure, Level, Operation, Options, Outcome, Request, Since};
 
-use crate::feeds;
 use crate::testbed::{MINUTE, SECOND, World, id, on_key, put, values, within};
+use crate::{feeds, ring_changes};
 
 fn all() -> Options {
     Options {
@@ -26,6 +26,8 @@ fn get(key: &str, options: Options) -> Request {
 impl World {
     fn fill(&mut self, value: &str, options: Options) {
         keys().for_each(|key| _ = self.put(id("n1"), &key, value, None, options).unwrap());
+        // The first scrub would fetch all keys.
+        self.advance(2 * SECOND);
     }
 
     pub(crate) fn evict_all(&mut self) {
@@ -208,4 +210,42 @@ fn the_scrub_and_expiry_fetch_what_they_read() {
     world.evict(node);
     world.advance(3 * MINUTE);
     assert_eq!(world.metric(node, "expired_versions_dropped_total"), 20);
+}
+
+/// Otherwise they would count as clocks of the new epoch, and a new owner would seem to have caught up.
+#[test]
+fn clocks_that_wait_behind_a_page_are_dropped_when_the_ring_changes() {
+    let (mut world, slow) = (World::formed(3), id("n3"));
+    world.join("n4");
+    world.fill("old", all());
+    world.kill(slow);
+    world.watch.lose.push("HintsWait");
+    world.put(id("n1"), "k0", "new", None, Options::default()).unwrap();
+    world.evict(slow);
+    world.stuck_reads.insert(slow);
+    world.start(slow);
+    world.advance(5 * SECOND);
+    assert!(world.metric(slow, "waiting_for_disk") > 2);
+    ring_changes::begin(&mut world, &ring_changes::add(&["n4"])).unwrap();
+    world.advance(SECOND);
+    assert_eq!(world.metric(slow, "waiting_for_disk"), 0);
+}
+
+#[test]
+fn a_coordinator_whose_disk_is_behind_says_so_at_once() {
+    let mut world = World::with(3, |settings| settings.max_tasks = 2);
+    world.fill("old", all());
+    let slow = world.preference("k0").0[0];
+    let other = world.nodes().into_iter().find(|node| *node != slow).unwrap();
+    world.evict(slow);
+    world.stuck_reads.insert(slow);
+    for key in keys().skip(1) {
+        world.put(other, &key, "new", None, Options::default()).unwrap();
+        if world.metric(slow, "disk_refusals_total") > 0 {
+            break;
+        }
+    }
+    assert_eq!(world.metric(slow, "waiting_for_disk"), 8);
+    let client = world.send(other, put("b", "k0", "new", None, Options::default()));
+    assert!(matches!(world.reply(client), Some(Ok(_))));
 }

@@ -273,7 +273,7 @@ impl AppendEngine {
             Some(record) => Ok(Some(record)),
             // A fetch may have brought it into the system's cache, so its time says nothing.
             None if times.are_slow() => self.log.read(at),
-            None => times.measure(|| self.log.read(at)),
+            None => times.measure(at.length(), || self.log.read(at)),
         }
     }
 
@@ -287,7 +287,7 @@ impl AppendEngine {
         Some(Fetch::into_buffer(at.length(), move |buffer| {
             Fetched(
                 times
-                    .measure(|| read(buffer))
+                    .measure(at.length(), || read(buffer))
                     .map(|record| Loaded { at, segment, record }),
             )
         }))

@@ -115,10 +115,11 @@ impl ReadTimes {
         }))
     }
 
-    pub(super) fn measure<T>(&self, read: impl FnOnce() -> T) -> T {
+    /// `bytes` is the size of the record, or 0 if that is unknown. Copying takes about a nanosecond for two of them.
+    pub(super) fn measure<T>(&self, bytes: usize, read: impl FnOnce() -> T) -> T {
         let began = Instant::now();
         let result = read();
-        self.note(began.elapsed());
+        self.note(began.elapsed().saturating_sub(Duration::from_nanos(bytes as u64 / 2)));
         result
     }
 

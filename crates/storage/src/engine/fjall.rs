@@ -51,7 +51,8 @@ use super::create::create_atomically;
 use super::fetch::{BLOCK_BYTES, Fetch, Fetched, ReadTimes, SLOW_LOOKUP, SLOW_SEEK};
 use super::release::wait_for_release;
 use super::{
-    Batch, Engine, EngineError, EngineSize, Operation, Space, Stored, Syncer, USUAL_BATCH_BYTES, Visit, check_free,
+    Batch, Engine, EngineError, EngineSize, MAX_ENGINE_KEY_BYTES, Operation, Space, Stored, Syncer, USUAL_BATCH_BYTES,
+    Visit, check_free,
 };
 use crate::directory::sync_directory;
 
@@ -289,7 +290,7 @@ impl FjallEngine {
 
 impl Engine for FjallEngine {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        match self.times.measure(|| self.keyspace(space).get(&*stored_key(key))) {
+        match self.times.measure(0, || self.keyspace(space).get(&*stored_key(key))) {
             Ok(value) => Ok(value.map(Bytes::from)),
             Err(fjall::Error::Storage(LsmError::ChecksumMismatch { .. })) => Err(EngineError::Damaged {
                 space,
@@ -310,14 +311,16 @@ impl Engine for FjallEngine {
             let key = stored_key(key).into_owned();
             Fetch::new(BLOCK_BYTES, move || {
                 // The read that follows reports an error.
-                let _ = times.measure(|| keyspace.get(key));
+                let _ = times.measure(0, || keyspace.get(key));
                 Fetched::default()
             })
         })
     }
 
     fn fetch_range(&self, space: Space, from: &[u8], until: Option<&[u8]>, max_bytes: usize) -> Vec<Fetch> {
-        let fetch = self.reads_wait().then(|| {
+        // fjall panics if a key is much longer.
+        let is_valid = from.len().max(until.map_or(0, <[u8]>::len)) <= MAX_ENGINE_KEY_BYTES;
+        let fetch = (is_valid && self.reads_wait()).then(|| {
             let (keyspace, times) = (self.keyspace(space).clone(), self.scan_times.clone());
             let (from, until) = (from.to_vec(), until.map(<[u8]>::to_vec));
             Fetch::new(max_bytes, move || {

@@ -263,7 +263,7 @@ impl SledEngine {
 impl Engine for SledEngine {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let tree_key = tree_key(space, key);
-        let stored = self.times.measure(|| self.db.get(&tree_key));
+        let stored = self.times.measure(0, || self.db.get(&tree_key));
         match stored.map_err(|error| classify("reading a record", &error))? {
             None => Ok(None),
             Some(stored) => self.assemble(&tree_key, stored).map(Some),
@@ -280,7 +280,7 @@ impl Engine for SledEngine {
             let (db, times, tree_key) = (self.db.clone(), self.times.clone(), tree_key(space, key));
             Fetch::new(BLOCK_BYTES, move || {
                 // The read that follows reports an error.
-                let _ = times.measure(|| db.get(tree_key));
+                let _ = times.measure(0, || db.get(tree_key));
                 Fetched::default()
             })
         })

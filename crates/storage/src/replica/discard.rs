@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::catch_up::read_object;
 use super::keys::partition_of;
 use super::{Replica, expiry};
-use crate::engine::{Engine, EngineError, Space};
+use crate::engine::{Engine, EngineError, Fetch, Space};
 use crate::index::{self, Liveness};
 
 /// What it costs to look for the next partition, compared with reading this many bytes.
@@ -65,6 +65,15 @@ impl<E: Engine> Replica<E> {
             from = stopped.unwrap_or(until);
         }
         Ok(Some(from))
+    }
+
+    /// What [`Replica::discard`] will read that is not in memory: the next objects, and the first one after each partition that it skips.
+    pub fn fetch_discard(&self, from: &Bytes, budget: usize) -> Vec<Fetch> {
+        let ends = self.clocks.partitions().map(|partition| self.partition_end(partition));
+        let ends = ends.filter(|end| end > from).take(budget.div_ceil(LOOK_BYTES));
+        let firsts = ends.flat_map(|end| self.engine.fetch_range(Space::Object, &end, None, 1));
+        let next = self.engine.fetch_range(Space::Object, from, None, 2 * budget);
+        firsts.chain(next).collect()
     }
 
     /// Removes objects of about `budget` bytes. Returns where it has stopped before `until`, and what is left of the budget.

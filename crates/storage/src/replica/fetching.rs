@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{LogPosition, Replica, object_key};
 use crate::engine::fetch::up_to;
 use crate::engine::{Engine, Fetch, Fetched, Space};
-use crate::fingerprint::sub_ranges;
+use crate::fingerprint::{SUB_RANGES, sub_ranges};
 use crate::{index, log};
 
 /// The size of a usual record of the index, or entry of the log.
@@ -62,15 +62,23 @@ impl<E: Engine> Replica<E> {
 
     /// For [`Replica::scrub`].
     pub fn fetch_scrub(&self, from: Option<(PartitionId, u8)>, max_bytes: usize) -> Vec<Fetch> {
-        self.fetch_sub_ranges(self.sub_ranges_from(from), max_bytes)
+        self.fetch_sub_ranges(self.sub_ranges_from(from), max_bytes, |_| true)
     }
 
-    /// For [`Replica::stream`], which reads whole sub-ranges to check them.
-    pub fn fetch_stream(&self, partition: PartitionId, from: Option<&Bytes>, max_bytes: usize) -> Vec<Fetch> {
+    /// For [`Replica::stream`], which reads whole sub-ranges to check them, also those that it skips.
+    pub fn fetch_stream(
+        &self,
+        partition: PartitionId,
+        from: Option<&Bytes>,
+        theirs: &[u64; SUB_RANGES],
+        max_bytes: usize,
+    ) -> Vec<Fetch> {
         let is_ahead =
             |index: &u8| from.is_none_or(|from| *from < self.sub_range_start(partition, usize::from(*index) + 1));
         let ahead = (0..sub_ranges(self.partitions) as u8).filter(is_ahead);
-        self.fetch_sub_ranges(ahead.map(|index| (partition, index)), max_bytes)
+        let ours = self.fingerprints(partition);
+        let is_sent = |index: usize| ours[index] != theirs[index];
+        self.fetch_sub_ranges(ahead.map(|index| (partition, index)), max_bytes, is_sent)
     }
 
     /// For [`Replica::apply_streamed`].
@@ -80,14 +88,24 @@ impl<E: Engine> Replica<E> {
             .fetch_range(Space::Object, from, until.or(Some(&end)), MAX_RANGE_BYTES)
     }
 
-    fn fetch_sub_ranges(&self, ranges: impl Iterator<Item = (PartitionId, u8)>, max_bytes: usize) -> Vec<Fetch> {
-        let (mut fetches, mut bytes) = (Vec::new(), 0);
-        for (partition, index) in ranges.take(MAX_SUB_RANGES) {
-            let [from, until] = [0, 1].map(|next| self.sub_range_start(partition, usize::from(index) + next));
+    /// Only the sub-ranges for whose index `counts` is true count towards `max_bytes`.
+    fn fetch_sub_ranges(
+        &self,
+        ranges: impl Iterator<Item = (PartitionId, u8)>,
+        max_bytes: usize,
+        counts: impl Fn(usize) -> bool,
+    ) -> Vec<Fetch> {
+        let (mut fetches, mut counted, mut all) = (Vec::new(), 0, 0);
+        let ranges = ranges.map(|(partition, index)| (partition, usize::from(index)));
+        let with_objects = ranges.filter(|(partition, index)| self.fingerprints(*partition)[*index] != 0);
+        for (partition, index) in with_objects.take(MAX_SUB_RANGES) {
+            let [from, until] = [index, index + 1].map(|index| self.sub_range_start(partition, index));
             let more = self.fetch_piece(partition, &from, Some(&until));
-            bytes += more.iter().map(Fetch::bytes).sum::<usize>();
+            let bytes: usize = more.iter().map(Fetch::bytes).sum();
             fetches.extend(more);
-            if bytes >= max_bytes {
+            all += bytes;
+            counted += if counts(index) { bytes } else { 0 };
+            if counted >= max_bytes || all >= MAX_RANGE_BYTES {
                 break;
             }
         }

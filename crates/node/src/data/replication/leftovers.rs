@@ -12,6 +12,7 @@ use crate::cluster::{Cluster, records};
 use crate::data::Context;
 use crate::data::replication::pace::Pace;
 use crate::data::store::Store;
+use crate::data::store::fetches::{LOOK_FOR_FETCHES, Readahead, Stage};
 
 /// While the engine is behind, pauses are this many times longer.
 const LONGER_PAUSE: u32 = 20;
@@ -21,6 +22,7 @@ pub(crate) struct Leftovers {
     /// The storage key at which to go on. `None` when nothing is left.
     next_key: Option<Bytes>,
     pace: Pace,
+    readahead: Readahead,
 }
 
 impl Leftovers {
@@ -28,6 +30,7 @@ impl Leftovers {
         Leftovers {
             next_key: None,
             pace: Pace::starting(now),
+            readahead: Readahead::default(),
         }
     }
 
@@ -54,13 +57,17 @@ impl Leftovers {
         }
         // After an error, the next step tries again. Until the data is gone, listings must leave it out.
         let Some(from) = self.next_key.clone() else { return };
+        let budget = cluster.settings().discard_bytes;
+        let needed = |store: &Store, stage| match stage {
+            Stage::Names => Vec::new(),
+            Stage::Objects => store.replica.fetch_discard(&from, budget),
+        };
+        if !self.readahead.is_done(cluster, cx.store, cx.outbox, needed) {
+            return self.pace.rest(now, LOOK_FOR_FETCHES);
+        }
         let (me, topology) = (cluster.me(), cluster.formed().ok().map(|formed| &formed.topology));
         let is_wanted = |partition: PartitionId| topology.is_some_and(|topology| topology.is_holder(me, partition));
-        match cx
-            .store
-            .replica
-            .discard(from, is_wanted, cluster.settings().discard_bytes)
-        {
+        match cx.store.replica.discard(from, is_wanted, budget) {
             Ok(next) => self.next_key = next,
             Err(error) => cx.store.on_unreadable(cx.outbox, "leftovers", &error),
         }

@@ -54,8 +54,14 @@ impl RecentForwards {
 }
 
 impl Requests {
-    /// A peer asks this node to coordinate.
-    pub(crate) fn on_forward(&mut self, cx: &mut Context<'_>, from: NodeId, forward: PeerForward) {
+    /// A peer asks this node to coordinate. `room` is an error if the disk is too busy for that.
+    pub(crate) fn on_forward(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: NodeId,
+        forward: PeerForward,
+        room: Result<(), Failure>,
+    ) {
         let cluster = cx.cluster;
         let PeerForward {
             id,
@@ -119,7 +125,7 @@ impl Requests {
         // The refusal of an operation is remembered, because its sender then asks another node. A duplicate of this
         // message must not begin the operation here as well. The refusal of a write is not remembered, so a retry may
         // begin it here.
-        if let Err(failure) = self.check_admission(cluster, cx.store) {
+        if let Err(failure) = room.and_then(|()| self.check_admission(cluster, cx.store)) {
             return self.reply(cx, requester, Err(failure));
         }
         if senders_version == Some(Ordering::Greater) {

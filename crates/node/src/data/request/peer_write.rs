@@ -6,10 +6,12 @@ use annulus_coordinator::Durability;
 use annulus_protocol::{Delta, Message, PeerRelay, PeerWrite, Refusal};
 use annulus_ring::NodeId;
 
+use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
 use crate::data::Context;
 use crate::data::store::durable::Completion;
 use crate::data::store::objects::hint_refused;
+use crate::outbox::Outbox;
 
 /// Stores what a peer has sent: a write, a read repair, a delete of expired versions, or a hint to keep for another node.
 pub(crate) fn on_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite) {
@@ -35,17 +37,20 @@ pub(crate) fn on_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite
 }
 
 /// Passes a write on to other owners in this region, and stores it here.
-pub(crate) fn on_relay(cx: &mut Context<'_>, from: NodeId, relay: PeerRelay) {
-    let PeerRelay { on, write } = relay;
-    for to in on {
+pub(crate) fn on_relay(cx: &mut Context<'_>, from: NodeId, mut relay: PeerRelay) {
+    pass_on(cx.cluster, cx.outbox, from, &mut relay);
+    on_peer_write(cx, from, relay.write);
+}
+
+/// Sends a write to the owners that this node has not passed it on to yet.
+pub(crate) fn pass_on(cluster: &Cluster, outbox: &mut Outbox, coordinator: NodeId, relay: &mut PeerRelay) {
+    for to in relay.on.drain(..) {
         let write = PeerWrite {
-            deadline: cx.cluster.deadline_for_peer(to, write.deadline),
-            ..write.clone()
+            deadline: cluster.deadline_for_peer(to, relay.write.deadline),
+            ..relay.write.clone()
         };
-        let coordinator = from;
-        cx.outbox.send(to, Message::Relayed { coordinator, write });
+        outbox.send(to, Message::Relayed { coordinator, write });
     }
-    on_peer_write(cx, from, write);
 }
 
 fn store_peer_write(cx: &mut Context<'_>, write: PeerWrite) -> Result<(), Refusal> {

@@ -136,11 +136,16 @@ pub(crate) enum Stage {
 
 /// How far the records for the next step of some background work are fetched.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Readahead(Option<(Stage, Ticket)>);
+pub(crate) struct Readahead {
+    /// The last stage that has begun.
+    last: Option<(Stage, Ticket)>,
+    /// Whether the next stage needs fetches for which the disk was too busy.
+    is_turned_away: bool,
+}
 
 impl Readahead {
     pub(crate) fn has_begun(self) -> bool {
-        self.0.is_some()
+        self.last.is_some() || self.is_turned_away
     }
 
     /// Whether the step can be done now. Otherwise ask again after [`LOOK_FOR_FETCHES`].
@@ -152,24 +157,26 @@ impl Readahead {
         needed: impl Fn(&Store, Stage) -> Vec<Fetch>,
     ) -> bool {
         let now = cluster.now();
-        if self.0.is_some_and(|(_, ticket)| store.is_fetching(ticket, now)) {
+        let has_room = store.may_fetch(now, Priority::Background);
+        if (self.is_turned_away && !has_room) || self.last.is_some_and(|(_, ticket)| store.is_fetching(ticket, now)) {
             return false;
         }
-        let last = self.0.map(|(stage, _)| stage);
+        let last = self.last.map(|(stage, _)| stage);
         for stage in [Stage::Names, Stage::Objects] {
             if Some(stage) <= last || !store.replica.reads_wait() {
                 continue;
             }
-            if !store.may_fetch(now, Priority::Background) {
+            let fetches = needed(store, stage);
+            self.is_turned_away = !fetches.is_empty() && !has_room;
+            if self.is_turned_away {
                 return false;
             }
-            let fetches = needed(store, stage);
             if let Some(ticket) = store.fetch(outbox, now, Priority::Background, fetches) {
-                self.0 = Some((stage, ticket));
+                self.last = Some((stage, ticket));
                 return false;
             }
         }
-        self.0 = None;
+        *self = Readahead::default();
         true
     }
 }

@@ -166,6 +166,17 @@ impl CatchUp {
         store.replica.abandon_stream(partition);
     }
 
+    /// The parts of a page that [`CatchUp::on_caught_up`] would take.
+    pub(crate) fn requested_parts<'a>(&self, from: NodeId, request: u64, caught: &'a [Caught]) -> Vec<&'a Caught> {
+        let pending = self
+            .peers
+            .get(&from)
+            .and_then(|co_owner| co_owner.pending.get(&request));
+        let is_requested =
+            |part: &&Caught| pending.is_some_and(|pending| pending.partitions.contains_key(&part.partition));
+        caught.iter().filter(is_requested).take(MAX_WANTS).collect()
+    }
+
     /// A peer answered a request with a page.
     pub(crate) fn on_caught_up(&mut self, cx: &mut Context<'_>, from: NodeId, request: u64, caught: Vec<Caught>) {
         let Some(co_owner) = self.peers.get_mut(&from) else {

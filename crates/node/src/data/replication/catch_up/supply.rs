@@ -173,7 +173,9 @@ fn fetches_for(store: &Store, stage: Stage, wants: &[Want], mut left: usize) -> 
             (Stage::Names, None) => replica.fetch_log_to_supply(*partition, clock, left),
             (Stage::Names, Some(_)) => Vec::new(),
             (Stage::Objects, None) => replica.fetch_supply(*partition, clock, left),
-            (Stage::Objects, Some(stream)) => replica.fetch_stream(*partition, stream.from.as_ref(), left),
+            (Stage::Objects, Some(stream)) => {
+                replica.fetch_stream(*partition, stream.from.as_ref(), &stream.fingerprints, left)
+            }
         };
         left = left.saturating_sub(more.iter().map(Fetch::bytes).sum());
         fetches.extend(more);
