@@ -381,3 +381,33 @@ fn an_import_has_the_same_selection() {
         ["good", "old"]
     );
 }
+
+#[test]
+fn removals_after_a_span_stay_although_no_point_shows_them() {
+    for is_stored in [true, false] {
+        let (cluster, place) = (Cluster::start(1), Place::new());
+        fill(&cluster);
+        let ask = |line: &str, body: &str| send(&cluster, line, &[], body);
+        let keys = ["b/undone", "b/again", "b/twice"];
+        keys.iter().for_each(|key| put(&cluster, key, "good"));
+        ask("POST kv/sets/again?op=add", "a");
+        let backup = place.back_up(&cluster, "");
+        let good = place.next_point();
+        keys.iter().for_each(|key| ask(&format!("DELETE kv/{key}"), ""));
+        ask("POST kv/sets/again?op=remove", "a");
+        let until = place.next_point();
+        backup.stop();
+        put(&cluster, "b/again", "new");
+        ask("DELETE kv/b/again", "");
+        ask("DELETE kv/b/twice", "");
+        ask("POST kv/sets/again?op=add", "a");
+        ask("POST kv/sets/again?op=remove", "a");
+        if is_stored {
+            let _backup = place.back_up(&cluster, "");
+            place.next_point();
+        }
+        let undo = format!("--at {good} --changed-from {good} --changed-until {until} --replace");
+        assert_eq!(place.restore(&cluster, &undo), [1, 0, 0], "stored: {is_stored}");
+        assert_eq!(value(&cluster, "b/undone").unwrap(), "good");
+    }
+}

@@ -2,9 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, vec};
 
-use annulus_backup::{Keys, Kind, StoredKey, Wanted};
-use annulus_causality::{Object, Version, etag};
+use annulus_backup::{Keys, Kind, Removals, StoredKey, Wanted};
+use annulus_causality::{ConflictPolicy, Object, Version, etag};
 use annulus_client::{Bucket, Context, Page, Value};
+use bytes::Bytes;
 
 use super::{
     Contents, Entry, Load, Stored,
@@ -27,6 +28,9 @@ const PAGE: usize = 1000;
 /// The usual interval of points, and some delay.
 const JUST_AFTER_MS: u64 = 2000;
 
+/// The removals of each key, or why some after the span may be unknown.
+pub(crate) type LateRemovals = Result<BTreeMap<Bytes, Removals>, String>;
+
 /// What a backup has of the selected buckets.
 pub(crate) struct FromBackup {
     pub(crate) keys: Keys,
@@ -34,6 +38,8 @@ pub(crate) struct FromBackup {
     pub(crate) declarations: BTreeMap<String, Bucket>,
     /// If the keys go back to the buckets that they came from: the backup has every change of these until this time.
     pub(crate) complete_until_ms: Option<u64>,
+    /// For a span in place: what was removed after the newest point, by bucket.
+    pub(crate) removals: BTreeMap<String, LateRemovals>,
     /// Whether keys that have a value may be selected.
     pub(crate) may_replace: bool,
 }
@@ -84,7 +90,7 @@ impl Load {
         for (bucket, kind) in &backup.buckets {
             let mut needs = Needs::default();
             for stored in backup.keys.of_bucket(bucket, b"")? {
-                let stored = stored?;
+                let stored = self.with_late_removals(backup, bucket, stored?);
                 let (entry, conflicts) = (
                     self.entry(&stored.key, &stored.object, *kind),
                     conflicts(kind.conflicts),
@@ -102,6 +108,35 @@ impl Load {
             );
         }
         Ok(all)
+    }
+
+    /// A removal after the span is the key's last change, even if the key looks as before. Earlier ones that no point shows are ignored, because
+    /// the time of their point could move a write into the span.
+    fn with_late_removals(&self, backup: &FromBackup, bucket: &str, mut stored: StoredKey) -> StoredKey {
+        let unstored = backup
+            .removals
+            .get(bucket)
+            .and_then(|removals| removals.as_ref().ok()?.get(&stored.key));
+        let is_removed_now = unstored.is_some_and(|removals| removals.have_changed(&stored.newest, self.now_ms));
+        let removed_ms = stored.removed_ms.max(is_removed_now.then_some(self.now_ms));
+        if let Some(span) = &self.selection.changed
+            && removed_ms > stored.changed_ms.max(Some(*span.end()))
+        {
+            (stored.changed_ms, stored.is_removed) = (removed_ms, true);
+        }
+        stored
+    }
+
+    /// Whether the span may have removed something that undoing it brings back.
+    fn may_bring_back(&self, stored: &StoredKey, kind: Kind) -> bool {
+        let has_entries = matches!(kind.conflicts, ConflictPolicy::Set | ConflictPolicy::Map);
+        let is_in_span = |changed_ms| {
+            self.selection
+                .changed
+                .as_ref()
+                .is_some_and(|span| span.contains(&changed_ms))
+        };
+        (stored.is_removed || has_entries) && stored.object.has_values() && stored.changed_ms.is_some_and(is_in_span)
     }
 
     /// A delete has the time of its point, which is a little later.
@@ -193,12 +228,21 @@ impl Load {
             })) else {
                 return Ok(());
             };
+            let stored = self.with_late_removals(backup, bucket, stored);
             if known_span.is_some_and(|span| !stored.changed_ms.is_some_and(|changed_ms| span.contains(&changed_ms))) {
                 continue;
             }
             let entry = self.entry(&stored.key, &stored.object, kind);
             let job = if has_ordinary_value(target.conflicts, &entry.values) {
                 pipeline.report((name_of(name, &stored.key), 0, Outcome::Misfit));
+                continue;
+            } else if let Some(Err(why)) = backup.removals.get(bucket)
+                && self.may_bring_back(&stored, kind)
+            {
+                let why = format!(
+                    "it may have been deleted again after the span, and {why}; to restore it anyway, use --key without a span"
+                );
+                pipeline.report((name_of(name, &stored.key), 0, Outcome::Failed(why)));
                 continue;
             } else if self.selection.changed.is_some() && backup.complete_until_ms.is_some() {
                 let (changed_ms, newest) = (stored.changed_ms, self.entry(b"", &stored.newest, kind).values);

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use annulus_backup::{Backup, Moment, Point, Points, Time};
+use annulus_backup::{Backup, Kind, Moment, Point, Points, Time, removals_since};
 use annulus_client::{BackupAccess, Client, Options, Quorum};
 use serde::Serialize;
 
-use super::{At, Location, catalog, lacks, storage::Storage};
+use super::{At, Location, catalog, lacks, source::Cluster, storage::Storage};
 use crate::client::{
-    archive::{FromBackup, Load, NOTHING, Selection, SelectionArgs},
+    archive::{FromBackup, LateRemovals, Load, NOTHING, Selection, SelectionArgs},
     failure::Failure,
     output,
     patience::{Patience, TransferOptions},
@@ -193,7 +193,14 @@ impl Restore {
             keys: selection.keys.clone(),
         };
         let keys = location.keys(backup, &point, &wanted, points).await?;
+        let removals = match (&selection.changed, complete_until_ms) {
+            (Some(span), Some(_)) if *span.end() < u64::MAX => {
+                self.late_removals(client, backup, &buckets, *span.end()).await?
+            }
+            _ => BTreeMap::new(),
+        };
         let backup = FromBackup {
+            removals,
             keys,
             buckets,
             declarations,
@@ -201,6 +208,38 @@ impl Restore {
             may_replace: self.replace,
         };
         Ok(Prepared { point, backup, access })
+    }
+
+    /// What clients have removed since the newest point, if all removals after `after_ms` can be known.
+    async fn late_removals(
+        &self,
+        client: &Client,
+        backup: &Backup<Storage>,
+        buckets: &BTreeMap<String, Kind>,
+        after_ms: u64,
+    ) -> Result<BTreeMap<String, LateRemovals>, Failure> {
+        let newest = backup.point(Moment::Point(None)).await;
+        let newest = newest.map_err(|error| self.location.failed(error))?;
+        let (cluster, mut all) = (Cluster::new(client.clone()), BTreeMap::new());
+        for (bucket, generation) in newest
+            .buckets
+            .iter()
+            .filter(|(bucket, _)| buckets.contains_key(*bucket))
+        {
+            let removals = match generation.broken_ms.filter(|broken_ms| *broken_ms > after_ms) {
+                Some(broken_ms) => Err(format!("the backup lacks some changes before {}", Time(broken_ms))),
+                None => match removals_since(&cluster, bucket, generation).await {
+                    Ok(Some(removals)) => Ok(removals),
+                    Ok(None) => Err(format!(
+                        "the nodes no longer have all changes since {}",
+                        Time(newest.time_ms)
+                    )),
+                    Err(error) => Err(error.to_string()),
+                },
+            };
+            all.insert(bucket.clone(), removals);
+        }
+        Ok(all)
     }
 
     /// The accounts of the point that the cluster lacks. A certificate stays revoked, so revocations come from the newest state.

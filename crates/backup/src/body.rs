@@ -1,10 +1,10 @@
 //! The body of a file: a sequence of pages and catalogs. This is a lasting format.
 //!
 //! A catalog is the byte 0 and a byte string. A page is the byte 1, its bucket, its generation and the number of its keys. Each key follows as
-//! two byte strings: its name, and its encoded object. Numbers are varints, and a byte string begins with its length.
+//! two byte strings: its name, and its state. That is its encoded object, and then the dots of its removals if it had any. Numbers are varints, and a byte string begins with its length.
 
-use annulus_causality::{DecodeError, Reader, put_bytes, put_u8, put_varint};
-use annulus_coordinator::BackupPage;
+use annulus_causality::{CausalContext, DecodeError, Object, Reader, put_bytes, put_u8, put_varint};
+use annulus_coordinator::{BackedUpKey, BackupPage};
 use bytes::Bytes;
 
 const CATALOG: u8 = 0;
@@ -15,7 +15,7 @@ pub(crate) enum Section {
     Page {
         bucket: String,
         generation: u64,
-        /// Each with its encoded object.
+        /// Each with its encoded state.
         keys: Vec<(Bytes, Bytes)>,
     },
 }
@@ -31,12 +31,26 @@ pub(crate) fn put_page(body: &mut Vec<u8>, bucket: &str, generation: u64, page: 
     put_varint(body, generation);
     put_varint(body, page.keys.len() as u64);
     let mut encoded = Vec::new();
-    for (key, object) in &page.keys {
+    for BackedUpKey { key, object, removals } in &page.keys {
         encoded.clear();
         object.encode(&mut encoded);
+        if !removals.is_empty() {
+            removals.encode(&mut encoded);
+        }
         put_bytes(body, key.as_bytes());
         put_bytes(body, &encoded);
     }
+}
+
+/// The object and the removals in the state of a key.
+pub(crate) fn state(encoded: Bytes) -> Result<(Object, CausalContext), DecodeError> {
+    let reader = &mut Reader::new(encoded);
+    let object = Object::decode(reader)?;
+    let removals = (!reader.is_empty())
+        .then(|| CausalContext::decode(reader))
+        .transpose()?;
+    reader.finish("state")?;
+    Ok((object, removals.unwrap_or_default()))
 }
 
 /// Do not go on after an error.

@@ -2,11 +2,10 @@
 
 use std::io;
 
-use annulus_causality::Object;
 use bytes::Bytes;
 
 use crate::backup::{Backup, Point};
-use crate::body::{Section, sections};
+use crate::body::{Section, sections, state};
 use crate::error::Error;
 use crate::file::damaged;
 use crate::files::name_of;
@@ -171,9 +170,9 @@ impl Keys {
         while key_in(merge, bucket) == Some(&key)
             && let Some(record) = merge.pop()?
         {
-            let object = Object::from_bytes(Bytes::copy_from_slice(&record.object));
-            let object = object.map_err(|error| damaged(&name_of(record.file), error))?;
-            replay.add(record.file, record.generation, object);
+            let decoded = state(Bytes::copy_from_slice(&record.object));
+            let (object, removals) = decoded.map_err(|error| damaged(&name_of(record.file), error))?;
+            replay.add(record.file, record.generation, object, &removals);
         }
         Ok(Some(replay.finish()))
     }

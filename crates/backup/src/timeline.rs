@@ -3,10 +3,11 @@
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_causality::{ConflictPolicy, Object, Version};
+use annulus_causality::{CausalContext, ConflictPolicy, Object, Version};
 use bytes::Bytes;
 
 use crate::header::{Header, Kind};
+use crate::removals::Removals;
 
 /// A key that differs from what it was at the point before.
 #[derive(Debug)]
@@ -32,6 +33,8 @@ pub struct StoredKey {
     pub changed_ms: Option<u64>,
     /// Whether that change was a removal.
     pub is_removed: bool,
+    /// The time of the last point with a removal, even if that has left the key as the point before had it.
+    pub removed_ms: Option<u64>,
 }
 
 /// From the point with this index on, a bucket has this generation. `None` if the points lack the bucket.
@@ -72,6 +75,7 @@ impl Timeline {
             switches: self.switches.get(bucket).map_or(&[], Vec::as_slice),
             current: None,
             joined: BTreeMap::new(),
+            removals: BTreeMap::new(),
             pending: None,
             stored: StoredKey {
                 key,
@@ -90,6 +94,8 @@ pub(crate) struct Replay<'a, F> {
     current: Option<(u64, Kind)>,
     /// The join of the records so far, by generation.
     joined: BTreeMap<u64, Object>,
+    /// The removals that were not looked at yet, by generation.
+    removals: BTreeMap<u64, CausalContext>,
     /// The first point that has the last record, unless it was looked at.
     pending: Option<usize>,
     stored: StoredKey,
@@ -98,7 +104,7 @@ pub(crate) struct Replay<'a, F> {
 
 impl<F: FnMut(Change<'_>)> Replay<'_, F> {
     /// Records must come in the order of their files.
-    pub(crate) fn add(&mut self, file: u64, generation: u64, object: Object) {
+    pub(crate) fn add(&mut self, file: u64, generation: u64, object: Object, removals: &CausalContext) {
         let point = self.points.partition_point(|(of_point, _)| *of_point < file);
         self.look_before(point);
         let joined = match self.joined.remove(&generation) {
@@ -106,6 +112,9 @@ impl<F: FnMut(Change<'_>)> Replay<'_, F> {
             None => object,
         };
         self.joined.insert(generation, joined);
+        if !removals.is_empty() {
+            self.removals.entry(generation).or_default().union(removals);
+        }
         self.pending = Some(point);
     }
 
@@ -150,6 +159,12 @@ impl<F: FnMut(Change<'_>)> Replay<'_, F> {
         }
         let before = std::mem::replace(&mut self.stored.newest, object);
         let object = &self.stored.newest;
+        let removals = self
+            .current
+            .and_then(|(generation, _)| self.removals.remove(&generation));
+        if point > 0 && removals.is_some_and(|dots| Removals::new(dots, object).have_changed(&before, time_ms)) {
+            self.stored.removed_ms = Some(time_ms);
+        }
         if !before.dots().eq(object.dots()) {
             let written_ms = only_in(object, &before).map(|version| version.modified.millis).max();
             let mut gone = only_in(&before, object).filter(|version| !version.is_expired(time_ms));

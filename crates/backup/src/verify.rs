@@ -1,10 +1,10 @@
 //! Reads and decodes every file of a backup.
 
-use annulus_causality::{DecodeError, Object};
+use annulus_causality::DecodeError;
 use bytes::Bytes;
 
 use crate::backup::Backup;
-use crate::body::{Section, sections};
+use crate::body::{Section, sections, state};
 use crate::error::Error;
 use crate::file::damaged;
 use crate::files::name_of;
@@ -71,8 +71,7 @@ fn count_records(body: Bytes) -> Result<u64, DecodeError> {
     for section in sections(body) {
         if let Section::Page { keys, .. } = section? {
             count += keys.len() as u64;
-            keys.into_iter()
-                .try_for_each(|(_, object)| Object::from_bytes(object).map(drop))?;
+            keys.into_iter().try_for_each(|(_, encoded)| state(encoded).map(drop))?;
         }
     }
     Ok(count)

@@ -11,7 +11,7 @@ use annulus_backup::{
     SourceError, Survey, Wanted,
 };
 use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Origin, Timestamp, Version};
-use annulus_coordinator::{BackedUp, BackupPage, Losses, NoPage};
+use annulus_coordinator::{BackedUp, BackedUpKey, BackupPage, Losses, NoPage};
 use annulus_ring::Key;
 use futures_util::FutureExt as _;
 
@@ -81,11 +81,10 @@ impl Source for World {
             || state.objects.keys().copied().collect(),
             |since| state.log.iter().skip(since).copied().collect(),
         );
-        let stored = |key: u8| {
-            (
-                Key::parse(vec![key]).unwrap(),
-                state.objects.get(&key).cloned().unwrap_or_default().fill(&state.clock),
-            )
+        let stored = |key: u8| BackedUpKey {
+            key: Key::parse(vec![key]).unwrap(),
+            object: state.objects.get(&key).cloned().unwrap_or_default().fill(&state.clock),
+            removals: CausalContext::new(),
         };
         let page = BackupPage {
             keys: keys.into_iter().map(stored).collect(),

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use annulus_causality::{ConflictPolicy, DecodeError, Object, Origin, Reader, put_bytes, put_u8, put_varint};
+use annulus_causality::{
+    CausalContext, ConflictPolicy, DecodeError, Object, Origin, Reader, put_bytes, put_u8, put_varint,
+};
 use annulus_ring::{Bucket, Key};
 use bytes::Bytes;
 
@@ -71,14 +73,25 @@ pub struct BackedUp {
 /// Some keys of a bucket, as its replicas have them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupPage {
-    /// The objects are filled, so they can be joined in any order.
-    pub keys: Vec<(Key, Object)>,
+    /// The keys.
+    pub keys: Vec<BackedUpKey>,
     /// The next page begins here.
     pub token: String,
     /// Whether the next page can follow at once.
     pub has_more: bool,
     /// See [`ChangesPage::complete_until_ms`](crate::ChangesPage::complete_until_ms).
     pub complete_until_ms: Option<u64>,
+}
+
+/// One state of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackedUpKey {
+    /// Its name.
+    pub key: Key,
+    /// It is filled, so the objects of a key can be joined in any order.
+    pub object: Object,
+    /// The dots of its removals since the last page. The object does not show one if it has removed what no page had.
+    pub removals: CausalContext,
 }
 
 impl BackedUp {
@@ -119,9 +132,10 @@ impl BackedUp {
 impl BackupPage {
     fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.keys.len() as u64);
-        for (key, object) in &self.keys {
+        for BackedUpKey { key, object, removals } in &self.keys {
             put_bytes(out, key.as_bytes());
             object.encode(out);
+            removals.encode(out);
         }
         put_bytes(out, self.token.as_bytes());
         put_u8(out, u8::from(self.has_more));
@@ -130,7 +144,13 @@ impl BackupPage {
 
     fn decode(reader: &mut Reader) -> Result<BackupPage, DecodeError> {
         const LEAST_KEY_BYTES: usize = 4;
-        let keys = (0..reader.count(LEAST_KEY_BYTES, "keys")?).map(|_| Ok((key(reader)?, Object::decode(reader)?)));
+        let keys = (0..reader.count(LEAST_KEY_BYTES, "keys")?).map(|_| {
+            Ok(BackedUpKey {
+                key: key(reader)?,
+                object: Object::decode(reader)?,
+                removals: CausalContext::decode(reader)?,
+            })
+        });
         Ok(BackupPage {
             keys: keys.collect::<Result<_, DecodeError>>()?,
             token: reader.string("token")?,

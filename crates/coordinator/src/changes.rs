@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use annulus_causality::{Export, Object, Origin, Version};
+use annulus_causality::{CausalContext, Export, Object, Origin, Version};
 use annulus_ring::{Bucket, Key, Position};
 use bytes::Bytes;
 
@@ -267,8 +267,8 @@ pub enum KeyState {
     Exported(Box<Export>),
     /// Which versions it has. See [`annulus_causality::Object::digest_of_births`].
     Digest(u64),
-    /// Its filled object.
-    Object(Box<Object>),
+    /// Its filled object, and the dots of the removals that the page has found for it in the log.
+    Object(Box<(Object, CausalContext)>),
 }
 
 /// Why a key has no value any more.

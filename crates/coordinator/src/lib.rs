@@ -34,7 +34,9 @@ pub use account::{
     AccessAnswer, AccessChanged, AccessRequest, AccountLimits, AccountName, AccountNameError, AccountSettings,
     AccountView,
 };
-pub use backup::{BACKUP_CONSUMER_PREFIX, BACKUP_MEDIA_TYPE, BackedUp, BackupPage, BackupRequest, BackupSurvey};
+pub use backup::{
+    BACKUP_CONSUMER_PREFIX, BACKUP_MEDIA_TYPE, BackedUp, BackedUpKey, BackupPage, BackupRequest, BackupSurvey,
+};
 pub use changes::{
     Asked, ChangesPage, ChangesRequest, Event, Follower, HeldKeys, KeyEvent, KeyState, MAX_CHANGES, Part, Removal,
     Rendered, Since, Values,

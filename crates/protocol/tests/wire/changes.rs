@@ -182,7 +182,10 @@ fn key_event() -> impl Strategy<Value = KeyEvent> {
     let state = prop_oneof![
         (any::<u128>(), vec(version(), 1..3)).prop_map(|(etag, versions)| KeyState::Present { etag, versions }),
         removal.prop_map(|reason| KeyState::Absent { reason }),
-        Just(KeyState::Object(Box::new(crate::samples::object()))),
+        Just(KeyState::Object(Box::new((
+            crate::samples::object(),
+            crate::samples::object().context().clone()
+        )))),
     ];
     (key(), any::<u128>(), text(), state, option::of(number())).prop_map(|(key, id, token, state, revision)| KeyEvent {
         key,

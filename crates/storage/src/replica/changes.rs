@@ -191,8 +191,23 @@ impl<E: Engine> Replica<E> {
         let scope = [address.bucket.as_str().as_bytes(), &[0], address.key.as_bytes()].concat();
         let mut entries = self.log.entries().iter().enumerate();
         let (index, entry) = entries.rfind(|(_, entry)| entry.done != Done::Unchanged && entry.scope == scope)?;
-        Some(LoggedChange {
-            address: address.clone(),
+        Some(self.staged_entry(address.clone(), index, entry))
+    }
+
+    /// The removals in a bucket that are not committed yet.
+    pub fn staged_removals(&self, bucket: &Bucket, placement: Placement) -> impl Iterator<Item = LoggedChange> {
+        let entries = self.log.entries().iter().enumerate();
+        let removals =
+            entries.filter(move |(_, entry)| entry.done == Done::Removed && entry.partition.placement == placement);
+        removals.filter_map(move |(index, entry)| {
+            let address = parse_scope(placement, &entry.scope, self.partitions)?;
+            (address.bucket == *bucket).then(|| self.staged_entry(address, index, entry))
+        })
+    }
+
+    fn staged_entry(&self, address: Address, index: usize, entry: &LogEntry) -> LoggedChange {
+        LoggedChange {
+            address,
             actor: entry.actor,
             counters: entry.counters.clone(),
             done: entry.done,
@@ -200,7 +215,7 @@ impl<E: Engine> Replica<E> {
                 batch: self.next_batch,
                 entry: u32::try_from(index + 1).unwrap_or(u32::MAX),
             },
-        })
+        }
     }
 
     /// The keys of a placement whose changes are not committed yet.

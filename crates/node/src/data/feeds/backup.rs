@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_coordinator::{
-    Answer, BackedUp, BackupPage, ChangesPage, ChangesRequest, Event, Failure, KeyEvent, KeyState, MAX_CHANGES, Part,
-    Reply, Since, Values,
+    Answer, BackedUp, BackedUpKey, BackupPage, ChangesPage, ChangesRequest, Event, Failure, KeyEvent, KeyState,
+    MAX_CHANGES, Part, Reply, Since, Values,
 };
 use annulus_ring::Bucket;
 use bytes::Bytes;
@@ -54,9 +54,12 @@ fn backup_page(page: ChangesPage) -> BackupPage {
     let keys = page.events.into_iter().filter_map(|event| match event {
         Event::Key(KeyEvent {
             key,
-            state: KeyState::Object(object),
+            state: KeyState::Object(both),
             ..
-        }) => Some((key, *object)),
+        }) => {
+            let (object, removals) = *both;
+            Some(BackedUpKey { key, object, removals })
+        }
         _ => None,
     });
     BackupPage {

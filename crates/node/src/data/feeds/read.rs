@@ -4,7 +4,7 @@ use super::strong;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 
-use annulus_causality::{ConflictPolicy, Object, Origin, etag};
+use annulus_causality::{CausalContext, ConflictPolicy, Object, Origin, etag};
 use annulus_coordinator::{KeyEvent, KeyState, Place, Removal, Values};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Pull, PullFrom, Pulled, Refusal};
@@ -210,7 +210,29 @@ fn read_log(cx: &mut Context<'_>, pull: &Pull, from: Place) -> Result<Pulled, Re
     if pull.placement.is_strong() && pulled.is_complete {
         strong::add_staged(cx, pull, &mut pulled)?;
     }
+    if pull.values == Values::Objects {
+        add_removals(cx.store, pull, &logged.changes, &mut pulled.events);
+    }
     Ok(pulled)
+}
+
+/// Tells a backup which of its keys had removals. Objects show staged writes, so these count too.
+fn add_removals(store: &Store, pull: &Pull, changes: &[LoggedChange], events: &mut [KeyEvent]) {
+    let staged: Vec<LoggedChange> = store.replica.staged_removals(&pull.bucket, pull.placement).collect();
+    let mut removals = BTreeMap::<&Key, CausalContext>::new();
+    for change in changes
+        .iter()
+        .chain(&staged)
+        .filter(|change| change.done == Done::Removed)
+    {
+        let dots = removals.entry(&change.address.key).or_default();
+        dots.insert_range(change.actor, change.counters.clone());
+    }
+    for event in events {
+        if let (KeyState::Object(both), Some(dots)) = (&mut event.state, removals.remove(&event.key)) {
+            both.1 = dots;
+        }
+    }
 }
 
 /// The event of a log entry: the key's present state.
@@ -321,7 +343,7 @@ pub(super) fn export_event(
 /// The event for a backup.
 pub(super) fn object_event(cluster: &Cluster, catalog: &Catalog, address: &Address, object: Object) -> KeyEvent {
     let object = catalog.without_expired_owned(cluster, &address.bucket, object);
-    bare_event(address, KeyState::Object(Box::new(object)))
+    bare_event(address, KeyState::Object(Box::new((object, CausalContext::new()))))
 }
 
 /// Links and backups need neither an ID nor a token.
@@ -356,7 +378,8 @@ pub(super) fn size(event: &KeyEvent) -> usize {
             .iter()
             .map(|(_, version)| version.value.len() + EVENT_BYTES)
             .sum(),
-        KeyState::Object(object) => object
+        KeyState::Object(both) => both
+            .0
             .versions()
             .iter()
             .map(|(_, version)| version.value.len() + EVENT_BYTES)
