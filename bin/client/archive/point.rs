@@ -240,7 +240,7 @@ impl Load {
                 && self.may_bring_back(&stored, kind)
             {
                 let why = format!(
-                    "it may have been deleted again after the span, and {why}; to restore it anyway, use --key without a span"
+                    "it may have been deleted again after the span, and {why}; to restore it anyway, use --key without --changed-until"
                 );
                 pipeline.report((name_of(name, &stored.key), 0, Outcome::Failed(why)));
                 continue;

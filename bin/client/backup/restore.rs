@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulus_backup::{Backup, Kind, Moment, Point, Points, Time, removals_since};
+use annulus_backup::{Backup, Generation, Kind, Moment, Point, Points, Time, removals_since};
 use annulus_client::{BackupAccess, Client, Options, Quorum};
 use serde::Serialize;
 
@@ -221,14 +221,11 @@ impl Restore {
         let newest = backup.point(Moment::Point(None)).await;
         let newest = newest.map_err(|error| self.location.failed(error))?;
         let (cluster, mut all) = (Cluster::new(client.clone()), BTreeMap::new());
-        for (bucket, generation) in newest
-            .buckets
-            .iter()
-            .filter(|(bucket, _)| buckets.contains_key(*bucket))
-        {
-            let removals = match generation.broken_ms.filter(|broken_ms| *broken_ms > after_ms) {
-                Some(broken_ms) => Err(format!("the backup lacks some changes before {}", Time(broken_ms))),
-                None => match removals_since(&cluster, bucket, generation).await {
+        for bucket in buckets.keys() {
+            let is_unbroken = |generation: &&Generation| generation.followed_since_ms <= Some(after_ms);
+            let removals = match newest.generation(bucket).filter(is_unbroken) {
+                None => Err("the backup lacks some of the later changes".to_owned()),
+                Some(generation) => match removals_since(&cluster, bucket, generation).await {
                     Ok(Some(removals)) => Ok(removals),
                     Ok(None) => Err(format!(
                         "the nodes no longer have all changes since {}",

@@ -113,9 +113,9 @@ pub struct Generation {
     pub(crate) start: u64,
     /// Where its feed continues. `None` if it cannot.
     pub token: Option<String>,
-    /// The last time that the feed of the bucket could not continue. Changes before it may be missing, although their result is not.
+    /// Since when the feed of the bucket has been read without a break. Earlier changes may be missing, although their result is not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub broken_ms: Option<u64>,
+    pub followed_since_ms: Option<u64>,
     /// What the cluster has said with its last page.
     #[serde(flatten)]
     pub facts: Facts,

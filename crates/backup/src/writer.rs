@@ -225,16 +225,16 @@ impl Writer {
         }
         self.is_changed |= known.as_ref().is_none_or(|known| known.facts.kind != facts.kind);
         let token = Some(page.token.clone());
-        let broken_ms = match (known, &both.current) {
-            (Some(known), _) => known.broken_ms,
-            (None, Some(_)) if is_alone => Some(answer.wall_ms),
-            (None, current) => current.as_ref().and_then(|current| current.broken_ms),
+        let followed_since_ms = match (known, &both.current) {
+            (Some(known), _) => known.followed_since_ms,
+            (None, _) if is_alone => Some(answer.wall_ms),
+            (None, current) => current.as_ref().and_then(|current| current.followed_since_ms),
         };
         let generation = Some(Generation {
             id,
             start,
             token,
-            broken_ms,
+            followed_since_ms,
             facts,
         });
         if which == Which::Current {
