@@ -388,15 +388,20 @@ fn removals_after_a_span_stay_although_no_point_shows_them() {
         let (cluster, place) = (Cluster::start(1), Place::new());
         fill(&cluster);
         let ask = |line: &str, body: &str| send(&cluster, line, &[], body);
-        let keys = ["b/undone", "b/again", "b/twice"];
+        let keys = ["b/undone", "b/again", "b/twice", "b/rewritten"];
         keys.iter().for_each(|key| put(&cluster, key, "good"));
         ask("POST kv/sets/again?op=add", "a");
         let backup = place.back_up(&cluster, "");
         let good = place.next_point();
         keys.iter().for_each(|key| ask(&format!("DELETE kv/{key}"), ""));
         ask("POST kv/sets/again?op=remove", "a");
-        let until = place.next_point();
+        place.next_point();
         backup.stop();
+        ask("DELETE kv/b/rewritten", "");
+        put(&cluster, "b/rewritten", "bad");
+        std::thread::sleep(std::time::Duration::from_millis(5));
+        let until = super::now();
+        std::thread::sleep(std::time::Duration::from_millis(5));
         put(&cluster, "b/again", "new");
         ask("DELETE kv/b/again", "");
         ask("DELETE kv/b/twice", "");
@@ -407,7 +412,10 @@ fn removals_after_a_span_stay_although_no_point_shows_them() {
             place.next_point();
         }
         let undo = format!("--at {good} --changed-from {good} --changed-until {until} --replace");
-        assert_eq!(place.restore(&cluster, &undo), [1, 0, 0], "stored: {is_stored}");
-        assert_eq!(value(&cluster, "b/undone").unwrap(), "good");
+        assert_eq!(place.restore(&cluster, &undo), [2, 0, 0], "stored: {is_stored}");
+        assert_eq!(
+            ["b/undone", "b/rewritten"].map(|key| value(&cluster, key).unwrap()),
+            ["good"; 2]
+        );
     }
 }

@@ -32,7 +32,7 @@ use super::bucket::is_strong;
 pub(crate) use disks::Disks;
 pub(crate) use load::Load;
 pub(crate) use plan::{NOTHING, has_keys};
-pub(crate) use point::{FromBackup, LateRemovals, values_at};
+pub(crate) use point::{FromBackup, values_at};
 pub(crate) use reader::Source;
 pub(crate) use save::Save;
 pub(crate) use selection::{Selection, SelectionArgs};

@@ -41,7 +41,7 @@ pub(super) struct Batch {
 
 pub(super) struct Pipeline<'a> {
     load: &'a Arc<Load>,
-    mode: Mode,
+    pub(super) mode: Mode,
     targets: &'a BTreeMap<String, Target>,
     growing: Growing,
     pool: Pool<Vec<Restored>>,
@@ -79,10 +79,16 @@ impl<'a> Pipeline<'a> {
         (self.done)(restored);
     }
 
-    pub(super) async fn finish(mut self) -> Result<(), Failure> {
-        while let Some((_, batch)) = self.growing.batches.pop_first() {
+    /// Starts the batches that are not full yet.
+    pub(super) async fn start_growing(&mut self) -> Result<(), Failure> {
+        for batch in std::mem::take(&mut self.growing).batches.into_values() {
             self.start(batch).await?;
         }
+        Ok(())
+    }
+
+    pub(super) async fn finish(mut self) -> Result<(), Failure> {
+        self.start_growing().await?;
         self.pool
             .finish(&mut |all| all.into_iter().for_each(&mut *self.done))
             .await
@@ -131,7 +137,7 @@ impl Growing {
 }
 
 /// About how many bytes of memory a key takes. Its values may be the smallest part.
-fn memory_of(job: &Job) -> usize {
+pub(super) fn memory_of(job: &Job) -> usize {
     let (entry, newest) = match job {
         Job::Compare(entry, SpanCheck::ByLastChange { newest, .. }) => (entry, &newest[..]),
         Job::Write(entry) | Job::Compare(entry, _) => (entry, &[][..]),

@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, vec};
 
-use annulus_backup::{Keys, Kind, Removals, StoredKey, Wanted};
-use annulus_causality::{ConflictPolicy, Object, Version, etag};
+use annulus_backup::{Keys, Kind, StoredKey, Wanted};
+use annulus_causality::{Object, Version, etag};
 use annulus_client::{Bucket, Context, Page, Value};
-use bytes::Bytes;
+use tokio::sync::Mutex;
 
 use super::{
     Contents, Entry, Load, Stored,
@@ -14,10 +14,11 @@ use super::{
     has_ordinary_value,
     load::name_of,
     needs::Needs,
-    pipeline::{Job, Mode, Pipeline, Restored},
+    pipeline::{BYTES, Job, KEYS, Mode, Pipeline, Restored, memory_of},
     plan::{Inventory, NOTHING, Plan, Target},
 };
 use crate::client::{
+    backup::late::LateRemovals,
     bucket::{declaration_of, is_strong},
     failure::Failure,
     report::{Outcome, Report},
@@ -28,9 +29,6 @@ const PAGE: usize = 1000;
 /// The usual interval of points, and some delay.
 const JUST_AFTER_MS: u64 = 2000;
 
-/// The removals of each key, or why some after the span may be unknown.
-pub(crate) type LateRemovals = Result<BTreeMap<Bytes, Removals>, String>;
-
 /// What a backup has of the selected buckets.
 pub(crate) struct FromBackup {
     pub(crate) keys: Keys,
@@ -38,8 +36,8 @@ pub(crate) struct FromBackup {
     pub(crate) declarations: BTreeMap<String, Bucket>,
     /// If the keys go back to the buckets that they came from: the backup has every change of these until this time.
     pub(crate) complete_until_ms: Option<u64>,
-    /// For a span in place: what was removed after the newest point, by bucket.
-    pub(crate) removals: BTreeMap<String, LateRemovals>,
+    /// Only if a span that has ended is undone in place.
+    pub(crate) late: Mutex<Option<LateRemovals>>,
     /// Whether keys that have a value may be selected.
     pub(crate) may_replace: bool,
 }
@@ -90,7 +88,7 @@ impl Load {
         for (bucket, kind) in &backup.buckets {
             let mut needs = Needs::default();
             for stored in backup.keys.of_bucket(bucket, b"")? {
-                let stored = self.with_late_removals(backup, bucket, stored?);
+                let stored = stored?;
                 let (entry, conflicts) = (
                     self.entry(&stored.key, &stored.object, *kind),
                     conflicts(kind.conflicts),
@@ -110,33 +108,11 @@ impl Load {
         Ok(all)
     }
 
-    /// A removal after the span is the key's last change, even if the key looks as before. Earlier ones that no point shows are ignored, because
-    /// the time of their point could move a write into the span.
-    fn with_late_removals(&self, backup: &FromBackup, bucket: &str, mut stored: StoredKey) -> StoredKey {
-        let unstored = backup
-            .removals
-            .get(bucket)
-            .and_then(|removals| removals.as_ref().ok()?.get(&stored.key));
-        let is_removed_now = unstored.is_some_and(|removals| removals.have_changed(&stored.newest, self.now_ms));
-        let removed_ms = stored.removed_ms.max(is_removed_now.then_some(self.now_ms));
-        if let Some(span) = &self.selection.changed
-            && removed_ms > stored.changed_ms.max(Some(*span.end()))
-        {
-            (stored.changed_ms, stored.is_removed) = (removed_ms, true);
-        }
-        stored
-    }
-
-    /// Whether the span may have removed something that undoing it brings back.
-    fn may_bring_back(&self, stored: &StoredKey, kind: Kind) -> bool {
-        let has_entries = matches!(kind.conflicts, ConflictPolicy::Set | ConflictPolicy::Map);
-        let is_in_span = |changed_ms| {
-            self.selection
-                .changed
-                .as_ref()
-                .is_some_and(|span| span.contains(&changed_ms))
-        };
-        (stored.is_removed || has_entries) && stored.object.has_values() && stored.changed_ms.is_some_and(is_in_span)
+    /// Whether a removal after the span has left the key as the span had it. Such removals only exclude keys. If they also selected them, the time of
+    /// their point could move a write into the span.
+    fn is_removed_again(&self, stored: &StoredKey) -> bool {
+        let end_ms = self.selection.changed.as_ref().map(|span| *span.end());
+        end_ms.is_some_and(|end_ms| stored.changed_ms <= Some(end_ms) && stored.removed_ms > Some(end_ms))
     }
 
     /// A delete has the time of its point, which is a little later.
@@ -211,6 +187,8 @@ impl Load {
         };
         let mut stored_keys = backup.keys.of_bucket(bucket, b"")?;
         let (mut next_stored, mut next_listed) = (stored_keys.next().transpose()?, listing.next().await?);
+        let (mut held, mut held_bytes, mut removed_again) = (Vec::new(), 0, 0);
+        let mut late = backup.late.lock().await;
         loop {
             let listed =
                 next_listed.take_if(|listed| next_stored.as_ref().is_none_or(|stored| listed[..] <= stored.key[..]));
@@ -226,23 +204,18 @@ impl Load {
                 key: key.into(),
                 ..StoredKey::default()
             })) else {
-                return Ok(());
+                break;
             };
-            let stored = self.with_late_removals(backup, bucket, stored);
+            if self.is_removed_again(&stored) {
+                removed_again += u64::from(self.is_in_span(stored.changed_ms));
+                continue;
+            }
             if known_span.is_some_and(|span| !stored.changed_ms.is_some_and(|changed_ms| span.contains(&changed_ms))) {
                 continue;
             }
             let entry = self.entry(&stored.key, &stored.object, kind);
             let job = if has_ordinary_value(target.conflicts, &entry.values) {
                 pipeline.report((name_of(name, &stored.key), 0, Outcome::Misfit));
-                continue;
-            } else if let Some(Err(why)) = backup.removals.get(bucket)
-                && self.may_bring_back(&stored, kind)
-            {
-                let why = format!(
-                    "it may have been deleted again after the span, and {why}; to restore it anyway, use --key without --changed-until"
-                );
-                pipeline.report((name_of(name, &stored.key), 0, Outcome::Failed(why)));
                 continue;
             } else if self.selection.changed.is_some() && backup.complete_until_ms.is_some() {
                 let (changed_ms, newest) = (stored.changed_ms, self.entry(b"", &stored.newest, kind).values);
@@ -254,8 +227,68 @@ impl Load {
             } else {
                 Job::Write(entry)
             };
-            pipeline.add(name, job).await?;
+            match late.as_mut() {
+                Some(late) if late.has(bucket, &stored) || self.may_bring_back(&stored, kind) => {
+                    held_bytes += memory_of(&job);
+                    held.push((stored, job));
+                    if held.len() >= KEYS || held_bytes >= BYTES {
+                        held_bytes = 0;
+                        removed_again += self
+                            .add_unless_removed(pipeline, late, (bucket, kind), &mut held)
+                            .await?;
+                    }
+                }
+                _ => pipeline.add(name, job).await?,
+            }
         }
+        if let Some(late) = late.as_mut().filter(|_| !held.is_empty()) {
+            removed_again += self
+                .add_unless_removed(pipeline, late, (bucket, kind), &mut held)
+                .await?;
+        }
+        if removed_again > 0 && pipeline.mode != Mode::FindPresent {
+            eprintln!(
+                "note: keys of bucket {bucket} that stay, because something was removed from them after the span, or in its last moments: {removed_again}"
+            );
+        }
+        Ok(())
+    }
+
+    fn is_in_span(&self, time_ms: Option<u64>) -> bool {
+        let both = self.selection.changed.as_ref().zip(time_ms);
+        both.is_some_and(|(span, time_ms)| span.contains(&time_ms))
+    }
+
+    /// Whether undoing the span may bring back something that it has removed.
+    fn may_bring_back(&self, stored: &StoredKey, kind: Kind) -> bool {
+        let is_gone = || self.entry(b"", &stored.newest, kind).values.is_empty();
+        self.is_in_span(stored.changed_ms)
+            && stored.object.has_values()
+            && (stored.is_removed || kind.has_entries() || is_gone())
+    }
+
+    /// Looks for new removals just before these keys are written. Returns how many keys of the span are left out for one.
+    async fn add_unless_removed(
+        &self,
+        pipeline: &mut Pipeline<'_>,
+        late: &mut LateRemovals,
+        (bucket, kind): (&str, Kind),
+        held: &mut Vec<(StoredKey, Job)>,
+    ) -> Result<u64, Failure> {
+        let (is_known, mut left_out) = (late.read_on(bucket).await, 0);
+        for (stored, job) in held.drain(..) {
+            match &is_known {
+                _ if late.has(bucket, &stored) => left_out += u64::from(self.is_in_span(stored.changed_ms)),
+                Err(why) if self.may_bring_back(&stored, kind) => {
+                    let why = format!(
+                        "it may have been deleted again after the span, and {why}; to restore it anyway, leave out --changed-until"
+                    );
+                    pipeline.report((name_of(bucket, &stored.key), 0, Outcome::Failed(why)));
+                }
+                _ => pipeline.add(bucket, job).await?,
+            }
+        }
+        pipeline.start_growing().await.map(|()| left_out)
     }
 }
 

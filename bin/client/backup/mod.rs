@@ -2,6 +2,7 @@
 
 mod catalog;
 mod key;
+pub(super) mod late;
 mod listen;
 mod restore;
 mod run;

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use annulus_backup::{Backup, Generation, Kind, Moment, Point, Points, Time, removals_since};
+use annulus_backup::{Backup, Moment, Point, Points, Time};
 use annulus_client::{BackupAccess, Client, Options, Quorum};
 use serde::Serialize;
 
-use super::{At, Location, catalog, lacks, source::Cluster, storage::Storage};
+use super::{At, Location, catalog, lacks, late::LateRemovals, storage::Storage};
 use crate::client::{
-    archive::{FromBackup, LateRemovals, Load, NOTHING, Selection, SelectionArgs},
+    archive::{FromBackup, Load, NOTHING, Selection, SelectionArgs},
     failure::Failure,
     output,
     patience::{Patience, TransferOptions},
@@ -100,7 +100,7 @@ impl Restore {
             .map_err(|failure| failure.and(NOTHING))?;
         let complete_until_ms = is_in_place.then(|| backup.newest().map_or(0, |newest| newest.complete_until_ms));
         let prepared = self
-            .prepare(&client, (&backup, point), &selection, complete_until_ms)
+            .prepare(&client, (&backup, point), &selection, (complete_until_ms, now_ms))
             .await;
         let Prepared { point, backup, access } = prepared.map_err(|failure| failure.and(NOTHING))?;
 
@@ -160,7 +160,7 @@ impl Restore {
         client: &Client,
         (backup, point): (&Backup<Storage>, Point),
         selection: &Selection,
-        complete_until_ms: Option<u64>,
+        (complete_until_ms, now_ms): (Option<u64>, u64),
     ) -> Result<Prepared, Failure> {
         let location = &self.location;
         let is_selected = |bucket: &String| selection.bucket.as_ref().is_none_or(|selected| selected == bucket);
@@ -193,14 +193,17 @@ impl Restore {
             keys: selection.keys.clone(),
         };
         let keys = location.keys(backup, &point, &wanted, points).await?;
-        let removals = match (&selection.changed, complete_until_ms) {
-            (Some(span), Some(_)) if *span.end() < u64::MAX => {
-                self.late_removals(client, backup, &buckets, *span.end()).await?
+        let end_ms = selection.changed.as_ref().map(|span| *span.end());
+        let late = match end_ms.filter(|end_ms| *end_ms < now_ms && complete_until_ms.is_some()) {
+            Some(end_ms) => {
+                let newest = backup.point(Moment::Point(None)).await;
+                let newest = newest.map_err(|error| location.failed(error))?;
+                Some(LateRemovals::read(client.clone(), &newest, buckets.keys(), (end_ms, now_ms)).await)
             }
-            _ => BTreeMap::new(),
+            None => None,
         };
         let backup = FromBackup {
-            removals,
+            late: late.into(),
             keys,
             buckets,
             declarations,
@@ -208,35 +211,6 @@ impl Restore {
             may_replace: self.replace,
         };
         Ok(Prepared { point, backup, access })
-    }
-
-    /// What clients have removed since the newest point, if all removals after `after_ms` can be known.
-    async fn late_removals(
-        &self,
-        client: &Client,
-        backup: &Backup<Storage>,
-        buckets: &BTreeMap<String, Kind>,
-        after_ms: u64,
-    ) -> Result<BTreeMap<String, LateRemovals>, Failure> {
-        let newest = backup.point(Moment::Point(None)).await;
-        let newest = newest.map_err(|error| self.location.failed(error))?;
-        let (cluster, mut all) = (Cluster::new(client.clone()), BTreeMap::new());
-        for bucket in buckets.keys() {
-            let is_unbroken = |generation: &&Generation| generation.followed_since_ms <= Some(after_ms);
-            let removals = match newest.generation(bucket).filter(is_unbroken) {
-                None => Err("the backup lacks some of the later changes".to_owned()),
-                Some(generation) => match removals_since(&cluster, bucket, generation).await {
-                    Ok(Some(removals)) => Ok(removals),
-                    Ok(None) => Err(format!(
-                        "the nodes no longer have all changes since {}",
-                        Time(newest.time_ms)
-                    )),
-                    Err(error) => Err(error.to_string()),
-                },
-            };
-            all.insert(bucket.clone(), removals);
-        }
-        Ok(all)
     }
 
     /// The accounts of the point that the cluster lacks. A certificate stays revoked, so revocations come from the newest state.

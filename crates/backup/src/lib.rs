@@ -34,7 +34,7 @@ pub use file::{Cipher, Part, Salt};
 pub use header::{Facts, Generation, Kind, PointTimes, Range};
 pub use keys::{Keys, Points, Selection, Wanted};
 pub use place::{Creation, InMemory, Place, PlaceError};
-pub use removals::{Removals, removals_since};
+pub use removals::RemovalLog;
 pub use shipper::{Round, Schedule, Shipper};
 pub use source::{Machine, Source, SourceError, Survey};
 pub use timeline::{Change, StoredKey};

@@ -35,6 +35,8 @@ pub struct StoredKey {
     pub is_removed: bool,
     /// The time of the last point with a removal, even if that has left the key as the point before had it.
     pub removed_ms: Option<u64>,
+    /// The dots that earlier generations have known. A snapshot has no record of a deleted key.
+    pub known: CausalContext,
 }
 
 /// From the point with this index on, a bucket has this generation. `None` if the points lack the bucket.
@@ -95,7 +97,7 @@ pub(crate) struct Replay<'a, F> {
     /// The join of the records so far, by generation.
     joined: BTreeMap<u64, Object>,
     /// The removals that were not looked at yet, by generation.
-    removals: BTreeMap<u64, CausalContext>,
+    removals: BTreeMap<u64, Removals>,
     /// The first point that has the last record, unless it was looked at.
     pending: Option<usize>,
     stored: StoredKey,
@@ -111,10 +113,10 @@ impl<F: FnMut(Change<'_>)> Replay<'_, F> {
             Some(known) => known.join(object),
             None => object,
         };
-        self.joined.insert(generation, joined);
-        if !removals.is_empty() {
-            self.removals.entry(generation).or_default().union(removals);
+        if !removals.is_empty() || self.removals.contains_key(&generation) {
+            self.removals.entry(generation).or_default().add(removals, &joined);
         }
+        self.joined.insert(generation, joined);
         self.pending = Some(point);
     }
 
@@ -136,6 +138,7 @@ impl<F: FnMut(Change<'_>)> Replay<'_, F> {
             };
             self.pending.take_if(|pending| *pending == point);
             if switch == Some(point) {
+                self.stored.known.union(self.stored.newest.context());
                 self.current = self.switches.split_off_first().and_then(|(_, current)| *current);
             }
             self.look_at(point);
@@ -162,7 +165,8 @@ impl<F: FnMut(Change<'_>)> Replay<'_, F> {
         let removals = self
             .current
             .and_then(|(generation, _)| self.removals.remove(&generation));
-        if point > 0 && removals.is_some_and(|dots| Removals::new(dots, object).have_changed(&before, time_ms)) {
+        if point > 0 && removals.is_some_and(|removals| removals.are_new((&before, &self.stored.known), kind, time_ms))
+        {
             self.stored.removed_ms = Some(time_ms);
         }
         if !before.dots().eq(object.dots()) {

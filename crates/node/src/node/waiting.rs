@@ -99,7 +99,7 @@ impl Node {
         None
     }
 
-    /// A peer's clock counts as one of the disk and the epoch that the peer has named last. So clocks that wait are dropped when it names others.
+    /// A peer's clock counts as one of the disk and the epoch that the peer has named last. So their lane is dropped when it names others.
     fn outdates_clocks_of(&self, input: &Input) -> Option<NodeId> {
         match input {
             Input::Accepted { hello } | Input::ConnectionUp { hello } => Some(hello.record.id()),
@@ -187,7 +187,7 @@ impl Node {
 
 /// Ends the time of a peer's request, so that its handler refuses it without a read. Returns whether it is such a request.
 ///
-/// A forwarded request is none: its refusal must be remembered, because a duplicate would still be in time.
+/// Forwarded requests are excluded. Their refusal must be remembered, because a duplicate would still be in time.
 fn make_late(input: &mut Input) -> bool {
     let Input::Message { message, .. } = input else {
         return false;

@@ -211,22 +211,30 @@ fn read_log(cx: &mut Context<'_>, pull: &Pull, from: Place) -> Result<Pulled, Re
         strong::add_staged(cx, pull, &mut pulled)?;
     }
     if pull.values == Values::Objects {
-        add_removals(cx.store, pull, &logged.changes, &mut pulled.events);
+        add_removals(cx, pull, &logged.changes, &mut pulled.events);
     }
     Ok(pulled)
 }
 
 /// Tells a backup which of its keys had removals. Objects show staged writes, so these count too.
-fn add_removals(store: &Store, pull: &Pull, changes: &[LoggedChange], events: &mut [KeyEvent]) {
-    let staged: Vec<LoggedChange> = store.replica.staged_removals(&pull.bucket, pull.placement).collect();
+fn add_removals(cx: &Context<'_>, pull: &Pull, changes: &[LoggedChange], events: &mut [KeyEvent]) {
+    let has_entries = matches!(
+        cx.catalog.bucket_config(cx.cluster, &pull.bucket).conflicts,
+        ConflictPolicy::Set | ConflictPolicy::Map
+    );
+    let staged: Vec<LoggedChange> = cx.store.replica.staged_removals(&pull.bucket, pull.placement).collect();
     let mut removals = BTreeMap::<&Key, CausalContext>::new();
-    for change in changes
-        .iter()
-        .chain(&staged)
-        .filter(|change| change.done == Done::Removed)
-    {
-        let dots = removals.entry(&change.address.key).or_default();
-        dots.insert_range(change.actor, change.counters.clone());
+    for change in changes.iter().chain(&staged) {
+        let key = &change.address.key;
+        match change.done {
+            Done::Removed => removals
+                .entry(key)
+                .or_default()
+                .insert_range(change.actor, change.counters.clone()),
+            // This write is the last change now, and has a time of its own.
+            Done::Written if !has_entries => drop(removals.remove(key)),
+            _ => {}
+        }
     }
     for event in events {
         if let (KeyState::Object(both), Some(dots)) = (&mut event.state, removals.remove(&event.key)) {
