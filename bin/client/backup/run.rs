@@ -180,7 +180,8 @@ struct Health {
     /// When the last point was stored, or the process began.
     point_at: Instant,
     /// When trouble was last logged, if it has not ended since.
-    warned_at: Option<Instant>,
+    /// The last warning, and whether its round had a point.
+    warned_at: Option<(Instant, bool)>,
     stands_by: bool,
     points: u64,
     failures: u64,
@@ -224,12 +225,15 @@ impl Health {
         self.failures += 1;
         let matters =
             round.point.is_some() || self.point.is_none() || self.point_at.elapsed() >= self.interval + TOLERATED;
-        if matters && self.warned_at.is_none_or(|at| at.elapsed() >= REMINDER) {
+        // A lesser warning must not delay the one that points have stopped.
+        let is_due =
+            |(at, had_point): (Instant, bool)| at.elapsed() >= REMINDER || (had_point && round.point.is_none());
+        if matters && self.warned_at.is_none_or(is_due) {
             match round.point {
                 Some(_) => warn!("{trouble}"),
                 None => warn!("no point for now: {trouble}"),
             }
-            self.warned_at = Some(Instant::now());
+            self.warned_at = Some((Instant::now(), round.point.is_some()));
         }
     }
 
