@@ -80,6 +80,9 @@ async fn keep_log<S: Service>(connection: &Rc<Connection<S>>, head: Parts, body:
     let (body, _held) = body.read(MAX_POSITION_BYTES, &connection.server.gate).await?;
     let position: api::BackupPosition = serde_json::from_slice(&body)
         .map_err(|error| INVALID_JSON.because(format!("the body must be the position of a backup: {error}")))?;
+    if !(1..=32).contains(&position.id.len()) || !position.id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        return Err(invalid("id", "it must have 1 to 32 letters and digits"));
+    }
     let name = ConsumerName::parse(&format!("{BACKUP_CONSUMER_PREFIX}{}", position.id));
     let name = name.map_err(|error| invalid("id", &error.to_string()))?;
     let tokens = position
