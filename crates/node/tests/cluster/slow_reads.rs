@@ -7,6 +7,10 @@ use annulus_coordinator::{Answer, Failure, Level, Operation, Options, Outcome, R
 use crate::testbed::{MINUTE, SECOND, World, id, on_key, put, values, within};
 use crate::{feeds, ring_changes};
 
+fn cluster(count: usize) -> World {
+    World::on_slow_disks(count, |_| {})
+}
+
 fn all() -> Options {
     Options {
         r: Some(Level::All),
@@ -37,7 +41,7 @@ impl World {
 
 #[test]
 fn reads_overwrites_and_deletes_fetch_their_key_on_every_node() {
-    let mut world = World::formed(5);
+    let mut world = cluster(5);
     world.fill("old", all());
     world.evict_all();
     world.fill("new", all());
@@ -52,7 +56,7 @@ fn reads_overwrites_and_deletes_fetch_their_key_on_every_node() {
 
 #[test]
 fn other_keys_are_served_meanwhile_and_one_key_keeps_its_order() {
-    let (mut world, node) = (World::formed(1), id("n1"));
+    let (mut world, node) = (cluster(1), id("n1"));
     world.fill("0", all());
     world.evict(node);
     world.get(node, "k1", all()).unwrap();
@@ -77,7 +81,7 @@ fn other_keys_are_served_meanwhile_and_one_key_keeps_its_order() {
 
 #[test]
 fn a_request_that_waits_until_its_deadline_is_refused_and_never_done() {
-    let (mut world, node) = (World::formed(1), id("n1"));
+    let (mut world, node) = (cluster(1), id("n1"));
     world.fill("old", all());
     world.evict(node);
     world.stuck_reads.insert(node);
@@ -95,7 +99,7 @@ fn a_request_that_waits_until_its_deadline_is_refused_and_never_done() {
 
 #[test]
 fn the_wait_for_the_disk_counts_towards_the_timeout() {
-    let mut world = World::formed(3);
+    let mut world = cluster(3);
     world.fill("old", all());
     world.evict_all();
     world.stuck_reads.extend(world.nodes());
@@ -108,7 +112,7 @@ fn the_wait_for_the_disk_counts_towards_the_timeout() {
 
 #[test]
 fn only_so_many_requests_wait() {
-    let (mut world, node) = (World::with(1, |settings| settings.max_tasks = 8), id("n1"));
+    let (mut world, node) = (World::on_slow_disks(1, |settings| settings.max_tasks = 8), id("n1"));
     world.fill("old", all());
     world.evict(node);
     world.stuck_reads.insert(node);
@@ -127,7 +131,7 @@ fn only_so_many_requests_wait() {
 
 #[test]
 fn an_owner_whose_reads_hang_delays_nobody_and_catches_up_later() {
-    let (mut world, slow) = (World::formed(3), id("n3"));
+    let (mut world, slow) = (cluster(3), id("n3"));
     world.fill("old", all());
     world.evict(slow);
     world.stuck_reads.insert(slow);
@@ -152,7 +156,7 @@ fn an_owner_whose_reads_hang_delays_nobody_and_catches_up_later() {
 #[test]
 fn owners_fetch_what_they_send_to_one_that_catches_up() {
     for is_streamed in [false, true] {
-        let (mut world, behind) = (World::formed(3), id("n3"));
+        let (mut world, behind) = (cluster(3), id("n3"));
         world.fill("old", all());
         world.kill(behind);
         world.fill("new", Options::default());
@@ -168,7 +172,7 @@ fn owners_fetch_what_they_send_to_one_that_catches_up() {
 
 #[test]
 fn hints_wait_for_the_records_that_they_replace() {
-    let (mut world, away) = (World::formed(4), id("n4"));
+    let (mut world, away) = (cluster(4), id("n4"));
     world.fill("old", all());
     world.kill(away);
     world.fill("new", Options::default());
@@ -181,7 +185,7 @@ fn hints_wait_for_the_records_that_they_replace() {
 
 #[test]
 fn feeds_fetch_the_keys_of_a_page() {
-    let mut world = World::formed(3);
+    let mut world = cluster(3);
     let before = feeds::ask(&mut world, id("n1"), feeds::request(Since::Now)).unwrap();
     world.fill("v", all());
     for since in [Since::Token(before.token.clone()), Since::Beginning] {
@@ -193,7 +197,7 @@ fn feeds_fetch_the_keys_of_a_page() {
 
 #[test]
 fn the_scrub_and_expiry_fetch_what_they_read() {
-    let (mut world, node) = (World::formed(1), id("n1"));
+    let (mut world, node) = (cluster(1), id("n1"));
     world.fill(
         "v",
         Options {
@@ -215,7 +219,7 @@ fn the_scrub_and_expiry_fetch_what_they_read() {
 /// Otherwise they would count as clocks of the new epoch, and a new owner would seem to have caught up.
 #[test]
 fn clocks_that_wait_behind_a_page_are_dropped_when_the_ring_changes() {
-    let (mut world, slow) = (World::formed(3), id("n3"));
+    let (mut world, slow) = (cluster(3), id("n3"));
     world.join("n4");
     world.fill("old", all());
     world.kill(slow);
@@ -233,7 +237,7 @@ fn clocks_that_wait_behind_a_page_are_dropped_when_the_ring_changes() {
 
 #[test]
 fn a_coordinator_whose_disk_is_behind_says_so_at_once() {
-    let mut world = World::with(3, |settings| settings.max_tasks = 2);
+    let mut world = World::on_slow_disks(3, |settings| settings.max_tasks = 2);
     world.fill("old", all());
     let slow = world.preference("k0").0[0];
     let other = world.nodes().into_iter().find(|node| *node != slow).unwrap();

@@ -78,7 +78,17 @@ impl World {
     }
 
     pub(crate) fn with(count: usize, adjust: impl Fn(&mut Settings)) -> World {
+        World::form(World::default(), count, adjust)
+    }
+
+    /// A cluster whose objects can be taken out of memory.
+    pub(crate) fn on_slow_disks(count: usize, adjust: impl Fn(&mut Settings)) -> World {
         let mut world = World::default();
+        world.has_slow_disks = true;
+        World::form(world, count, adjust)
+    }
+
+    fn form(mut world: World, count: usize, adjust: impl Fn(&mut Settings)) -> World {
         world.add_founders(count, adjust);
         world.nodes().into_iter().for_each(|node| world.start(node));
         for _ in 0..200 {

@@ -287,7 +287,9 @@ fn large_answers_leave_room_for_small_ones() {
 
 #[test]
 fn leaders_and_followers_fetch_the_keys_that_are_not_in_memory() {
-    let mut world = World::strong(4);
+    let mut world = World::on_slow_disks(4, |settings| settings.strong_groups = GROUPS);
+    world.ask(id("n1"), Request::DeclareBucket(bucket(), spec())).unwrap();
+    world.advance(4 * SECOND);
     world.write_all(id("n1"), "old");
     world.advance(SECOND);
     world.evict_all();

@@ -59,6 +59,8 @@ pub(crate) struct World<W> {
     pub(crate) is_stepwise: bool,
     /// The duration of a sync.
     pub(crate) sync_time: Duration,
+    /// Whether [`World::evict`] can be used. Set it before the nodes start. Other tests count instructions, and must not pay for it.
+    pub(crate) has_slow_disks: bool,
     /// The nodes whose fetches do not end.
     pub(crate) stuck_reads: BTreeSet<NodeId>,
     /// How far the wall clocks of some nodes are ahead, in milliseconds.
@@ -138,7 +140,8 @@ impl<W: Watch> World<W> {
         let now = self.now;
         self.process(node).started = now;
         let time = self.time(node);
-        let incarnation = self.process(node).open(time);
+        let has_slow_disk = self.has_slow_disks;
+        let incarnation = self.process(node).open(time, has_slow_disk);
         self.watch.on_event(now, node, Event::Start { incarnation });
         self.may_connect = true;
         self.run(node, |_, _| {});
@@ -168,6 +171,7 @@ impl<W: Watch> World<W> {
 
     /// Takes all objects of a node out of memory. It must fetch each before it reads it.
     pub(crate) fn evict(&mut self, node: NodeId) {
+        assert!(self.has_slow_disks);
         self.process(node).evict();
     }
 
@@ -228,7 +232,7 @@ impl<W: Watch> World<W> {
             let something_happens = if self.is_stepwise {
                 self.connect() || self.deliver(None) || self.end_due_sync()
             } else {
-                self.connect() || self.end_due_sync() || self.deliver(None) || self.end_fetch()
+                self.connect() || self.end_due_sync() || self.deliver(None) || (self.has_slow_disks && self.end_fetch())
             };
             if !something_happens {
                 return;

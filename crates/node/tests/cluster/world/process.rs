@@ -53,11 +53,16 @@ impl Process {
     }
 
     /// Starts a node on the disk, and returns its incarnation.
-    pub(super) fn open(&mut self, now: Now) -> u64 {
+    pub(super) fn open(&mut self, now: Now, has_slow_disk: bool) -> u64 {
         assert!(self.node.is_none(), "the node is already running");
         self.starts += 1;
         let (records, cold) = (self.engine.clone(), self.cold.clone());
-        let mut replica = Replica::open(Box::new(ColdEngine { records, cold }), self.settings.partitions).unwrap();
+        let engine: Box<dyn Engine> = if has_slow_disk {
+            Box::new(ColdEngine { records, cold })
+        } else {
+            Box::new(records)
+        };
+        let mut replica = Replica::open(engine, self.settings.partitions).unwrap();
         replica.set_hint_limit_bytes(self.settings.hint_bytes_per_peer);
         replica.set_history_limit_bytes(self.settings.history_bytes);
         // Each start needs other random numbers.
