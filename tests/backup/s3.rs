@@ -95,6 +95,8 @@ fn a_backup_survives_an_s3_that_throttles_and_loses_answers() {
 
     let options = "--snapshot-every 500ms --keep 1s";
     let both = [place.back_up(&cluster, options), place.back_up(&cluster, options)];
+    // A process that cannot use the place when it starts gives up.
+    eventually("both to start", || place.log().matches("backing up to").count() == 2);
     fill(&cluster);
     let first = place.next_point();
     for round in 0..12 {
@@ -107,6 +109,9 @@ fn a_backup_survives_an_s3_that_throttles_and_loses_answers() {
         kind.store(3, Ordering::Relaxed);
         eventually("the mishaps", || kind.load(Ordering::Relaxed) == 0);
     }
+    // All keys so far may be in first snapshots. Those stay until something changes.
+    place.next_point();
+    put(&cluster, "more/0", "changed");
     eventually("old points to go", || {
         place.status()["ranges"][0]["from"].as_str() > Some(&first)
     });
