@@ -104,7 +104,7 @@ impl Facts {
         let now = (world.now, world.losses.count());
         for (dot, fate) in fates {
             let is_news = |known: Option<(Nanos, usize)>| known.is_none_or(|(_, losses)| losses < now.1);
-            if is_news(fate.known) && is_majority(&|object| object.context().contains(*dot)) {
+            if is_news(fate.known) && is_majority(&|object| has_received(object, *dot)) {
                 fate.known = Some(now);
             }
             if is_news(fate.replaced) && is_majority(&|object| has_replaced(object, *dot)) {
@@ -247,6 +247,12 @@ fn copy_of(world: &World, owner: NodeId, address: &Address) -> Option<(Object, b
 
 fn is_alive(object: &Object, dot: Dot) -> bool {
     object.dots().any(|alive| alive == dot)
+}
+
+/// A closed actor proves nothing: it also covers a write that a power loss took before any disk had it.
+fn has_received(object: &Object, dot: Dot) -> bool {
+    let context = object.context();
+    is_alive(object, dot) || (context.contains(dot) && !context.is_closed(dot.actor))
 }
 
 fn has_replaced(object: &Object, dot: Dot) -> bool {
