@@ -108,16 +108,17 @@ impl Load {
         Ok(all)
     }
 
-    /// Whether a removal after the span has left the key as the span had it. Such removals only exclude keys. If they also selected them, the time of
-    /// their point could move a write into the span.
+    /// Whether the key looks unchanged since the span, but has had a removal after it.
+    ///
+    /// Such a removal can exclude a key, but never selects one. It has the time of its point, so it could move an earlier write into the span.
     fn is_removed_again(&self, stored: &StoredKey) -> bool {
-        let end_ms = self.selection.changed.as_ref().map(|span| *span.end());
+        let end_ms = self.selection.end_ms();
         end_ms.is_some_and(|end_ms| stored.changed_ms <= Some(end_ms) && stored.removed_ms > Some(end_ms))
     }
 
     /// A delete has the time of its point, which is a little later.
     fn is_deleted_just_after_span(&self, stored: &StoredKey) -> bool {
-        let end_ms = self.selection.changed.as_ref().map(|span| *span.end());
+        let end_ms = self.selection.end_ms();
         let after_ms = stored
             .changed_ms
             .zip(end_ms)
@@ -264,7 +265,7 @@ impl Load {
         let is_gone = || self.entry(b"", &stored.newest, kind).values.is_empty();
         self.is_in_span(stored.changed_ms)
             && stored.object.has_values()
-            && (stored.is_removed || kind.has_entries() || is_gone())
+            && (stored.is_removed || kind.conflicts.has_entries() || is_gone())
     }
 
     /// Looks for new removals just before these keys are written. Returns how many keys of the span are left out for one.

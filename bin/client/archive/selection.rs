@@ -79,6 +79,11 @@ impl SelectionArgs {
 }
 
 impl Selection {
+    /// When its span ends, if it has one.
+    pub(crate) fn end_ms(&self) -> Option<u64> {
+        self.changed.as_ref().map(|span| *span.end())
+    }
+
     /// All keys of a bucket.
     pub(crate) fn of(bucket: String) -> Selection {
         Selection {

@@ -131,7 +131,7 @@ impl Restore {
             advice: Some(REPEAT),
         })??;
         if report.is_empty() {
-            eprintln!("note: the selection has no key, neither in the backup nor in the cluster");
+            eprintln!("note: no key was selected");
         }
         let mut accounts = access.as_ref().map(|access| access.accounts.len() as u64);
         if let Some(access) = access.filter(|_| !is_dry) {
@@ -193,7 +193,7 @@ impl Restore {
             keys: selection.keys.clone(),
         };
         let keys = location.keys(backup, &point, &wanted, points).await?;
-        let end_ms = selection.changed.as_ref().map(|span| *span.end());
+        let end_ms = selection.end_ms();
         let late = match end_ms.filter(|end_ms| *end_ms < now_ms && complete_until_ms.is_some()) {
             Some(end_ms) => {
                 let newest = backup.point(Moment::Point(None)).await;

@@ -179,8 +179,7 @@ struct Health {
     point: Option<PointTimes>,
     /// When the last point was stored, or the process began.
     point_at: Instant,
-    /// When trouble was last logged, if it has not ended since.
-    /// The last warning, and whether its round had a point.
+    /// When trouble was last logged, and whether that round had a point. `None` once the trouble has ended.
     warned_at: Option<(Instant, bool)>,
     stands_by: bool,
     points: u64,

@@ -1,7 +1,8 @@
 //! The body of a file: a sequence of pages and catalogs. This is a lasting format.
 //!
 //! A catalog is the byte 0 and a byte string. A page is the byte 1, its bucket, its generation and the number of its keys. Each key follows as
-//! two byte strings: its name, and its state. That is its encoded object, and then the dots of its removals if it had any. Numbers are varints, and a byte string begins with its length.
+//! two byte strings: its name, and its state. A state is the encoded object, followed by the dots of the key's removals if it had any.
+//! Numbers are varints, and a byte string begins with its length.
 
 use annulus_causality::{CausalContext, DecodeError, Object, Reader, put_bytes, put_u8, put_varint};
 use annulus_coordinator::{BackedUpKey, BackupPage};

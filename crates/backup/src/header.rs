@@ -130,13 +130,6 @@ pub struct Kind {
     pub is_strong: bool,
 }
 
-impl Kind {
-    /// Whether its keys are sets or maps. There, a write says nothing about the entries that were removed.
-    pub fn has_entries(self) -> bool {
-        matches!(self.conflicts, ConflictPolicy::Set | ConflictPolicy::Map)
-    }
-}
-
 /// What a cluster says about a bucket with each page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Facts {

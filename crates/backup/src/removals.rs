@@ -36,7 +36,7 @@ impl Removals {
             .filter(|(dot, _)| !self.left.contains(*dot))
             .peekable();
         let is_expiry = gone.peek().is_some() && gone.all(|(_, version)| version.is_expired(now_ms));
-        let is_outdated = self.is_rewritten && !kind.has_entries();
+        let is_outdated = self.is_rewritten && !kind.conflicts.has_entries();
         !is_expiry && !is_outdated && !self.dots.difference(known).is_subset(before.context())
     }
 }

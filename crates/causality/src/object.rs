@@ -61,6 +61,11 @@ impl ConflictPolicy {
     pub const fn is_typed(self) -> bool {
         matches!(self, Self::Counter | Self::Set | Self::Map)
     }
+
+    /// Whether keys are sets or maps. There, a write says nothing about the other entries.
+    pub const fn has_entries(self) -> bool {
+        matches!(self, Self::Set | Self::Map)
+    }
 }
 
 /// The live versions of a key, each with its dot, and a causal context. A dot in the context without a live version was
@@ -111,6 +116,11 @@ impl Object {
     /// Whether it has any version that is no [deduction](Version::is_deduction).
     pub fn has_values(&self) -> bool {
         self.versions.iter().any(|(_, version)| !version.is_deduction())
+    }
+
+    /// The size of its values.
+    pub fn value_bytes(&self) -> usize {
+        self.versions.iter().map(|(_, version)| version.value.len()).sum()
     }
 
     /// The causal context. It is incomplete if the object is stripped.

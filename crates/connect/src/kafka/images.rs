@@ -1,7 +1,8 @@
 //! Keeps the `after` of each key's last record, which is the `before` of its next one.
 //!
 //! **The topic is the truth.** These files only save reading it. They say up to which offsets they have it, and the sink reads the rest
-//! whenever it is not sure what was written. So they may lose their last changes, as long as fjall keeps the order, and may be deleted while no connector runs.
+//! whenever it is not sure what was written. So a crash may take their last changes, as long as fjall keeps the earlier ones. They may
+//! be deleted while no connector runs.
 
 use std::{collections::BTreeMap, path::Path};
 

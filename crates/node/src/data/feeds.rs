@@ -89,7 +89,7 @@ pub(crate) struct Feeds {
     /// When to look for changes. `None` if there is nothing new in the log.
     look_at: Option<Instant>,
     last_look: Instant,
-    /// Requests of backups, and those about strong buckets, for which this node is behind. Also all whose records are being fetched.
+    /// Requests that wait for the disk, or until this node has caught up with other owners.
     behind: BTreeMap<Asker, Postponed>,
     pub(crate) majorities: Majorities,
 }

@@ -21,7 +21,7 @@ use crate::data::store::durable::Completion;
 use crate::node::Node;
 
 impl Node {
-    /// Otherwise the message is dropped.
+    /// Whether a message may be handled. If not, it is dropped.
     pub(super) fn accepts(&mut self, from: NodeId, message: &Message) -> bool {
         is_plausible(&self.cluster, &mut self.outbox, from, message)
             && (self.cluster.is_epoch_confirmed() || !exchanges_dots(message))

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_coordinator::{Action, KeyRequest, MAX_PAGE, Request, Transaction};
-use annulus_protocol::{Caught, CaughtPart, Delta, Message, WireKey, Wish};
+use annulus_protocol::{Caught, CaughtPart, Message, WireKey, Wish};
 use annulus_ring::{Address, Bucket, Key, NodeId};
 use annulus_storage::Fetch;
 
@@ -105,10 +105,10 @@ impl Node {
         Some(match message {
             Message::Write(write) | Message::Relayed { write, .. } => Need::of_key(address(&write.delta.at)?)
                 .until(write.deadline)
-                .holding(value_bytes(&write.delta)),
+                .holding(write.delta.object.value_bytes()),
             Message::Relay(relay) => Need::of_key(address(&relay.write.delta.at)?)
                 .until(relay.write.deadline)
-                .holding(value_bytes(&relay.write.delta)),
+                .holding(relay.write.delta.object.value_bytes()),
             Message::Read(read) => Need::of_key(address(&read.at)?).until(read.deadline),
             Message::Forward(forward) => self.need_of_key(&forward.request)?.until(forward.start_by),
             Message::List(list) => {
@@ -130,7 +130,7 @@ impl Node {
             }
             Message::Hint { delta, .. } => {
                 let reads = address(&delta.at).map_or(Reads::Nothing, Reads::Key);
-                Need::new(Lane::Hints(from), reads).holding(value_bytes(delta))
+                Need::new(Lane::Hints(from), reads).holding(delta.object.value_bytes())
             }
             Message::CaughtUp { request, caught } => {
                 let parts = self.data.catch_up.requested_parts(from, *request, caught);
@@ -197,11 +197,6 @@ impl Node {
             _ => Vec::new(),
         }
     }
-}
-
-fn value_bytes(delta: &Delta) -> usize {
-    let versions = delta.object.versions().iter();
-    versions.map(|(_, version)| version.value.len()).sum()
 }
 
 /// The time that a request may take, for those that can wait for the disk.

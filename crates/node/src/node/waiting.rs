@@ -46,7 +46,7 @@ impl Node {
             return Some(input);
         }
         if let Input::Message { from, message } = &mut input {
-            // What is wrong now must not count later.
+            // It is checked again after the wait, and must pass both times.
             if !self.accepts(*from, message) {
                 return None;
             }
@@ -168,7 +168,7 @@ impl Node {
         self.handle(input, arrived);
     }
 
-    /// A message that gets no answer here is sent again later.
+    /// Refuses a request. Other messages are dropped, because their senders repeat them.
     fn refuse(&mut self, mut input: Input, arrived: Instant, failure: Failure) {
         if make_late(&mut input) {
             return self.handle(input, arrived);

@@ -113,7 +113,7 @@ pub struct AppendEngine {
     /// The bytes of batches since the last step of the background work.
     since_step: usize,
     recent: Recent,
-    /// Those of reads from the log.
+    /// How long reads from the log take: of single keys, and in scans.
     times: ReadTimes,
     scan_times: ReadTimes,
 }
@@ -271,10 +271,16 @@ impl AppendEngine {
     fn read(&self, at: Location, times: &ReadTimes) -> Result<Option<Record>, EngineError> {
         match self.recent.peek(at) {
             Some(record) => Ok(Some(record)),
-            // A fetch may have brought it into the system's cache, so its time says nothing.
-            None if times.are_slow() => self.log.read(at),
-            None => times.measure(at.length(), || self.log.read(at)),
+            None => self.read_log(at, times),
         }
+    }
+
+    fn read_log(&self, at: Location, times: &ReadTimes) -> Result<Option<Record>, EngineError> {
+        if times.are_slow() {
+            // A fetch may have brought it into the system's cache, so its time says nothing.
+            return self.log.read(at);
+        }
+        times.measure(at.length(), || self.log.read(at))
     }
 
     /// `None` if the record is in memory.
@@ -450,7 +456,7 @@ impl Engine for AppendEngine {
         if let Some(record) = self.recent.get(at) {
             return Ok(record.value.filter(|_| record.key == key));
         }
-        let record = self.read(at, &self.times)?.ok_or_else(|| damaged(key))?;
+        let record = self.read_log(at, &self.times)?.ok_or_else(|| damaged(key))?;
         self.recent.insert(at, record.clone());
         Ok(record.value.filter(|_| record.key == key))
     }

@@ -218,10 +218,7 @@ fn read_log(cx: &mut Context<'_>, pull: &Pull, from: Place) -> Result<Pulled, Re
 
 /// Tells a backup which of its keys had removals. Objects show staged writes, so these count too.
 fn add_removals(cx: &Context<'_>, pull: &Pull, changes: &[LoggedChange], events: &mut [KeyEvent]) {
-    let has_entries = matches!(
-        cx.catalog.bucket_config(cx.cluster, &pull.bucket).conflicts,
-        ConflictPolicy::Set | ConflictPolicy::Map
-    );
+    let conflicts = cx.catalog.bucket_config(cx.cluster, &pull.bucket).conflicts;
     let staged: Vec<LoggedChange> = cx.store.replica.staged_removals(&pull.bucket, pull.placement).collect();
     let mut removals = BTreeMap::<&Key, CausalContext>::new();
     for change in changes.iter().chain(&staged) {
@@ -232,7 +229,7 @@ fn add_removals(cx: &Context<'_>, pull: &Pull, changes: &[LoggedChange], events:
                 .or_default()
                 .insert_range(change.actor, change.counters.clone()),
             // This write is the last change now, and has a time of its own.
-            Done::Written if !has_entries => drop(removals.remove(key)),
+            Done::Written if !conflicts.has_entries() => drop(removals.remove(key)),
             _ => {}
         }
     }

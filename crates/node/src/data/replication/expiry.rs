@@ -164,7 +164,7 @@ fn delete_expired(cx: &mut Context<'_>, expiring: &Expiring, at: u64, who: &Requ
             return 0;
         }
     };
-    let bytes = known.versions().iter().map(|(_, version)| version.value.len()).sum();
+    let bytes = known.value_bytes();
     let is_foreign = known.versions().iter().any(|(_, version)| version.birth().is_some());
     let at = match cx.catalog.links().time_of_sources(&address.bucket) {
         Some(theirs) if is_foreign => at.min(theirs.saturating_sub(margin(cluster))),
