@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use annulus_coordinator::Durability;
 use annulus_membership::Gossip;
-use annulus_protocol::{Delta, PeerWrite, WireKey};
+use annulus_protocol::{Delta, DeltaKind, PeerWrite, WireKey};
 use annulus_ring::{Bucket, Key, Placement};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -158,7 +158,7 @@ fn write(hint_for: Option<NodeId>) -> Message {
         key: Key::parse("k").unwrap(),
     };
     let delta = Delta {
-        is_merge: false,
+        kind: DeltaKind::Write,
         at,
         dots: Default::default(),
         object: Default::default(),

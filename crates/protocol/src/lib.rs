@@ -44,8 +44,8 @@ pub use links::{
     CHECKS_SINCE, CheckBasis, KnownSource, LINKS_SINCE, LinkChecks, LinkPosition, LinkProgress, LinkRecord, SourceRole,
 };
 pub use message::{
-    Asks, BallotStep, BucketRecord, ConsumerRecord, Delta, HintOffer, Known, Message, RANKS_SINCE, Rank, Refusal,
-    RequestId, Vouching, WireKey, WriteIdentity,
+    Asks, BallotStep, BucketRecord, ConsumerRecord, Delta, DeltaKind, HintOffer, Known, Message, RANKS_SINCE, Rank,
+    Refusal, RequestId, Vouching, WireKey, WriteIdentity,
 };
 pub use packed::{MAX_PART_BYTES, PACKED_SINCE, Packer, Unpacker};
 pub use peer::{PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite};

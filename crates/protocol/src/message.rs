@@ -72,8 +72,20 @@ pub struct Delta {
     pub dots: CausalContext,
     /// The versions with their full context.
     pub object: Object,
-    /// Whether it merges the key from a linked cluster. Then change feeds get an event only if it changes something.
-    pub is_merge: bool,
+    /// Why the key changes.
+    pub kind: DeltaKind,
+}
+
+/// Why a [`Delta`] was made. The receiver's log notes that for change feeds and backups.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DeltaKind {
+    /// A client has written or deleted.
+    #[default]
+    Write,
+    /// It merges the key from a linked cluster. Change feeds get an event only if that changes something.
+    Merge,
+    /// A node removes expired versions. Nodes of protocol 10 get it as [`DeltaKind::Write`].
+    Expiry,
 }
 
 /// Describes a hint without its values. The owner can tell from it whether it needs the hint.

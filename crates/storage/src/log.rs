@@ -6,7 +6,7 @@
 //! - its entries: the partition, an index into the actors, a range of counters, and `bucket ‖ 0 ‖ key`;
 //! - dots that were added without keys;
 //! - the changes of the fingerprints;
-//! - the latest timestamp of the node's clock. Records of earlier builds do not have it;
+//! - the latest timestamp of the node's clock, or the time of the last entry if that is later. Records of earlier builds do not have it;
 //! - what change feeds must know: the entries that removed a key's last value, and partitions that changed in ways that the log does not
 //!   name. Most records do not have this part.
 //!
@@ -33,7 +33,8 @@ pub enum Done {
     Removed,
     /// It removed all versions, and all of them had expired.
     Expired,
-    /// It merged the key from a linked cluster, and changed nothing that feeds show.
+    /// Nothing that needs an event: it merged the key from a linked cluster without a visible change, or these are further dots of a write.
+    /// If the entry before it has the same dots, it marks that one as an expiry. Earlier versions would take a new tag for damage.
     Unchanged,
 }
 
@@ -66,6 +67,12 @@ pub struct LogEntry {
     pub done: Done,
 }
 
+/// Whether the entry at this index is marked as the removal of expired versions by a node. A client may delete such versions too.
+pub(crate) fn is_expiry(entries: &[LogEntry], index: usize) -> bool {
+    matches!(&entries[index..], [entry, mark, ..] if mark.done == Done::Unchanged
+        && (mark.partition, mark.actor, &mark.counters) == (entry.partition, entry.actor, &entry.counters))
+}
+
 /// A committed batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogBatch {
@@ -80,7 +87,7 @@ pub struct LogBatch {
     pub unnamed: Vec<PartitionId>,
     /// By how much the fingerprints of sub-ranges changed.
     pub(crate) fingerprint_changes: Vec<(SubRange, u64)>,
-    /// The latest timestamp that the node's clock had issued or observed.
+    /// No earlier than its entries, and than any timestamp that the node's clock had issued or observed.
     pub(crate) last_stamp: Option<Timestamp>,
 }
 
@@ -91,10 +98,17 @@ pub(crate) struct LogWriter {
     joined: Vec<(PartitionId, CausalContext)>,
     unnamed: Vec<PartitionId>,
     bytes: usize,
+    /// The time of the last entry.
+    stamp: Option<Timestamp>,
 }
 
 impl LogWriter {
-    pub(crate) fn push(&mut self, entry: LogEntry) {
+    pub(crate) fn push(&mut self, entry: LogEntry, wall_ms: u64) {
+        let stamp = Timestamp {
+            millis: wall_ms,
+            logical: 0,
+        };
+        self.stamp = (wall_ms > 0).then_some(stamp);
         self.bytes += entry.scope.len() + ENTRY_BYTES;
         self.entries.push(entry);
     }
@@ -112,6 +126,10 @@ impl LogWriter {
 
     pub(crate) fn entries(&self) -> &[LogEntry] {
         &self.entries
+    }
+
+    pub(crate) fn stamp(&self) -> Option<Timestamp> {
+        self.stamp
     }
 
     /// Number of entries and of added clocks.
@@ -171,6 +189,7 @@ impl LogWriter {
         self.joined.clear();
         self.unnamed.clear();
         self.bytes = 0;
+        self.stamp = None;
     }
 }
 

@@ -99,8 +99,20 @@ struct Brought<'a> {
     dots: &'a CausalContext,
     before: &'a Object,
     after: &'a Object,
-    /// Whether feeds need no event for the dots.
-    is_quiet: bool,
+    source: Source,
+}
+
+/// What is known about the dots that arrive for a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source {
+    /// They may belong to any number of writes.
+    Unknown,
+    /// They all belong to one write, which adds a version.
+    OneWrite,
+    /// A node removes expired versions.
+    Expiry,
+    /// They merge the key from a linked cluster. Feeds need no event if that changes nothing.
+    Merge,
 }
 
 /// A delta without its values.
@@ -425,7 +437,34 @@ impl<E: Engine> Replica<E> {
     /// The partition's clock gains `dots` and the dots of the delta's versions, but not the delta's context: the replica may not
     /// have the writes that the context covers. Applying a delta again changes nothing.
     pub fn apply(&mut self, address: &Address, delta: Object, dots: &CausalContext) -> Result<Applied, ApplyError> {
-        self.apply_delta(address, delta, dots, false)
+        self.apply_delta(address, delta, dots, Source::Unknown)
+    }
+
+    /// [`Replica::apply`] for a single write. If it adds a version, the log does not take its other dots for removals.
+    pub fn apply_write(
+        &mut self,
+        address: &Address,
+        delta: Object,
+        dots: &CausalContext,
+    ) -> Result<Applied, ApplyError> {
+        let clock = self.clocks.get(address.partition);
+        let adds_version = delta.dots().any(|dot| dots.contains(dot) && !clock.contains(dot));
+        let source = if adds_version {
+            Source::OneWrite
+        } else {
+            Source::Unknown
+        };
+        self.apply_delta(address, delta, dots, source)
+    }
+
+    /// [`Replica::apply`] for a node's removal of expired versions. The log tells it from a client's delete.
+    pub fn apply_expiry(
+        &mut self,
+        address: &Address,
+        delta: Object,
+        dots: &CausalContext,
+    ) -> Result<Applied, ApplyError> {
+        self.apply_delta(address, delta, dots, Source::Expiry)
     }
 
     /// [`Replica::apply`] for the write that merges a key from a linked cluster. If it changes nothing that feeds show, they get no event.
@@ -439,7 +478,8 @@ impl<E: Engine> Replica<E> {
         // A version that is new here needs an event even if it was replaced already: a reader may have got it from another owner.
         let clock = self.clocks.get(address.partition);
         let may_be_quiet = delta.dots().all(|dot| clock.contains(dot));
-        self.apply_delta(address, delta, dots, may_be_quiet)
+        let source = if may_be_quiet { Source::Merge } else { Source::Unknown };
+        self.apply_delta(address, delta, dots, source)
     }
 
     fn apply_delta(
@@ -447,7 +487,7 @@ impl<E: Engine> Replica<E> {
         address: &Address,
         delta: Object,
         dots: &CausalContext,
-        may_be_quiet: bool,
+        source: Source,
     ) -> Result<Applied, ApplyError> {
         self.check()?;
         debug_assert!(
@@ -470,7 +510,7 @@ impl<E: Engine> Replica<E> {
             dots: &dots,
             before: &before,
             after: &joined,
-            is_quiet: may_be_quiet && joined.says_the_same_as(&before),
+            source,
         };
         let new_dots = self.incorporate(address.partition, [brought]);
         let changed = self.stage_object(address.partition, &key, before, joined);

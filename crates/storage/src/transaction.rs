@@ -136,6 +136,11 @@ impl Frontier {
     }
 }
 
+/// The tags of encoded writes.
+const DELETE: u8 = 0;
+const VALUE: u8 = 1;
+const EXPIRY: u8 = 2;
+
 /// One write of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyWrite {
@@ -145,6 +150,8 @@ pub struct KeyWrite {
     pub key: Key,
     /// `None` for a delete.
     pub version: Option<Version>,
+    /// Whether it is a delete that no client has asked for, because the value has expired.
+    pub is_expiry: bool,
 }
 
 /// The data of an entry.
@@ -181,10 +188,21 @@ impl Writes {
         put_u8(&mut out, u8::from(self.writes.iter().any(is_value)));
         self.after.encode(&mut out);
         put_varint(&mut out, self.writes.len() as u64);
-        for KeyWrite { bucket, key, version } in &self.writes {
+        for KeyWrite {
+            bucket,
+            key,
+            version,
+            is_expiry,
+        } in &self.writes
+        {
             put_bytes(&mut out, bucket.as_str().as_bytes());
             put_bytes(&mut out, key.as_bytes());
-            put_u8(&mut out, u8::from(version.is_some()));
+            let tag = match version {
+                Some(_) => VALUE,
+                None if *is_expiry => EXPIRY,
+                None => DELETE,
+            };
+            put_u8(&mut out, tag);
             if let Some(version) = version {
                 version.encode(&mut out);
             }
@@ -213,11 +231,18 @@ impl Writes {
 fn decode_write(reader: &mut Reader) -> Result<KeyWrite, DecodeError> {
     let name = reader.bytes("bucket")?;
     let bucket = str::from_utf8(&name).ok().and_then(|name| Bucket::parse(name).ok());
+    let bucket = bucket.ok_or_else(|| reader.malformed("bucket"))?;
+    let key = Key::parse(reader.bytes("key")?).map_err(|_| reader.malformed("key"))?;
+    let (version, is_expiry) = match reader.u8("write")? {
+        DELETE => (None, false),
+        VALUE => (Some(Version::decode(reader)?), false),
+        EXPIRY => (None, true),
+        _ => return Err(reader.malformed("write")),
+    };
     Ok(KeyWrite {
-        bucket: bucket.ok_or_else(|| reader.malformed("bucket"))?,
-        key: Key::parse(reader.bytes("key")?).map_err(|_| reader.malformed("key"))?,
-        version: (reader.u8("version")? != 0)
-            .then(|| Version::decode(reader))
-            .transpose()?,
+        bucket,
+        key,
+        version,
+        is_expiry,
     })
 }

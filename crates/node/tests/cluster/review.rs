@@ -304,7 +304,7 @@ fn a_hint_from_the_far_future_is_stored_and_does_not_advance_the_clock() {
         key: annulus_ring::Key::parse("k").unwrap(),
     };
     let delta = annulus_protocol::Delta {
-        is_merge: false,
+        kind: annulus_protocol::DeltaKind::Write,
         at,
         dots,
         object,

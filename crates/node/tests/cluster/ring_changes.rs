@@ -5,7 +5,7 @@ use std::time::Duration;
 use annulus_api as api;
 use annulus_causality::{Actor, CausalContext, Dot, Instant, Object, Timestamp, Version};
 use annulus_coordinator::{Answer, Durability, Failure, Level, Options, Reply, Request};
-use annulus_protocol::{Delta, Message, PeerWrite, WireKey};
+use annulus_protocol::{Delta, DeltaKind, Message, PeerWrite, WireKey};
 use annulus_ring::{NodeId, Placement, Stage};
 
 use crate::testbed::{MINUTE, SECOND, World, id, strict, values};
@@ -421,7 +421,7 @@ fn writes_of_an_old_epoch_are_refused() {
         let dots: CausalContext = [dot].into_iter().collect();
         let address = crate::testbed::address("k");
         let delta = Delta {
-            is_merge: false,
+            kind: DeltaKind::Write,
             at: WireKey {
                 placement: Placement::anywhere(3),
                 dot_bits: 0,

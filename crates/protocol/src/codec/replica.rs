@@ -1,7 +1,10 @@
 //! Encodings of reads and writes on replicas.
 
-use super::value::{wire_enum, wire_struct};
-use crate::message::{Asks, Delta, HintOffer, Known, Refusal, WireKey};
+use annulus_causality::{DecodeError, Reader};
+
+use super::value::{Wire, wire_enum, wire_struct};
+use crate::BACKUPS_SINCE;
+use crate::message::{Asks, Delta, DeltaKind, HintOffer, Known, Refusal, WireKey};
 
 wire_struct!(WireKey {
     placement,
@@ -10,7 +13,26 @@ wire_struct!(WireKey {
     key
 });
 
-wire_struct!(Delta { at, dots, object, is_merge since 10 });
+wire_struct!(Delta { at, dots, object, kind since 10 });
+
+impl Wire for DeltaKind {
+    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
+        out.push(match self {
+            DeltaKind::Merge => 1,
+            DeltaKind::Expiry if protocol >= BACKUPS_SINCE => 2,
+            DeltaKind::Write | DeltaKind::Expiry => 0,
+        });
+    }
+
+    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<DeltaKind, DecodeError> {
+        match reader.u8(what)? {
+            0 => Ok(DeltaKind::Write),
+            1 => Ok(DeltaKind::Merge),
+            2 if protocol >= BACKUPS_SINCE => Ok(DeltaKind::Expiry),
+            _ => Err(reader.malformed(what)),
+        }
+    }
+}
 
 wire_struct!(HintOffer {
     sequence,

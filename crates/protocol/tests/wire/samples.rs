@@ -12,9 +12,9 @@ use annulus_membership::{
     Addressee, Advertised, ClusterId, Formation, Gossip, Hello, MemberRecord, Secret, WallClock, Witnessed,
 };
 use annulus_protocol::{
-    Asks, BallotStep, BucketRecord, Caught, CaughtObject, CaughtPart, ClockRange, ClosingStep, Delta, HintOffer, Known,
-    Message, PartitionClock, PartitionDots, PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite, Refusal, RegionLag,
-    RegionReport, RequestId, StreamWant, Want, WireKey, WriteIdentity,
+    Asks, BallotStep, BucketRecord, Caught, CaughtObject, CaughtPart, ClockRange, ClosingStep, Delta, DeltaKind,
+    HintOffer, Known, Message, PartitionClock, PartitionDots, PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite,
+    Refusal, RegionLag, RegionReport, RequestId, StreamWant, Want, WireKey, WriteIdentity,
 };
 use annulus_ring::{Bucket, Capacity, Key, Member, NodeId, NodeName, PartitionId, Partitions, Placement};
 use bytes::Bytes;
@@ -75,7 +75,7 @@ fn delta() -> Delta {
         at: at(),
         dots,
         object: object(),
-        is_merge: false,
+        kind: DeltaKind::Write,
     }
 }
 

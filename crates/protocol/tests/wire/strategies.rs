@@ -12,9 +12,9 @@ use annulus_coordinator::{
 };
 use annulus_membership::Witnessed;
 use annulus_protocol::{
-    Asks, BallotStep, BucketRecord, Caught, CaughtObject, CaughtPart, ClockRange, ClosingStep, Delta, HintOffer, Known,
-    Message, PartitionClock, PartitionDots, PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite, Refusal, RequestId,
-    StreamWant, Want, WireKey, WriteIdentity,
+    Asks, BallotStep, BucketRecord, Caught, CaughtObject, CaughtPart, ClockRange, ClosingStep, Delta, DeltaKind,
+    HintOffer, Known, Message, PartitionClock, PartitionDots, PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite,
+    Refusal, RequestId, StreamWant, Want, WireKey, WriteIdentity,
 };
 use annulus_ring::{Bucket, Key, MAX_PARTITIONS, NodeId, PartitionId, Placement};
 use bytes::Bytes;
@@ -177,12 +177,8 @@ fn caught() -> impl Strategy<Value = Caught> {
 }
 
 fn delta() -> impl Strategy<Value = Delta> {
-    (wire_key(), context(), object(), any::<bool>()).prop_map(|(at, dots, object, is_merge)| Delta {
-        at,
-        dots,
-        object,
-        is_merge,
-    })
+    let kind = prop_oneof![Just(DeltaKind::Write), Just(DeltaKind::Merge), Just(DeltaKind::Expiry)];
+    (wire_key(), context(), object(), kind).prop_map(|(at, dots, object, kind)| Delta { at, dots, object, kind })
 }
 
 fn hint_offer() -> impl Strategy<Value = HintOffer> {

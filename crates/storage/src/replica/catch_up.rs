@@ -12,7 +12,9 @@ use annulus_ring::{Address, PartitionId};
 use bytes::Bytes;
 
 use super::keys::address_of;
-use super::{ApplyError, Brought, Replica, SCOPE_OFFSET, check_clock, check_plausible, object_key, position_of};
+use super::{
+    ApplyError, Brought, Replica, SCOPE_OFFSET, Source, check_clock, check_plausible, object_key, position_of,
+};
 use crate::engine::{Engine, EngineError, Space};
 use crate::fingerprint::{self, SUB_RANGES, first_position, sub_range_of, sub_ranges};
 use crate::known_ranges::KnownRange;
@@ -222,7 +224,7 @@ impl<E: Engine> Replica<E> {
             dots,
             before: &nothing,
             after: &nothing,
-            is_quiet: false,
+            source: Source::Unknown,
         });
         self.log_dots(partition, partition, elsewhere);
         Ok(())
@@ -264,7 +266,7 @@ impl<E: Engine> Replica<E> {
             dots: &joined.dots,
             before: &joined.before,
             after: &joined.after,
-            is_quiet: false,
+            source: Source::Unknown,
         });
         self.incorporate(partition, brought);
     }

@@ -12,7 +12,7 @@ use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Address, Bucket, PartitionId, Placement};
 use bytes::Bytes;
 
-use super::{Brought, Replica, SCOPE_OFFSET, Volume, parse_scope};
+use super::{Brought, Replica, SCOPE_OFFSET, Source, Volume, parse_scope};
 use crate::engine::{Engine, EngineError, Space};
 use crate::fingerprint::Fingerprints;
 use crate::log::{self, Done, LogBatch, LogEntry, LogWriter};
@@ -55,6 +55,10 @@ pub struct LoggedChange {
     pub counters: RangeInclusive<u64>,
     /// What it did.
     pub done: Done,
+    /// Whether it is certain that a node has removed expired versions, and that no client has asked for it.
+    pub is_expiry: bool,
+    /// When this replica learned of it, or a little later, in milliseconds since the Unix epoch.
+    pub logged_ms: u64,
     /// The position after it.
     pub until: LogPosition,
 }
@@ -91,7 +95,7 @@ impl<E: Engine> Replica<E> {
         self.history.retain(from, limit);
     }
 
-    /// Sets the wall-clock time, in milliseconds since the Unix epoch. The log notes whether a version had expired when it was removed.
+    /// Sets the wall-clock time, in milliseconds since the Unix epoch. The log notes when each change arrived, and whether a removed version had expired.
     pub fn set_time(&mut self, wall_ms: u64) {
         self.wall_ms = wall_ms;
     }
@@ -153,7 +157,7 @@ impl<E: Engine> Replica<E> {
                 return ControlFlow::Break(());
             }
             let skipped = if batch.number == from.batch { from.entry } else { 0 };
-            for (index, entry) in (0_u32..).zip(batch.entries).skip(skipped as usize) {
+            for (index, entry) in (0_u32..).zip(&batch.entries).skip(skipped as usize) {
                 let at = LogPosition {
                     batch: batch.number,
                     entry: index,
@@ -176,6 +180,8 @@ impl<E: Engine> Replica<E> {
                     actor: entry.actor,
                     counters: entry.counters.clone(),
                     done: entry.done,
+                    is_expiry: log::is_expiry(&batch.entries, index as usize),
+                    logged_ms: batch.last_stamp.unwrap_or_default().millis,
                     until: LogPosition { entry: index + 1, ..at },
                 }));
             }
@@ -194,12 +200,12 @@ impl<E: Engine> Replica<E> {
         Some(self.staged_entry(address.clone(), index, entry))
     }
 
-    /// The removals in a bucket that are not committed yet.
-    pub fn staged_removals(&self, bucket: &Bucket, placement: Placement) -> impl Iterator<Item = LoggedChange> {
+    /// The changes in a bucket that are not committed yet.
+    pub fn staged_changes(&self, bucket: &Bucket, placement: Placement) -> impl Iterator<Item = LoggedChange> {
         let entries = self.log.entries().iter().enumerate();
-        let removals =
-            entries.filter(move |(_, entry)| entry.done == Done::Removed && entry.partition.placement == placement);
-        removals.filter_map(move |(index, entry)| {
+        let changes =
+            entries.filter(move |(_, entry)| entry.done != Done::Unchanged && entry.partition.placement == placement);
+        changes.filter_map(move |(index, entry)| {
             let address = parse_scope(placement, &entry.scope, self.partitions)?;
             (address.bucket == *bucket).then(|| self.staged_entry(address, index, entry))
         })
@@ -211,6 +217,8 @@ impl<E: Engine> Replica<E> {
             actor: entry.actor,
             counters: entry.counters.clone(),
             done: entry.done,
+            is_expiry: log::is_expiry(self.log.entries(), index),
+            logged_ms: self.log.stamp().unwrap_or_default().millis,
             until: LogPosition {
                 batch: self.next_batch,
                 entry: u32::try_from(index + 1).unwrap_or(u32::MAX),
@@ -256,13 +264,19 @@ impl<E: Engine> Replica<E> {
             let new = brought.dots.difference(self.clocks.get(partition));
             if new.is_empty() {
                 if let Some(dot) = brought.first_difference() {
-                    self.log_entry(whole, &brought, dot, dot.counter);
+                    self.log_entry(whole, &brought, &new, dot, dot.counter);
                 }
                 continue;
             }
             // This covers all new dots: those of closed actors were rejected as implausible.
             for (actor, counters) in new.open_ranges() {
-                self.log_entry(whole, &brought, Dot::new(actor, *counters.start()), *counters.end());
+                self.log_entry(
+                    whole,
+                    &brought,
+                    &new,
+                    Dot::new(actor, *counters.start()),
+                    *counters.end(),
+                );
             }
             received.add(brought.volume(&new));
             all.union(&new);
@@ -276,16 +290,15 @@ impl<E: Engine> Replica<E> {
         !all.is_empty()
     }
 
-    /// Logs the dots from `first` to the one with the counter `last`.
-    fn log_entry(&mut self, whole: PartitionId, brought: &Brought<'_>, first: Dot, last: u64) {
+    /// Logs the dots from `first` to the one with the counter `last`. `new` has all dots that the replica lacked.
+    fn log_entry(&mut self, whole: PartitionId, brought: &Brought<'_>, new: &CausalContext, first: Dot, last: u64) {
         let counters = first.counter..=last;
         let is_written = |dot: Dot| dot.actor == first.actor && counters.contains(&dot.counter);
-        let done = if brought.after.dots().any(is_written) {
-            Done::Written
-        } else if brought.is_quiet {
-            Done::Unchanged
-        } else {
-            brought.removal(self.wall_ms)
+        let done = match brought.source {
+            _ if brought.after.dots().any(is_written) => Done::Written,
+            Source::OneWrite if brought.after.dots().any(|dot| new.contains(dot)) => Done::Unchanged,
+            Source::Merge if brought.after.says_the_same_as(brought.before) => Done::Unchanged,
+            _ => brought.removal(self.wall_ms),
         };
         let entry = LogEntry {
             partition: whole,
@@ -297,7 +310,13 @@ impl<E: Engine> Replica<E> {
         for part in self.partitions.overlapping(whole) {
             self.log_index.insert(part, &entry, self.next_batch);
         }
-        self.log.push(entry);
+        if brought.source == Source::Expiry && done != Done::Written {
+            self.log.push(entry.clone(), self.wall_ms);
+            let done = Done::Unchanged;
+            self.log.push(LogEntry { done, ..entry }, self.wall_ms);
+        } else {
+            self.log.push(entry, self.wall_ms);
+        }
     }
 
     /// Notes that the log does not name everything that happened to this partition before the end of the next batch.

@@ -37,15 +37,15 @@ impl<E: Engine> Replica<E> {
         let checkpoint_due = self.clocks.count_entries(self.log.additions(), records) || self.checkpoint_wanted;
         self.log_index.close_batch(number);
         self.batch_times.note(number, self.wall_ms);
-        let key = log::key(number);
+        let (key, stamp) = (log::key(number), self.last_stamp.max(self.log.stamp()));
         let frame = record::seal(Space::Log, &key, |out| {
             self.log.encode(out);
             self.fingerprints.finish(out);
             if self.log.has_details() {
-                self.last_stamp.unwrap_or_default().encode(out);
+                stamp.unwrap_or_default().encode(out);
                 self.log.encode_details(out);
-            } else {
-                self.put_last_stamp(out)
+            } else if let Some(stamp) = stamp {
+                stamp.encode(out);
             }
         });
         self.log.clear();
@@ -56,7 +56,9 @@ impl<E: Engine> Replica<E> {
             let frame = record::seal(Space::Meta, CLOCKS, |out| {
                 self.clocks.checkpoint(number, out);
                 self.fingerprints.checkpoint(out);
-                self.put_last_stamp(out);
+                if let Some(stamp) = self.last_stamp {
+                    stamp.encode(out);
+                }
             });
             self.staged.put(Space::Meta, Bytes::from_static(CLOCKS), frame);
             self.stage_needed_from(number);
@@ -72,12 +74,6 @@ impl<E: Engine> Replica<E> {
         }
         if !self.layout_known {
             self.stage_layout();
-        }
-    }
-
-    fn put_last_stamp(&self, out: &mut Vec<u8>) {
-        if let Some(stamp) = self.last_stamp {
-            stamp.encode(out);
         }
     }
 }

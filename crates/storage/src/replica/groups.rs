@@ -10,7 +10,7 @@ use annulus_causality::{CausalContext, DecodeError, Object, Reader, put_bytes, p
 use annulus_ring::{Address, Group, PartitionId, Placement};
 use bytes::Bytes;
 
-use super::{ApplyError, Replica};
+use super::{ApplyError, Replica, Source};
 use crate::engine::{Engine, EngineError, Space};
 use crate::record;
 use crate::transaction::{Frontier, KeyWrite, Writes};
@@ -115,7 +115,16 @@ impl<E: Engine> Replica<E> {
     pub fn apply_writes(&mut self, group: Group, writes: Writes) -> Result<(), ApplyError> {
         let (after, mut result) = (writes.after.clone(), Ok(()));
         let partition = group.partition(self.partitions);
-        for (dot, KeyWrite { bucket, key, version }) in writes.with_dots(group) {
+        for (
+            dot,
+            KeyWrite {
+                bucket,
+                key,
+                version,
+                is_expiry,
+            },
+        ) in writes.with_dots(group)
+        {
             let address = Address::new(bucket, key, group.placement, self.partitions);
             let applied = if address.partition != partition {
                 Err(ApplyError::Misplaced { partition })
@@ -124,7 +133,9 @@ impl<E: Engine> Replica<E> {
             } else {
                 let versions = version.map(|version| (dot, version)).into_iter().collect();
                 let delta = Object::new(versions, after.dots_until(group, dot.counter));
-                self.apply(&address, delta, &CausalContext::from_iter([dot])).map(drop)
+                let source = if is_expiry { Source::Expiry } else { Source::Unknown };
+                self.apply_delta(&address, delta, &CausalContext::from_iter([dot]), source)
+                    .map(drop)
             };
             result = result.and(applied);
         }

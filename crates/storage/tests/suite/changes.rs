@@ -213,3 +213,65 @@ fn what_a_reader_needs_survives_a_restart() {
     assert_eq!(log.changes(places[1], 9), None);
     assert_eq!(log.replica.history_bytes_from(places[1]), None);
 }
+
+#[test]
+fn changes_have_the_time_at_which_they_were_logged() {
+    let mut log = Log::new();
+    let start = log.replica.log_end();
+    for time in [1000, 2000] {
+        log.replica.set_time(time);
+        log.write("k", None);
+        assert_eq!(log.replica.staged_change(&Log::address("k")).unwrap().logged_ms, time);
+        log.replica.set_time(time + 500);
+        log.replica.commit().unwrap();
+    }
+    let changes = log.changes(start, usize::MAX).unwrap().changes;
+    assert_eq!(
+        Vec::from_iter(changes.iter().map(|change| change.logged_ms)),
+        [1000, 2000]
+    );
+}
+
+#[test]
+fn only_a_nodes_own_removal_is_an_expiry() {
+    let (mut log, address) = (Log::new(), Log::address("k-node"));
+    log.write("k-client", Some(Some(10)));
+    let expired = CausalContext::from_iter([log.write("k-node", Some(Some(10)))]);
+    log.replica.commit().unwrap();
+    let start = log.replica.log_end();
+    log.replica.set_time(1000);
+    log.write("k-client", None);
+    let dot = log.replica.next_dot(address.partition, ACTOR);
+    let delta = log.replica.read(&address).unwrap().expire(dot, &expired, 1000);
+    log.replica
+        .apply_expiry(&address, delta, &CausalContext::from_iter([dot]))
+        .unwrap();
+    log.replica.commit().unwrap();
+    let changes = log.changes(start, usize::MAX).unwrap().changes;
+    let seen = Vec::from_iter(changes.iter().map(|change| (change.done, change.is_expiry)));
+    assert_eq!(seen, [(Done::Expired, false), (Done::Expired, true)]);
+}
+
+#[test]
+fn further_dots_of_a_write_are_no_removal() {
+    let (mut log, address) = (Log::new(), Log::address("k"));
+    let start = log.replica.log_end();
+    let [own, further, of_retry] = [1, 2, 3].map(|node| Dot::new(Actor { node, incarnation: 1 }, 1));
+    let version = Version::new("v".into(), None, Vec::new(), Timestamp::default(), None);
+    let delta = log
+        .replica
+        .read(&address)
+        .unwrap()
+        .write(own, Some(version), None, ConflictPolicy::Siblings);
+    // A second coordinator adds no version, but may replace others.
+    for other in [further, of_retry] {
+        log.replica
+            .apply_write(&address, delta.clone(), &CausalContext::from_iter([own, other]))
+            .unwrap();
+    }
+    log.replica.commit().unwrap();
+    assert_eq!(
+        log.seen(start),
+        [Done::Written, Done::Removed].map(|done| ("k".to_owned(), done))
+    );
+}

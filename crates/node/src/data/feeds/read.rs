@@ -219,7 +219,7 @@ fn read_log(cx: &mut Context<'_>, pull: &Pull, from: Place) -> Result<Pulled, Re
 /// Tells a backup which of its keys had removals. Objects show staged writes, so these count too.
 fn add_removals(cx: &Context<'_>, pull: &Pull, changes: &[LoggedChange], events: &mut [KeyEvent]) {
     let conflicts = cx.catalog.bucket_config(cx.cluster, &pull.bucket).conflicts;
-    let staged: Vec<LoggedChange> = cx.store.replica.staged_removals(&pull.bucket, pull.placement).collect();
+    let staged: Vec<LoggedChange> = cx.store.replica.staged_changes(&pull.bucket, pull.placement).collect();
     let mut removals = BTreeMap::<&Key, CausalContext>::new();
     for change in changes.iter().chain(&staged) {
         let key = &change.address.key;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use annulus_causality::{Dot, Instant};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::Delta;
+use annulus_protocol::{Delta, DeltaKind};
 use annulus_storage::Expiring;
 
 use crate::cluster::Cluster;
@@ -193,12 +193,12 @@ fn delete_expired(cx: &mut Context<'_>, expiring: &Expiring, at: u64, who: &Requ
         at: cx.store.wire(cluster, address),
         dots: [dot].into_iter().collect(),
         object: known.expire(dot, &expired, at),
-        is_merge: false,
+        kind: DeltaKind::Expiry,
     });
     // If a record is damaged, `apply` has begun to recover the partition.
     if cx
         .store
-        .apply(cluster, cx.outbox, address, delta.object.clone(), &delta.dots)
+        .apply_delta(cluster, cx.outbox, address, Delta::clone(&delta))
         .is_ok()
     {
         cx.outbox.counters.versions_expired += expired.count();

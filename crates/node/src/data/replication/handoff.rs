@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use annulus_causality::{CausalContext, Instant};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{Delta, HintOffer, Message};
+use annulus_protocol::{Delta, DeltaKind, HintOffer, Message};
 use annulus_ring::{NodeId, PartitionId};
 use annulus_storage::{Brings, Hint, OverdueHint};
 
@@ -218,7 +218,7 @@ impl Handoff {
                 at: cx.store.wire(cx.cluster, &hint.address),
                 dots: hint.dots,
                 object: hint.object,
-                is_merge: false,
+                kind: DeltaKind::Write,
             };
             cx.outbox.send(
                 owner,

@@ -11,7 +11,7 @@ use annulus_causality::{
     Timestamp,
 };
 use annulus_coordinator::{Failure, Mode, Operation, ReadRound, is_forever};
-use annulus_protocol::{Delta, RESET_SINCE};
+use annulus_protocol::{Delta, DeltaKind, RESET_SINCE};
 use annulus_ring::{Address, Topology};
 
 use crate::catalog::origins::origin;
@@ -174,7 +174,7 @@ impl Requests {
             at: cx.store.wire(cluster, &address),
             dots,
             object,
-            is_merge: false,
+            kind: DeltaKind::Write,
         };
         let seen = change.seen.map(|_| seen);
         let write = PreparedWrite {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use annulus_causality::{Admitted, Caution, Demand, Export, Merge, MergeEffect, Object, Origin, Receiver};
 use annulus_coordinator::{Answer, Failure};
-use annulus_protocol::Delta;
+use annulus_protocol::{Delta, DeltaKind};
 use annulus_ring::Address;
 
 use crate::catalog::origins::origin;
@@ -88,7 +88,7 @@ impl Requests {
             at: cx.store.wire(cluster, &address),
             dots,
             object,
-            is_merge: true,
+            kind: DeltaKind::Merge,
         };
         let write = PreparedWrite {
             address,

@@ -8,7 +8,7 @@ use annulus_coordinator::{
     Reply, Spread,
 };
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{Asks, Delta, Known, Message, PeerRead, PeerRelay, PeerWrite, Refusal};
+use annulus_protocol::{Asks, Delta, DeltaKind, Known, Message, PeerRead, PeerRelay, PeerWrite, Refusal};
 use annulus_ring::{Address, NodeId, Partitions};
 
 use crate::cluster::Cluster;
@@ -519,7 +519,7 @@ fn repair(cx: &mut Context<'_>, address: &Address, merged: Object, mut stale: Ve
         at: cx.store.wire(cluster, address),
         dots,
         object: merged,
-        is_merge: false,
+        kind: DeltaKind::Write,
     });
     cx.outbox.counters.read_repairs += stale.len() as u64;
     if stale.contains(&cluster.me()) {

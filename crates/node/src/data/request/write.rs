@@ -11,7 +11,7 @@ use annulus_coordinator::{
     Answer, Durability, Failure, Mode, NewValue, Outcome, Reply, Spread, Verdict, WriteRound, WriteStep, Written,
 };
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{Delta, Message, PeerRelay, PeerWrite, WriteIdentity};
+use annulus_protocol::{Delta, DeltaKind, Message, PeerRelay, PeerWrite, WriteIdentity};
 use annulus_ring::{Address, NodeId, Partitions};
 
 use crate::cluster::Cluster;
@@ -375,7 +375,7 @@ fn new_delta(
             at,
             dots,
             object,
-            is_merge: false,
+            kind: DeltaKind::Write,
         },
         seen,
     ))
@@ -407,7 +407,7 @@ fn delete_counter(
         at: store.wire(cluster, &write.address),
         object: known.join(object).fill(&dots),
         dots,
-        is_merge: false,
+        kind: DeltaKind::Write,
     };
     Ok((delta, seen))
 }
@@ -446,7 +446,7 @@ fn delta_of_earlier_attempt(
         at: store.wire(cluster, address),
         dots,
         object: known,
-        is_merge: false,
+        kind: DeltaKind::Write,
     };
     (delta, seen)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use annulus_api as api;
 use annulus_causality::{CausalContext, Object};
 use annulus_coordinator::Failure;
-use annulus_protocol::{Delta, WireKey};
+use annulus_protocol::{Delta, DeltaKind, WireKey};
 use annulus_ring::{Address, NodeId, PartitionId, Topology};
 use annulus_storage::{Applied, ApplyError, EngineError, HintError};
 
@@ -91,11 +91,12 @@ impl Store {
         address: &Address,
         delta: Delta,
     ) -> Result<(), Failure> {
-        if !delta.is_merge {
-            return self.apply(cluster, outbox, address, delta.object, &delta.dots);
-        }
         check_may_apply(cluster, address)?;
-        let applied = self.replica.apply_merge(address, delta.object, &delta.dots);
+        let applied = match delta.kind {
+            DeltaKind::Write => self.replica.apply_write(address, delta.object, &delta.dots),
+            DeltaKind::Merge => self.replica.apply_merge(address, delta.object, &delta.dots),
+            DeltaKind::Expiry => self.replica.apply_expiry(address, delta.object, &delta.dots),
+        };
         self.check_applied(cluster, outbox, address, applied)
     }
 

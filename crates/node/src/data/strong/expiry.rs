@@ -108,6 +108,7 @@ impl Groups {
                             bucket: bucket.clone(),
                             key: key.clone(),
                             version: None,
+                            is_expiry: true,
                         });
                     }
                     Some(end) => plan(end, address),

@@ -54,27 +54,24 @@ impl Judge<'_> {
             Stored::Nothing | Stored::Due => None,
         };
         let keys: Vec<Key> = lines.iter().map(|line| line.key.clone()).collect();
-        let (mut written, told) = match self.carry_out(lines, stored.iter().map(present).collect()) {
+        let (written, told) = match self.carry_out(lines, stored.iter().map(present).collect()) {
             Ok((written, results)) => {
                 let revision = written.iter().any(Option::is_some).then_some(self.revision);
                 (written, Told::Transacted(Transacted { revision, results }))
             }
             Err(failure) => (vec![None; keys.len()], Told::Failed(failure)),
         };
-        for (written, stored) in written.iter_mut().zip(stored) {
-            if matches!(stored, Stored::Due) {
-                written.get_or_insert(None);
-            }
-        }
-        let write = |(key, version): (Key, Option<_>)| {
+        let write = |((key, written), stored): ((Key, Written), &Stored)| {
+            let is_expiry = written.is_none() && matches!(stored, Stored::Due);
             Some(KeyWrite {
                 bucket: bucket.clone(),
                 key,
-                version: version?,
+                version: if is_expiry { None } else { written? },
+                is_expiry,
             })
         };
         Verdict {
-            writes: keys.into_iter().zip(written).filter_map(write).collect(),
+            writes: keys.into_iter().zip(written).zip(stored).filter_map(write).collect(),
             told,
         }
     }
@@ -166,6 +163,7 @@ impl Judge<'_> {
             bucket: Bucket::internal(),
             key,
             version: Some(self.stamped(version)),
+            is_expiry: false,
         }
     }
 

@@ -130,7 +130,10 @@ impl Lead {
         let entry = replica.propose(data)?;
         self.proposed_bytes += bytes;
         self.has_reign |= !writes.writes.is_empty();
-        for KeyWrite { bucket, key, version } in writes.writes {
+        for KeyWrite {
+            bucket, key, version, ..
+        } in writes.writes
+        {
             self.proposed.insert((key, bucket), (entry.index, version));
         }
         self.tip = Some(writes.after);
