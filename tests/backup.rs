@@ -4,6 +4,7 @@ mod files;
 mod processes;
 mod restores;
 mod s3;
+mod spans;
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -33,15 +34,16 @@ impl Drop for Running {
 }
 
 impl Running {
+    fn signal(&self, name: &str) {
+        let sent = Command::new("kill")
+            .args(["-s", name, &self.0.id().to_string()])
+            .status();
+        assert!(sent.unwrap().success());
+    }
+
     /// Sends SIGTERM, and expects the status 0.
     fn stop(mut self) {
-        assert!(
-            Command::new("kill")
-                .arg(self.0.id().to_string())
-                .status()
-                .unwrap()
-                .success()
-        );
+        self.signal("TERM");
         assert_eq!(self.0.wait().unwrap().code(), Some(0));
     }
 }

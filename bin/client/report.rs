@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use annulus_backup::Kept;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
@@ -26,6 +27,8 @@ pub(crate) enum Outcome {
     Expired,
     /// An ordinary value in a bucket of counters or maps.
     Misfit,
+    /// Changed in the span that is undone, but perhaps after it too.
+    Kept(Kept),
     Failed(String),
 }
 
@@ -51,6 +54,8 @@ pub(crate) struct Report {
     #[serde(skip_serializing_if = "is_zero")]
     deleted: u64,
     unchanged: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    kept: u64,
     gone: u64,
     #[serde(skip_serializing_if = "is_zero")]
     expired: u64,
@@ -74,6 +79,8 @@ pub(crate) struct Counts<'a> {
     done: u64,
     deleted: u64,
     unchanged: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    kept: u64,
     failed: &'a [Failed],
     #[serde(skip_serializing_if = "is_zero")]
     more_failed: u64,
@@ -114,6 +121,7 @@ impl Report {
             bytes: 0,
             deleted: 0,
             unchanged: 0,
+            kept: 0,
             gone: 0,
             expired: 0,
             skipped: Vec::new(),
@@ -139,7 +147,7 @@ impl Report {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.done + self.deleted + self.unchanged + self.gone == 0 && self.failed.is_empty()
+        self.done + self.deleted + self.unchanged + self.kept + self.gone == 0 && self.failed.is_empty()
     }
 
     /// Counts a bucket that was declared.
@@ -165,6 +173,7 @@ impl Report {
             Outcome::Deleted => self.deleted += 1,
             Outcome::Gone => self.gone += 1,
             Outcome::Expired => self.expired += 1,
+            Outcome::Kept(why) => self.keep(&name, why),
             Outcome::Misfit => self.leave_out(&name),
             Outcome::Failed(why) => self.failure(name, why),
         }
@@ -188,6 +197,17 @@ impl Report {
             SHOWN_CHANGES => self.bar.suspend(|| eprintln!("further keys are only counted")),
             _ => {}
         }
+    }
+
+    fn keep(&mut self, name: &str, why: Kept) {
+        match self.kept {
+            0..SHOWN_CHANGES => self.bar.suspend(|| eprintln!("note: {name} is kept as it is: {why}")),
+            SHOWN_CHANGES => self
+                .bar
+                .suspend(|| eprintln!("note: further keys that are kept are only counted")),
+            _ => {}
+        }
+        self.kept += 1;
     }
 
     fn leave_out(&mut self, name: &str) {
@@ -236,6 +256,7 @@ impl Report {
             done: self.done + self.expired,
             deleted: self.deleted,
             unchanged: self.unchanged,
+            kept: self.kept,
             failed: &self.failed,
             more_failed: self.more_failed,
         }
@@ -267,6 +288,7 @@ impl Report {
         };
         counted(self.deleted, if self.is_dry { "to delete" } else { "deleted" });
         counted(self.unchanged, "unchanged");
+        counted(self.kept, "kept");
         counted(self.gone, "deleted meanwhile");
         counted(self.expired, "expired meanwhile");
         let (buckets, declared) = (

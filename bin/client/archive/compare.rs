@@ -6,8 +6,9 @@
 //! is conditional. So a restore that is killed leaves no key half written, which would count as changed after the span. Siblings go in one
 //! batch, unless they are too large for it.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use annulus_backup::{Kept, Span};
 use annulus_client::{Answer, Condition, Conflicts, Error, Exact, Operation, Put, Value};
 use serde_json::Value as Json;
 
@@ -18,7 +19,11 @@ use super::{
     pipeline::{BYTES, KEYS, Mode, Restored},
     plan::Target,
 };
-use crate::client::{report::Outcome, when::When};
+use crate::client::{
+    backup::live::LiveChanges,
+    report::Outcome,
+    when::{When, now_ms},
+};
 
 /// The keys of the first batch of reads. Then it is known how large the values are.
 const FIRST_READS: usize = 8;
@@ -27,14 +32,16 @@ const ATTEMPTS: usize = 5;
 /// The content type that a batch shows for a value without one.
 const NO_TYPE: &str = "application/octet-stream";
 
-/// How to find out whether the last change of a key is selected.
-pub(super) enum SpanCheck {
-    /// It is, or no span is given.
-    Skip,
-    /// By the cluster, and by what a backup knows of the key: when it last changed, and its values after that.
-    ByLastChange {
-        changed_ms: Option<u64>,
-        newest: Vec<Stored>,
+/// When a key that differs is written.
+pub(super) enum Only {
+    /// Always.
+    IfItDiffers,
+    /// If its values in the cluster say that it last changed in this span. An archive knows nothing of its changes.
+    IfChangedIn(Span),
+    /// If it still has the values that the undo of a span has found, and the nodes' logs name no change since.
+    IfUnchanged {
+        found: Vec<Stored>,
+        changes: Arc<LiveChanges>,
     },
 }
 
@@ -42,25 +49,29 @@ impl Load {
     pub(super) async fn compare(
         &self,
         bucket: &str,
-        jobs: Vec<(Entry, SpanCheck)>,
+        jobs: Vec<(Entry, Only)>,
         target: Target,
         mode: Mode,
     ) -> Vec<Restored> {
         let (mut restored, mut rest, mut count) = (Vec::new(), &jobs[..], FIRST_READS);
         while let Some(jobs) = rest.split_off(..count.min(rest.len())).filter(|jobs| !jobs.is_empty()) {
-            let get = |(entry, _): &(Entry, SpanCheck)| Operation::Get {
+            let get = |(entry, _): &(Entry, Only)| Operation::Get {
                 bucket: bucket.to_owned(),
                 key: entry.key.0.clone(),
             };
-            let gets: Vec<Operation> = jobs.iter().map(get).collect();
-            let mut answers = self
-                .client
-                .batch(&gets, &self.options(target))
-                .await
-                .unwrap_or_default()
-                .into_iter();
+            let answers = match jobs {
+                [(_, Only::IfUnchanged { .. })] => Vec::new(),
+                _ => {
+                    let gets: Vec<Operation> = jobs.iter().map(get).collect();
+                    self.client
+                        .batch(&gets, &self.options(target))
+                        .await
+                        .unwrap_or_default()
+                }
+            };
+            let mut answers = answers.into_iter();
             let mut bytes = 1;
-            for (entry, check) in jobs {
+            for (entry, only) in jobs {
                 let seen = match answers.next() {
                     Some(Answer::Read(read)) => Some(stored(read.values())),
                     _ => None,
@@ -68,12 +79,12 @@ impl Load {
                 bytes += seen.iter().flatten().map(|value| value.value.len()).sum::<usize>();
                 let outcome = match seen {
                     Some(live)
-                        if !self.is_selected(&live, check, target) || (live.is_empty() && entry.values.is_empty()) =>
+                        if !only.selects(&live, entry, target) || (live.is_empty() && entry.values.is_empty()) =>
                     {
                         Ok(None)
                     }
                     Some(live) if is_surely_same(&live, entry) => Ok(Some(Outcome::Unchanged)),
-                    _ => self.settle(bucket, entry, check, target, mode).await,
+                    _ => self.settle(bucket, entry, only, target, mode).await,
                 };
                 let outcome = outcome.unwrap_or_else(|why| Some(Outcome::Failed(why)));
                 restored.extend(outcome.map(|outcome| (name_of(bucket, &entry.key.0), entry.size(), outcome)));
@@ -88,7 +99,7 @@ impl Load {
         &self,
         bucket: &str,
         entry: &Entry,
-        check: &SpanCheck,
+        only: &Only,
         target: Target,
         mode: Mode,
     ) -> Result<Option<Outcome>, String> {
@@ -101,11 +112,14 @@ impl Load {
             let exact = self.learn(self.client.get_exact(bucket, &entry.key.0, &self.options(target)).await)?;
             let live = Entry::new(None, Vec::new(), stored(&exact.values), stored(&exact.parts));
             let is_left_out = live.values.is_empty() && (entry.values.is_empty() || mode == Mode::FindPresent);
-            if is_left_out || !self.is_selected(&live.values, check, target) {
+            if is_left_out || !only.selects(&live.values, entry, target) {
                 return Ok(None);
             }
             if is_same(&live, entry, target) {
                 return Ok(Some(Outcome::Unchanged));
+            }
+            if self.has_changed(bucket, entry, &live.values, only, mode).await? {
+                return Ok(Some(Outcome::Kept(Kept::ChangedMeanwhile)));
             }
             if mode != Mode::Write {
                 return Ok(Some(outcome));
@@ -127,6 +141,30 @@ impl Load {
             }
         }
         Err("clients keep changing it".to_owned())
+    }
+
+    /// Asks the nodes' logs last, so that as little time as possible remains until the write.
+    async fn has_changed(
+        &self,
+        bucket: &str,
+        entry: &Entry,
+        live: &[Stored],
+        only: &Only,
+        mode: Mode,
+    ) -> Result<bool, String> {
+        let Only::IfUnchanged { found, changes } = only else {
+            return Ok(false);
+        };
+        let is_live =
+            |values: &[Stored]| are_equal(live, values, |value| (value.value.clone(), value.modified.clone()));
+        let unexpired = found.iter().filter(|value| value.lifetime() != Some(Duration::ZERO));
+        if !is_live(found) && !is_live(&unexpired.cloned().collect::<Vec<_>>()) {
+            return Ok(true);
+        }
+        match mode {
+            Mode::Write => changes.has(bucket, &entry.key.0).await,
+            Mode::Dry | Mode::FindPresent => Ok(false),
+        }
     }
 
     /// Replaces or deletes what a read has seen.
@@ -169,22 +207,24 @@ impl Load {
         }
         Ok(())
     }
+}
 
-    fn is_selected(&self, live: &[Stored], check: &SpanCheck, target: Target) -> bool {
-        let (Some(span), SpanCheck::ByLastChange { changed_ms, newest }) = (&self.selection.changed, check) else {
+impl Only {
+    /// Whether the key belongs to the selection, given its values in the cluster.
+    fn selects(&self, live: &[Stored], wanted: &Entry, target: Target) -> bool {
+        let Only::IfChangedIn(span) = self else {
             return true;
         };
+        let lacks_some = (live.is_empty() && !wanted.values.is_empty())
+            || !entry_names(&wanted.values, target).is_subset(&entry_names(live, target));
         let modified = |value: &Stored| Some(value.modified.as_deref()?.parse::<When>().ok()?.millis(0));
-        let written_ms = live.iter().filter_map(modified).max();
-        // A removal leaves no time in the cluster. If the backup does not have it either, it has only just happened.
-        let is_removed_since = (written_ms <= *changed_ms && !are_equal(live, newest, |value| value.value.clone()))
-            || !entry_names(newest, target).is_subset(&entry_names(live, target));
-        let last_ms = if is_removed_since {
-            Some(self.now_ms)
+        // A removal leaves no time in the cluster, so it may have only just happened.
+        let last_ms = if lacks_some {
+            Some(now_ms() + 1)
         } else {
-            written_ms.max(*changed_ms)
+            live.iter().filter_map(modified).max()
         };
-        last_ms.is_some_and(|last_ms| span.contains(&last_ms))
+        last_ms.is_some_and(|last_ms| span.contains(last_ms))
     }
 }
 

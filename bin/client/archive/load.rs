@@ -8,7 +8,7 @@ use annulus_client::{Answer, Client, Conflicts, Error, Options, Problem, Put, Qu
 
 use super::{
     Contents, Entry, Selection, Stored,
-    compare::SpanCheck,
+    compare::Only,
     pipeline::{Batch, Job, Mode, Pipeline, Restored},
     plan::{Inventory, NOTHING, Plan, Target},
     reader::{Checked, Source},
@@ -71,16 +71,7 @@ impl Load {
             let target = named.as_ref().or(only).map(|name| selection.target_of(name));
             if let Some(target) = target.filter(|_| selection.keys.has(&entry.key.0)) {
                 let job = match selection.changed {
-                    Some(_) => {
-                        let newest = entry.values.clone();
-                        Job::Compare(
-                            entry,
-                            SpanCheck::ByLastChange {
-                                changed_ms: None,
-                                newest,
-                            },
-                        )
-                    }
+                    Some(span) => Job::Compare(entry, Only::IfChangedIn(span)),
                     None => Job::Write(entry),
                 };
                 pipeline.add(target, job).await?;
@@ -96,6 +87,16 @@ impl Load {
     /// The options of a request that begins now.
     pub(super) fn options(&self, target: Target) -> Options {
         let mut options = until(self.patience.end(), &self.options);
+        // Any region may have acknowledged a write after the span.
+        if self.selection.changed.is_some() && self.selection.keeps_names() {
+            let every = if target.has_regions {
+                Quorum::EachQuorum
+            } else {
+                Quorum::Majority
+            };
+            options.r = options.r.filter(|r| *r != Quorum::LocalQuorum).or(Some(every));
+            options.sloppy.get_or_insert(false);
+        }
         // The same options serve all buckets.
         if options.r == Some(Quorum::LocalQuorum) && !target.has_regions {
             options.r = Some(Quorum::Majority);
@@ -118,7 +119,7 @@ impl Load {
         for job in jobs {
             match job {
                 Job::Write(entry) => entries.push(entry),
-                Job::Compare(entry, check) => compared.push((entry, check)),
+                Job::Compare(entry, only) => compared.push((entry, only)),
             }
         }
         let mut restored = self.compare(&bucket, compared, target, mode).await;

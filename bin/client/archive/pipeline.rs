@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Entry, Load, Stored, compare::SpanCheck, plan::Target};
+use super::{Entry, Load, Stored, compare::Only, plan::Target};
 use crate::client::{each::Pool, failure::Failure, report::Outcome};
 
 /// A batch ends when it has so many keys, or so many bytes.
@@ -29,7 +29,7 @@ pub(super) enum Job {
     /// Whatever it is now.
     Write(Entry),
     /// Only if it is selected, and differs.
-    Compare(Entry, SpanCheck),
+    Compare(Entry, Only),
 }
 
 /// Keys of one bucket that are restored together.
@@ -41,7 +41,7 @@ pub(super) struct Batch {
 
 pub(super) struct Pipeline<'a> {
     load: &'a Arc<Load>,
-    pub(super) mode: Mode,
+    mode: Mode,
     targets: &'a BTreeMap<String, Target>,
     growing: Growing,
     pool: Pool<Vec<Restored>>,
@@ -79,16 +79,10 @@ impl<'a> Pipeline<'a> {
         (self.done)(restored);
     }
 
-    /// Starts the batches that are not full yet.
-    pub(super) async fn start_growing(&mut self) -> Result<(), Failure> {
+    pub(super) async fn finish(mut self) -> Result<(), Failure> {
         for batch in std::mem::take(&mut self.growing).batches.into_values() {
             self.start(batch).await?;
         }
-        Ok(())
-    }
-
-    pub(super) async fn finish(mut self) -> Result<(), Failure> {
-        self.start_growing().await?;
         self.pool
             .finish(&mut |all| all.into_iter().for_each(&mut *self.done))
             .await
@@ -123,8 +117,10 @@ impl Growing {
         let bytes = memory_of(&job);
         batch.bytes += bytes;
         self.bytes += bytes;
+        // Such a key needs requests of its own in any case.
+        let is_single = matches!(job, Job::Compare(_, Only::IfUnchanged { .. }));
         batch.jobs.push(job);
-        let full = if batch.jobs.len() >= KEYS || batch.bytes >= BYTES {
+        let full = if is_single || batch.jobs.len() >= KEYS || batch.bytes >= BYTES {
             self.batches.remove(bucket)
         } else if self.bytes > IN_PROGRESS {
             // With very many buckets, their batches together must stay small, too.
@@ -137,9 +133,9 @@ impl Growing {
 }
 
 /// About how many bytes of memory a key takes. Its values may be the smallest part.
-pub(super) fn memory_of(job: &Job) -> usize {
-    let (entry, newest) = match job {
-        Job::Compare(entry, SpanCheck::ByLastChange { newest, .. }) => (entry, &newest[..]),
+fn memory_of(job: &Job) -> usize {
+    let (entry, found) = match job {
+        Job::Compare(entry, Only::IfUnchanged { found, .. }) => (entry, &found[..]),
         Job::Write(entry) | Job::Compare(entry, _) => (entry, &[][..]),
     };
     let of_value = |value: &Stored| {
@@ -154,7 +150,7 @@ pub(super) fn memory_of(job: &Job) -> usize {
             .values
             .iter()
             .chain(&entry.parts)
-            .chain(newest)
+            .chain(found)
             .map(of_value)
             .sum::<usize>()
 }

@@ -2,23 +2,22 @@
 
 use std::{collections::BTreeMap, sync::Arc, vec};
 
-use annulus_backup::{Keys, Kind, StoredKey, Wanted};
+use annulus_backup::{Keys, Kind, Span, StoredKey, Undo, Verdict, Wanted};
 use annulus_causality::{Object, Version, etag};
 use annulus_client::{Bucket, Context, Page, Value};
-use tokio::sync::Mutex;
 
 use super::{
     Contents, Entry, Load, Stored,
-    compare::SpanCheck,
+    compare::Only,
     disks::conflicts,
     has_ordinary_value,
     load::name_of,
     needs::Needs,
-    pipeline::{BYTES, Job, KEYS, Mode, Pipeline, Restored, memory_of},
+    pipeline::{Job, Mode, Pipeline, Restored},
     plan::{Inventory, NOTHING, Plan, Target},
 };
 use crate::client::{
-    backup::late::LateRemovals,
+    backup::live::LiveChanges,
     bucket::{declaration_of, is_strong},
     failure::Failure,
     report::{Outcome, Report},
@@ -26,18 +25,17 @@ use crate::client::{
 
 /// Keys per page of a listing.
 const PAGE: usize = 1000;
-/// The usual interval of points, and some delay.
-const JUST_AFTER_MS: u64 = 2000;
+
+const UNKNOWN: &str = "it may have been deleted again after the span, and the nodes no longer know; to restore it anyway, select it with --key and \
+                       leave out --changed-until";
 
 /// What a backup has of the selected buckets.
 pub(crate) struct FromBackup {
     pub(crate) keys: Keys,
     pub(crate) buckets: BTreeMap<String, Kind>,
     pub(crate) declarations: BTreeMap<String, Bucket>,
-    /// If the keys go back to the buckets that they came from: the backup has every change of these until this time.
-    pub(crate) complete_until_ms: Option<u64>,
-    /// Only if a span that has ended is undone in place.
-    pub(crate) late: Mutex<Option<LateRemovals>>,
+    /// Only if a span is undone in the buckets that the keys came from. `keys` then reach up to the present.
+    pub(crate) in_place: Option<(Undo, Arc<LiveChanges>)>,
     /// Whether keys that have a value may be selected.
     pub(crate) may_replace: bool,
 }
@@ -84,7 +82,7 @@ impl Load {
     }
 
     fn needs_of(&self, backup: &FromBackup) -> Result<BTreeMap<Option<String>, Needs>, Failure> {
-        let (mut all, mut late_deletes) = (BTreeMap::new(), 0);
+        let mut all = BTreeMap::new();
         for (bucket, kind) in &backup.buckets {
             let mut needs = Needs::default();
             for stored in backup.keys.of_bucket(bucket, b"")? {
@@ -95,35 +93,11 @@ impl Load {
                 );
                 if !entry.values.is_empty() && !has_ordinary_value(conflicts, &entry.values) {
                     needs.add(&entry, conflicts);
-                    late_deletes += u64::from(self.is_deleted_just_after_span(&stored));
                 }
             }
             all.insert(Some(bucket.clone()), needs);
         }
-        if late_deletes > 0 {
-            eprintln!(
-                "note: deletes that were stored just after --changed-until, and so are not undone: {late_deletes}; they may have happened before it"
-            );
-        }
         Ok(all)
-    }
-
-    /// Whether the key looks unchanged since the span, but has had a removal after it.
-    ///
-    /// Such a removal can exclude a key, but never selects one. It has the time of its point, so it could move an earlier write into the span.
-    fn is_removed_again(&self, stored: &StoredKey) -> bool {
-        let end_ms = self.selection.end_ms();
-        end_ms.is_some_and(|end_ms| stored.changed_ms <= Some(end_ms) && stored.removed_ms > Some(end_ms))
-    }
-
-    /// A delete has the time of its point, which is a little later.
-    fn is_deleted_just_after_span(&self, stored: &StoredKey) -> bool {
-        let end_ms = self.selection.end_ms();
-        let after_ms = stored
-            .changed_ms
-            .zip(end_ms)
-            .map(|(changed_ms, end_ms)| changed_ms.saturating_sub(end_ms));
-        stored.is_removed && after_ms.is_some_and(|after_ms| (1..=JUST_AFTER_MS).contains(&after_ms))
     }
 
     /// What has expired by now is left out.
@@ -144,7 +118,7 @@ impl Load {
         let (mut present, mut failure) = (None, None);
         let done = &mut |(name, _, outcome)| match outcome {
             Outcome::Failed(why) => failure = Some(format!("{name}: {why}")),
-            Outcome::Misfit => {}
+            Outcome::Misfit | Outcome::Kept(_) => {}
             _ => present = Some(name),
         };
         self.pass(backup, plan, Mode::FindPresent, done).await?;
@@ -161,8 +135,11 @@ impl Load {
         let mut pipeline = Pipeline::new(self, mode, &plan.targets, done);
         for (bucket, kind) in &backup.buckets {
             let target = self.selection.target_of(bucket);
-            self.add_bucket(&mut pipeline, backup, (bucket, *kind), (target, plan.targets[target]))
-                .await?;
+            let (from, to) = ((bucket.as_str(), *kind), (target, plan.targets[target]));
+            match self.selection.changed {
+                Some(span) => self.add_span(&mut pipeline, backup, span, from, to).await?,
+                None => self.add_bucket(&mut pipeline, backup, from, to).await?,
+            }
         }
         pipeline.finish().await
     }
@@ -175,21 +152,12 @@ impl Load {
         (bucket, kind): (&str, Kind),
         (name, target): (&str, Target),
     ) -> Result<(), Failure> {
-        // If the backup has all changes of the span, it alone names the keys, and no other key is read.
-        let known_span = self
-            .selection
-            .changed
-            .as_ref()
-            .filter(|span| backup.complete_until_ms.is_none_or(|until_ms| *span.end() <= until_ms));
-        let mut listing = match (&self.selection.keys, known_span) {
-            (_, Some(_)) => Listing::these(Vec::new()),
-            (Wanted::Key(key), _) => Listing::these(vec![key.clone()]),
-            (Wanted::Prefix(prefix), _) => Listing::of(self, name, prefix).await?,
+        let mut listing = match &self.selection.keys {
+            Wanted::Key(key) => Listing::of_key(key),
+            Wanted::Prefix(prefix) => Listing::of(self, name, prefix).await?,
         };
         let mut stored_keys = backup.keys.of_bucket(bucket, b"")?;
         let (mut next_stored, mut next_listed) = (stored_keys.next().transpose()?, listing.next().await?);
-        let (mut held, mut held_bytes, mut removed_again) = (Vec::new(), 0, 0);
-        let mut late = backup.late.lock().await;
         loop {
             let listed =
                 next_listed.take_if(|listed| next_stored.as_ref().is_none_or(|stored| listed[..] <= stored.key[..]));
@@ -201,95 +169,63 @@ impl Load {
             if stored.is_some() {
                 next_stored = stored_keys.next().transpose()?;
             }
-            let Some(stored) = stored.or(listed.map(|key| StoredKey {
-                key: key.into(),
-                ..StoredKey::default()
-            })) else {
-                break;
+            let entry = match (stored, listed) {
+                (Some(stored), _) => self.entry(&stored.key, &stored.object, kind),
+                (None, Some(key)) => Entry::new(None, key, Vec::new(), Vec::new()),
+                (None, None) => return Ok(()),
             };
-            if self.is_removed_again(&stored) {
-                removed_again += u64::from(self.is_in_span(stored.changed_ms));
-                continue;
+            if has_ordinary_value(target.conflicts, &entry.values) {
+                pipeline.report((name_of(name, &entry.key.0), 0, Outcome::Misfit));
+            } else if is_listed {
+                pipeline.add(name, Job::Compare(entry, Only::IfItDiffers)).await?;
+            } else if !entry.values.is_empty() {
+                pipeline.add(name, Job::Write(entry)).await?;
             }
-            if known_span.is_some_and(|span| !stored.changed_ms.is_some_and(|changed_ms| span.contains(&changed_ms))) {
-                continue;
-            }
-            let entry = self.entry(&stored.key, &stored.object, kind);
-            let job = if has_ordinary_value(target.conflicts, &entry.values) {
-                pipeline.report((name_of(name, &stored.key), 0, Outcome::Misfit));
-                continue;
-            } else if self.selection.changed.is_some() && backup.complete_until_ms.is_some() {
-                let (changed_ms, newest) = (stored.changed_ms, self.entry(b"", &stored.newest, kind).values);
-                Job::Compare(entry, SpanCheck::ByLastChange { changed_ms, newest })
-            } else if is_listed || known_span.is_some() {
-                Job::Compare(entry, SpanCheck::Skip)
-            } else if entry.values.is_empty() {
-                continue;
-            } else {
-                Job::Write(entry)
+        }
+    }
+
+    /// Goes through the keys of the backup. They say which have changed in the span, so no other key is read.
+    async fn add_span(
+        &self,
+        pipeline: &mut Pipeline<'_>,
+        backup: &FromBackup,
+        span: Span,
+        (bucket, kind): (&str, Kind),
+        (name, target): (&str, Target),
+    ) -> Result<(), Failure> {
+        for stored in backup.keys.of_bucket(bucket, b"")? {
+            let stored = stored?;
+            let verdict = match &backup.in_place {
+                Some((undo, _)) => undo.judge(bucket, &stored),
+                None => span.judge(&stored),
             };
-            match late.as_mut() {
-                Some(late) if late.has(bucket, &stored) || self.may_bring_back(&stored, kind) => {
-                    held_bytes += memory_of(&job);
-                    held.push((stored, job));
-                    if held.len() >= KEYS || held_bytes >= BYTES {
-                        held_bytes = 0;
-                        removed_again += self
-                            .add_unless_removed(pipeline, late, (bucket, kind), &mut held)
+            let outcome = match verdict {
+                Verdict::Outside => continue,
+                Verdict::Kept(why) => Outcome::Kept(why),
+                Verdict::Unknown => Outcome::Failed(UNKNOWN.to_owned()),
+                Verdict::Undo => match self.entry(&stored.key, &stored.object, kind) {
+                    entry if has_ordinary_value(target.conflicts, &entry.values) => Outcome::Misfit,
+                    entry => {
+                        pipeline
+                            .add(name, Job::Compare(entry, self.condition(backup, &stored, kind)))
                             .await?;
+                        continue;
                     }
-                }
-                _ => pipeline.add(name, job).await?,
-            }
-        }
-        if let Some(late) = late.as_mut().filter(|_| !held.is_empty()) {
-            removed_again += self
-                .add_unless_removed(pipeline, late, (bucket, kind), &mut held)
-                .await?;
-        }
-        if removed_again > 0 && pipeline.mode != Mode::FindPresent {
-            eprintln!(
-                "note: keys of bucket {bucket} that stay, because something was removed from them after the span, or in its last moments: {removed_again}"
-            );
+                },
+            };
+            pipeline.report((name_of(name, &stored.key), 0, outcome));
         }
         Ok(())
     }
 
-    fn is_in_span(&self, time_ms: Option<u64>) -> bool {
-        let both = self.selection.changed.as_ref().zip(time_ms);
-        both.is_some_and(|(span, time_ms)| span.contains(&time_ms))
-    }
-
-    /// Whether undoing the span may bring back something that it has removed.
-    fn may_bring_back(&self, stored: &StoredKey, kind: Kind) -> bool {
-        let is_gone = || self.entry(b"", &stored.newest, kind).values.is_empty();
-        self.is_in_span(stored.changed_ms)
-            && stored.object.has_values()
-            && (stored.is_removed || kind.conflicts.has_entries() || is_gone())
-    }
-
-    /// Looks for new removals just before these keys are written. Returns how many keys of the span are left out for one.
-    async fn add_unless_removed(
-        &self,
-        pipeline: &mut Pipeline<'_>,
-        late: &mut LateRemovals,
-        (bucket, kind): (&str, Kind),
-        held: &mut Vec<(StoredKey, Job)>,
-    ) -> Result<u64, Failure> {
-        let (is_known, mut left_out) = (late.read_on(bucket).await, 0);
-        for (stored, job) in held.drain(..) {
-            match &is_known {
-                _ if late.has(bucket, &stored) => left_out += u64::from(self.is_in_span(stored.changed_ms)),
-                Err(why) if self.may_bring_back(&stored, kind) => {
-                    let why = format!(
-                        "it may have been deleted again after the span, and {why}; to restore it anyway, leave out --changed-until"
-                    );
-                    pipeline.report((name_of(bucket, &stored.key), 0, Outcome::Failed(why)));
-                }
-                _ => pipeline.add(bucket, job).await?,
-            }
+    fn condition(&self, backup: &FromBackup, stored: &StoredKey, kind: Kind) -> Only {
+        match &backup.in_place {
+            Some((_, changes)) => Only::IfUnchanged {
+                found: self.entry(b"", &stored.newest, kind).values,
+                changes: Arc::clone(changes),
+            },
+            None => Only::IfItDiffers,
         }
-        pipeline.start_growing().await.map(|()| left_out)
     }
 }
 
@@ -301,9 +237,9 @@ struct Listing<'a> {
 }
 
 impl<'a> Listing<'a> {
-    fn these(keys: Vec<Vec<u8>>) -> Self {
+    fn of_key(key: &[u8]) -> Self {
         Listing {
-            keys: keys.into_iter(),
+            keys: vec![key.to_vec()].into_iter(),
             rest: None,
         }
     }

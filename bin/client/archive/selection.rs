@@ -1,8 +1,8 @@
 //! Which keys an import or a restore writes, and where.
 
-use std::{ffi::OsString, ops::RangeInclusive, os::unix::ffi::OsStringExt as _};
+use std::{ffi::OsString, os::unix::ffi::OsStringExt as _};
 
-use annulus_backup::Wanted;
+use annulus_backup::{Span, Wanted};
 
 use crate::client::{failure::Failure, when::When};
 
@@ -37,8 +37,8 @@ pub(crate) struct Selection {
     pub(crate) bucket: Option<String>,
     pub(crate) keys: Wanted,
     pub(crate) into: Option<String>,
-    /// Only keys whose last change has one of these times, in milliseconds since the Unix epoch.
-    pub(crate) changed: Option<RangeInclusive<u64>>,
+    /// Only keys whose last change lies in this span.
+    pub(crate) changed: Option<Span>,
     pub(crate) is_dry: bool,
 }
 
@@ -54,8 +54,11 @@ impl SelectionArgs {
 
     pub(crate) fn resolve(self, bucket: Option<String>, now_ms: u64) -> Result<Selection, Failure> {
         let [from, until] = [self.changed_from, self.changed_until].map(|when| when.map(|when| when.millis(now_ms)));
-        let changed = from.or(until).map(|_| from.unwrap_or(0)..=until.unwrap_or(u64::MAX));
-        if changed.as_ref().is_some_and(RangeInclusive::is_empty) {
+        let changed = from.or(until).map(|_| Span {
+            from_ms: from.unwrap_or(0),
+            until_ms: until.unwrap_or(u64::MAX),
+        });
+        if changed.is_some_and(|span| span.from_ms > span.until_ms) {
             return Err(Failure::Usage("--changed-from is after --changed-until".to_owned()));
         }
         for name in bucket.iter().chain(&self.into) {
@@ -79,9 +82,9 @@ impl SelectionArgs {
 }
 
 impl Selection {
-    /// When its span ends, if it has one.
-    pub(crate) fn end_ms(&self) -> Option<u64> {
-        self.changed.as_ref().map(|span| *span.end())
+    /// Whether the keys go to buckets with their own names.
+    pub(crate) fn keeps_names(&self) -> bool {
+        self.into.is_none() || self.into == self.bucket
     }
 
     /// All keys of a bucket.

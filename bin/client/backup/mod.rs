@@ -2,8 +2,8 @@
 
 mod catalog;
 mod key;
-pub(super) mod late;
 mod listen;
+pub(super) mod live;
 mod restore;
 mod run;
 mod s3;

@@ -1,12 +1,12 @@
 //! `annulus restore`: makes keys what they were at a point of a backup.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use annulus_backup::{Backup, Moment, Point, Points, Time};
 use annulus_client::{BackupAccess, Client, Options, Quorum};
 use serde::Serialize;
 
-use super::{At, Location, catalog, lacks, late::LateRemovals, storage::Storage};
+use super::{At, Location, Progress, catalog, lacks, live::LiveChanges, storage::Storage};
 use crate::client::{
     archive::{FromBackup, Load, NOTHING, Selection, SelectionArgs},
     failure::Failure,
@@ -88,19 +88,14 @@ impl Restore {
         if selection.changed.is_some() && self.at.at.is_none() && selection.into.is_none() {
             eprintln!("note: without --at, this restores the newest point, which already has the changes of that span");
         }
-        let is_in_place = cluster.cluster == backup.cluster()
-            && selection
-                .into
-                .as_ref()
-                .is_none_or(|into| Some(into) == selection.bucket.as_ref());
+        let is_in_place = cluster.cluster == backup.cluster() && selection.keeps_names();
         let point = self
             .at
             .point(&self.location, &backup, now_ms)
             .await
             .map_err(|failure| failure.and(NOTHING))?;
-        let complete_until_ms = is_in_place.then(|| backup.newest().map_or(0, |newest| newest.complete_until_ms));
         let prepared = self
-            .prepare(&client, (&backup, point), &selection, (complete_until_ms, now_ms))
+            .prepare(&client, (&backup, point), &selection, is_in_place.then_some(now_ms))
             .await;
         let Prepared { point, backup, access } = prepared.map_err(|failure| failure.and(NOTHING))?;
 
@@ -155,12 +150,13 @@ impl Restore {
         report.finish_with(&summary)
     }
 
+    /// `in_place_at` is the present time, if the keys go back to the buckets that they came from.
     async fn prepare(
         &self,
         client: &Client,
         (backup, point): (&Backup<Storage>, Point),
         selection: &Selection,
-        (complete_until_ms, now_ms): (Option<u64>, u64),
+        in_place_at: Option<u64>,
     ) -> Result<Prepared, Failure> {
         let location = &self.location;
         let is_selected = |bucket: &String| selection.bucket.as_ref().is_none_or(|selected| selected == bucket);
@@ -183,31 +179,34 @@ impl Restore {
         } else {
             None
         };
-        let points = if selection.changed.is_some() {
-            Points::UntilNewest
-        } else {
-            Points::One
-        };
         let wanted = annulus_backup::Selection {
             bucket: selection.bucket.clone(),
             keys: selection.keys.clone(),
         };
-        let keys = location.keys(backup, &point, &wanted, points).await?;
-        let end_ms = selection.end_ms();
-        let late = match end_ms.filter(|end_ms| *end_ms < now_ms && complete_until_ms.is_some()) {
-            Some(end_ms) => {
-                let newest = backup.point(Moment::Point(None)).await;
-                let newest = newest.map_err(|error| location.failed(error))?;
-                Some(LateRemovals::read(client.clone(), &newest, buckets.keys(), (end_ms, now_ms)).await)
+        let (keys, in_place) = match (selection.changed, in_place_at) {
+            (None, _) => (location.keys(backup, &point, &wanted, Points::One).await?, None),
+            (Some(_), None) => (location.keys(backup, &point, &wanted, Points::UntilNewest).await?, None),
+            (Some(span), Some(now_ms)) => {
+                let progress = Progress::new("reading");
+                let present = backup
+                    .present(&point, &wanted, &|done, total| progress.show(done, total))
+                    .await;
+                let present = present.map_err(|error| location.failed(error))?;
+                let (keys, undo, changes) =
+                    LiveChanges::begin(client, present, span, now_ms, self.transfer.deadline).await?;
+                for bucket in buckets.keys().filter(|bucket| !undo.is_followed(bucket)) {
+                    progress.0.suspend(|| {
+                        eprintln!("warning: some deletes in bucket {bucket} are not known any more, so keys without a value are not undone");
+                    });
+                }
+                (keys, Some((undo, Arc::new(changes))))
             }
-            None => None,
         };
         let backup = FromBackup {
-            late: late.into(),
             keys,
             buckets,
             declarations,
-            complete_until_ms,
+            in_place,
             may_replace: self.replace,
         };
         Ok(Prepared { point, backup, access })

@@ -1,8 +1,8 @@
 //! The real cluster and the real machine of `annulus backup run`.
 
 use std::{
-    cell::RefCell,
     collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -18,7 +18,7 @@ use crate::client::when::now_ms;
 pub(super) struct Cluster {
     client: Client,
     /// What the last survey had. Accounts can be large, so they are sent and encoded only when something has changed.
-    known: RefCell<Known>,
+    known: Mutex<Known>,
 }
 
 #[derive(Default)]
@@ -33,20 +33,24 @@ impl Cluster {
     pub(super) fn new(client: Client) -> Cluster {
         Cluster {
             client,
-            known: RefCell::default(),
+            known: Mutex::default(),
         }
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Source for Cluster {
     async fn survey(&self) -> Result<Survey, SourceError> {
-        let access_tag = self.known.borrow().access_tag.clone();
+        let access_tag = self.known().access_tag.clone();
         let survey = self
             .client
             .backup_survey(access_tag.as_deref())
             .await
             .map_err(classify)?;
-        let known = &mut *self.known.borrow_mut();
+        let known = &mut *self.known();
         if survey.access.is_some() || survey.buckets != known.buckets {
             (known.buckets, known.access_tag) = (survey.buckets, Some(survey.access_tag));
             if let Some(access) = survey.access {
@@ -100,7 +104,7 @@ fn kind_of(bucket: &Declaration) -> Kind {
 fn classify(error: Error) -> SourceError {
     match (error.cause(), error.status()) {
         (_, Some(401 | 403)) => SourceError::Refused(format!(
-            "{error}; a backup needs an account with --read '*' and --monitor"
+            "{error}; a backup needs an account with --read '*' and --monitor, and the undo of a span needs to read whole buckets"
         )),
         (Cause::Invalid(_), _) => SourceError::Refused(error.to_string()),
         (_, Some(404)) => SourceError::Away(format!("{error}; backups need this version on all nodes")),

@@ -39,11 +39,6 @@ pub struct Point {
 }
 
 impl Point {
-    /// The generation of a bucket, also of one that has lost all its keys lately.
-    pub fn generation(&self, bucket: &str) -> Option<&Generation> {
-        self.header.buckets.get(bucket)?.current.as_ref()
-    }
-
     fn new(header: Header, time_ms: u64, complete_until_ms: Option<u64>) -> Point {
         let buckets = header
             .current()

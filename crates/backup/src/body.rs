@@ -1,11 +1,11 @@
 //! The body of a file: a sequence of pages and catalogs. This is a lasting format.
 //!
 //! A catalog is the byte 0 and a byte string. A page is the byte 1, its bucket, its generation and the number of its keys. Each key follows as
-//! two byte strings: its name, and its state. A state is the encoded object, followed by the dots of the key's removals if it had any.
-//! Numbers are varints, and a byte string begins with its length.
+//! two byte strings: its name, and its state. A state is the encoded object, followed by the key's hidden changes if it had any:
+//! their dots, and their time, which the first backups lack. Numbers are varints, and a byte string begins with its length.
 
 use annulus_causality::{CausalContext, DecodeError, Object, Reader, put_bytes, put_u8, put_varint};
-use annulus_coordinator::{BackedUpKey, BackupPage};
+use annulus_coordinator::{BackedUpKey, BackupPage, HiddenChanges};
 use bytes::Bytes;
 
 const CATALOG: u8 = 0;
@@ -32,26 +32,31 @@ pub(crate) fn put_page(body: &mut Vec<u8>, bucket: &str, generation: u64, page: 
     put_varint(body, generation);
     put_varint(body, page.keys.len() as u64);
     let mut encoded = Vec::new();
-    for BackedUpKey { key, object, removals } in &page.keys {
+    for BackedUpKey { key, object, hidden } in &page.keys {
         encoded.clear();
         object.encode(&mut encoded);
-        if !removals.is_empty() {
-            removals.encode(&mut encoded);
+        if !hidden.dots.is_empty() {
+            hidden.encode(&mut encoded);
         }
         put_bytes(body, key.as_bytes());
         put_bytes(body, &encoded);
     }
 }
 
-/// The object and the removals in the state of a key.
-pub(crate) fn state(encoded: Bytes) -> Result<(Object, CausalContext), DecodeError> {
+/// The object and the hidden changes in the state of a key.
+pub(crate) fn state(encoded: Bytes) -> Result<(Object, HiddenChanges), DecodeError> {
     let reader = &mut Reader::new(encoded);
-    let object = Object::decode(reader)?;
-    let removals = (!reader.is_empty())
-        .then(|| CausalContext::decode(reader))
-        .transpose()?;
+    let (object, mut hidden) = (Object::decode(reader)?, HiddenChanges::default());
+    if !reader.is_empty() {
+        hidden.dots = CausalContext::decode(reader)?;
+        hidden.until_ms = if reader.is_empty() {
+            u64::MAX
+        } else {
+            reader.varint("time")?
+        };
+    }
     reader.finish("state")?;
-    Ok((object, removals.unwrap_or_default()))
+    Ok((object, hidden))
 }
 
 /// Do not go on after an error.

@@ -116,6 +116,9 @@ pub struct Generation {
     /// Since when the feed of the bucket has been read without a break. Earlier changes may be missing, although their result is not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub followed_since_ms: Option<u64>,
+    /// When its snapshot began.
+    #[serde(default)]
+    pub(crate) begun_ms: u64,
     /// What the cluster has said with its last page.
     #[serde(flatten)]
     pub facts: Facts,

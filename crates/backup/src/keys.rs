@@ -59,6 +59,47 @@ pub struct Keys {
     timeline: Timeline,
 }
 
+/// [`Keys`] that can still get records.
+pub(crate) struct Unsorted {
+    sorter: Sorter,
+    pub(crate) timeline: Timeline,
+}
+
+impl Unsorted {
+    /// Adds the wanted keys of a file. `is_needed` selects its pages by bucket and generation.
+    pub(crate) fn add(
+        &mut self,
+        file: u64,
+        body: Bytes,
+        wanted: &Wanted,
+        is_needed: impl Fn(&str, u64) -> bool,
+    ) -> Result<(), Error> {
+        let mut name = Vec::new();
+        for section in sections(body) {
+            if let Section::Page {
+                bucket,
+                generation,
+                keys,
+            } = section.map_err(|error| damaged(&name_of(file), error))?
+                && is_needed(&bucket, generation)
+            {
+                for (key, object) in keys.iter().filter(|(key, _)| wanted.has(key)) {
+                    write_name(&mut name, &bucket, key);
+                    self.sorter.add(&name, (file, generation), object)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn sort(self) -> Result<Keys, Error> {
+        Ok(Keys {
+            sorted: self.sorter.finish()?,
+            timeline: self.timeline,
+        })
+    }
+}
+
 impl<P: Place> Backup<P> {
     /// Reads and checks the files of a point. `progress` gets the bytes that are done, and their total.
     pub async fn keys(
@@ -68,6 +109,16 @@ impl<P: Place> Backup<P> {
         points: Points,
         progress: &dyn Fn(u64, u64),
     ) -> Result<Keys, Error> {
+        self.unsorted(point, selection, points, progress).await?.sort()
+    }
+
+    pub(crate) async fn unsorted(
+        &self,
+        point: &Point,
+        selection: &Selection,
+        points: Points,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<Unsorted, Error> {
         let is_selected = |bucket: &str| selection.bucket.as_ref().is_none_or(|selected| selected == bucket);
         let own = point.header.number;
         let last = match points {
@@ -87,40 +138,28 @@ impl<P: Place> Backup<P> {
             let is_later = || last > own && (file > own || current < Some(generation));
             is_selected(bucket) && (current == Some(generation) || is_later())
         };
-        let (mut sorter, mut timeline, mut name) = (Sorter::new(RUN_BYTES), Timeline::default(), Vec::new());
+        let mut unsorted = Unsorted {
+            sorter: Sorter::new(RUN_BYTES),
+            timeline: Timeline::default(),
+        };
         let (mut done, total) = (0, sizes.values().sum());
         let scanned = self.files.scan(sizes, |number, size, file| {
             let (header, body) = file?;
             if number == own || (number > own && header.own_point().is_some()) {
-                timeline.add(
+                unsorted.timeline.add(
                     &header,
                     if number == own { point.time_ms } else { header.time_ms },
                     is_selected,
                 );
             }
-            for section in sections(body) {
-                if let Section::Page {
-                    bucket,
-                    generation,
-                    keys,
-                } = section.map_err(|error| damaged(&name_of(number), error))?
-                    && is_needed(&bucket, number, generation)
-                {
-                    for (key, object) in keys.iter().filter(|(key, _)| selection.keys.has(key)) {
-                        write_name(&mut name, &bucket, key);
-                        sorter.add(&name, (number, generation), object)?;
-                    }
-                }
-            }
+            unsorted.add(number, body, &selection.keys, |bucket, generation| {
+                is_needed(bucket, number, generation)
+            })?;
             done += size;
             progress(done, total);
             Ok(())
         });
-        scanned.await?;
-        Ok(Keys {
-            sorted: sorter.finish()?,
-            timeline,
-        })
+        scanned.await.map(|()| unsorted)
     }
 }
 
@@ -171,8 +210,8 @@ impl Keys {
             && let Some(record) = merge.pop()?
         {
             let decoded = state(Bytes::copy_from_slice(&record.object));
-            let (object, removals) = decoded.map_err(|error| damaged(&name_of(record.file), error))?;
-            replay.add(record.file, record.generation, object, &removals);
+            let (object, hidden) = decoded.map_err(|error| damaged(&name_of(record.file), error))?;
+            replay.add(record.file, record.generation, object, &hidden);
         }
         Ok(Some(replay.finish()))
     }

@@ -4,10 +4,10 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_causality::{CausalContext, ConflictPolicy, Object, Version};
+use annulus_coordinator::HiddenChanges;
 use bytes::Bytes;
 
 use crate::header::{Header, Kind};
-use crate::removals::Removals;
 
 /// A key that differs from what it was at the point before.
 #[derive(Debug)]
@@ -32,11 +32,9 @@ pub struct StoredKey {
     /// When it was last written, or the time of the point that stored its last removal. Expiry is no change.
     pub changed_ms: Option<u64>,
     /// Whether that change was a removal.
-    pub is_removed: bool,
-    /// The time of the last point with a removal, even if that has left the key as the point before had it.
-    pub removed_ms: Option<u64>,
-    /// The dots that earlier generations have known. A snapshot has no record of a deleted key.
-    pub known: CausalContext,
+    pub(crate) is_removed: bool,
+    /// The time of its last [hidden change](HiddenChanges) after the point that was asked for.
+    pub(crate) hidden_ms: Option<u64>,
 }
 
 /// From the point with this index on, a bucket has this generation. `None` if the points lack the bucket.
@@ -77,7 +75,8 @@ impl Timeline {
             switches: self.switches.get(bucket).map_or(&[], Vec::as_slice),
             current: None,
             joined: BTreeMap::new(),
-            removals: BTreeMap::new(),
+            hidden: BTreeMap::new(),
+            known: CausalContext::new(),
             pending: None,
             stored: StoredKey {
                 key,
@@ -96,8 +95,10 @@ pub(crate) struct Replay<'a, F> {
     current: Option<(u64, Kind)>,
     /// The join of the records so far, by generation.
     joined: BTreeMap<u64, Object>,
-    /// The removals that were not looked at yet, by generation.
-    removals: BTreeMap<u64, Removals>,
+    /// The hidden changes that were not looked at yet, by generation.
+    hidden: BTreeMap<u64, HiddenChanges>,
+    /// The dots that earlier generations have known. A snapshot has no record of a deleted key.
+    known: CausalContext,
     /// The first point that has the last record, unless it was looked at.
     pending: Option<usize>,
     stored: StoredKey,
@@ -106,15 +107,15 @@ pub(crate) struct Replay<'a, F> {
 
 impl<F: FnMut(Change<'_>)> Replay<'_, F> {
     /// Records must come in the order of their files.
-    pub(crate) fn add(&mut self, file: u64, generation: u64, object: Object, removals: &CausalContext) {
+    pub(crate) fn add(&mut self, file: u64, generation: u64, object: Object, hidden: &HiddenChanges) {
         let point = self.points.partition_point(|(of_point, _)| *of_point < file);
         self.look_before(point);
         let joined = match self.joined.remove(&generation) {
             Some(known) => known.join(object),
             None => object,
         };
-        if !removals.is_empty() || self.removals.contains_key(&generation) {
-            self.removals.entry(generation).or_default().add(removals, &joined);
+        if !hidden.dots.is_empty() {
+            self.hidden.entry(generation).or_default().union(hidden);
         }
         self.joined.insert(generation, joined);
         self.pending = Some(point);
@@ -138,7 +139,7 @@ impl<F: FnMut(Change<'_>)> Replay<'_, F> {
             };
             self.pending.take_if(|pending| *pending == point);
             if switch == Some(point) {
-                self.stored.known.union(self.stored.newest.context());
+                self.known.union(self.stored.newest.context());
                 self.current = self.switches.split_off_first().and_then(|(_, current)| *current);
             }
             self.look_at(point);
@@ -162,12 +163,15 @@ impl<F: FnMut(Change<'_>)> Replay<'_, F> {
         }
         let before = std::mem::replace(&mut self.stored.newest, object);
         let object = &self.stored.newest;
-        let removals = self
-            .current
-            .and_then(|(generation, _)| self.removals.remove(&generation));
-        if point > 0 && removals.is_some_and(|removals| removals.are_new((&before, &self.stored.known), kind, time_ms))
-        {
-            self.stored.removed_ms = Some(time_ms);
+        let hidden = self.current.and_then(|(generation, _)| self.hidden.remove(&generation));
+        if let Some(hidden) = hidden.filter(|hidden| point > 0 && is_news(&hidden.dots, &before, &self.known)) {
+            // Only files that lack the time have none.
+            let hidden_ms = if hidden.until_ms == u64::MAX {
+                time_ms
+            } else {
+                hidden.until_ms
+            };
+            self.stored.hidden_ms = self.stored.hidden_ms.max(Some(hidden_ms));
         }
         if !before.dots().eq(object.dots()) {
             let written_ms = only_in(object, &before).map(|version| version.modified.millis).max();
@@ -185,6 +189,12 @@ impl<F: FnMut(Change<'_>)> Replay<'_, F> {
             (self.on_change)(Change { time_ms, object, kind });
         }
     }
+}
+
+/// After a failover, another node names changes again, with the time at which it has learned of them. A node that has lost a version by a
+/// read repair names that version.
+fn is_news(dots: &CausalContext, before: &Object, known: &CausalContext) -> bool {
+    before.dots().any(|dot| dots.contains(dot)) || !dots.difference(known).is_subset(before.context())
 }
 
 fn only_in<'a>(one: &'a Object, other: &'a Object) -> impl Iterator<Item = &'a Version> {

@@ -94,6 +94,16 @@ impl Writer {
         }
     }
 
+    /// For a state that no file has.
+    pub(crate) fn on(header: Header) -> Writer {
+        Writer::after(Newest {
+            header,
+            checksum: String::new(),
+            damage: None,
+            is_cut: false,
+        })
+    }
+
     /// For an empty place.
     pub(crate) fn first(survey: &Survey, random: Salt) -> Writer {
         let header = Header {
@@ -105,12 +115,7 @@ impl Writer {
             ..Header::default()
         };
         tracing::info!("beginning a new backup, with the ID {}", header.id);
-        Writer::after(Newest {
-            header,
-            checksum: String::new(),
-            damage: None,
-            is_cut: false,
-        })
+        Writer::on(header)
     }
 
     pub(crate) fn check_cluster(&self, running: &str) -> Result<(), Error> {
@@ -224,22 +229,28 @@ impl Writer {
             header.has_changes |= which == Which::Current;
         }
         self.is_changed |= known.as_ref().is_none_or(|known| known.facts.kind != facts.kind);
-        let token = Some(page.token.clone());
-        let followed_since_ms = match (known, &both.current) {
-            (Some(known), _) => known.followed_since_ms,
-            (None, _) if is_alone => Some(answer.wall_ms),
-            (None, current) => current.as_ref().and_then(|current| current.followed_since_ms),
+        let begun_ms = known.as_ref().map_or(answer.wall_ms, |known| known.begun_ms);
+        // The feed of a new generation begins with its snapshot. The current one must have been read until then, or changes are missing.
+        let overlaps = header
+            .point
+            .is_some_and(|point| point.file >= start && point.complete_until_ms >= begun_ms);
+        let followed_since_ms = match &both.current {
+            Some(current) if which == Which::Current || overlaps => current.followed_since_ms,
+            _ => Some(begun_ms),
         };
         let generation = Some(Generation {
             id,
             start,
-            token,
+            token: Some(page.token.clone()),
             followed_since_ms,
+            begun_ms,
             facts,
         });
+        let is_clock_set_back = begun_ms > answer.wall_ms + SKEW_MS;
+        let may_replace = is_alone || (page.complete_until_ms.is_some() && (overlaps || is_clock_set_back));
         if which == Which::Current {
             both.current = generation;
-        } else if !page.has_more && (is_alone || page.complete_until_ms.is_some()) {
+        } else if !page.has_more && may_replace {
             (both.current, both.next, both.is_due, self.is_changed) = (generation, None, false, true);
         } else {
             (both.next, both.is_due) = (generation, false);
@@ -249,6 +260,11 @@ impl Writer {
         } else {
             Reached::End(page.complete_until_ms)
         }
+    }
+
+    /// Takes the pages that are not stored, for a reader that stores nothing.
+    pub(crate) fn take_body(&mut self) -> Bytes {
+        std::mem::take(&mut self.body).into()
     }
 
     pub(crate) fn is_full(&self) -> bool {

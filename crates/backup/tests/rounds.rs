@@ -7,11 +7,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use annulus_backup::{
-    Backup, Error, InMemory, Kind, Machine, Moment, Points, Round, Salt, Schedule, Selection, Shipper, Source,
-    SourceError, Survey, Wanted,
+    Backup, Error, InMemory, Kept, Kind, Machine, Moment, Points, Round, Salt, Schedule, Selection, Shipper, Source,
+    SourceError, Span, Survey, Verdict, Wanted,
 };
 use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Origin, Timestamp, Version};
-use annulus_coordinator::{BackedUp, BackedUpKey, BackupPage, Losses, NoPage};
+use annulus_coordinator::{BackedUp, BackedUpKey, BackupPage, HiddenChanges, Losses, NoPage};
 use annulus_ring::Key;
 use futures_util::FutureExt as _;
 
@@ -27,6 +27,10 @@ struct State {
     clock: CausalContext,
     /// The key of each write. A token is an index.
     log: Vec<u8>,
+    /// The index, the dot and the time of each delete.
+    deletes: Vec<(usize, Dot, u64)>,
+    /// A key that is deleted just before the next snapshot begins.
+    doomed: Option<u8>,
     /// The log no longer has the entries before this one.
     trimmed: usize,
     /// Whether the cluster no longer lists the bucket.
@@ -47,6 +51,7 @@ impl World {
     }
 
     fn write(&self, key: u8, value: Option<u8>) {
+        let now_ms = self.time_ms(0);
         let state = &mut *self.0.borrow_mut();
         state.log.push(key);
         let dot = Dot::new(
@@ -59,6 +64,9 @@ impl World {
         let version = value.map(|value| Version::new(vec![value].into(), None, Vec::new(), Timestamp::default(), None));
         let known = state.objects.remove(&key).unwrap_or_default().fill(&state.clock);
         state.clock.insert(dot);
+        state
+            .deletes
+            .extend(value.is_none().then_some((state.log.len() - 1, dot, now_ms)));
         let object = known.write(dot, version, None, ConflictPolicy::Siblings);
         state.objects.extend(value.map(|_| (key, object)));
     }
@@ -76,15 +84,25 @@ impl Source for World {
     }
 
     async fn page(&self, _: &str, since: Option<&str>) -> Result<BackedUp, SourceError> {
+        let doomed = self.0.borrow_mut().doomed.take_if(|_| since.is_none());
+        doomed.into_iter().for_each(|key| self.write(key, None));
         let (state, since) = (self.0.borrow(), since.map(|token| token.parse::<usize>().unwrap()));
         let keys: Vec<u8> = since.map_or_else(
             || state.objects.keys().copied().collect(),
             |since| state.log.iter().skip(since).copied().collect(),
         );
+        let hidden = |key: u8| {
+            let is_new = |index: usize| state.log[index] == key && since.is_some_and(|since| index >= since);
+            let deletes = || state.deletes.iter().filter(|(index, ..)| is_new(*index));
+            HiddenChanges {
+                dots: deletes().map(|(_, dot, _)| *dot).collect(),
+                until_ms: deletes().map(|(.., time_ms)| *time_ms).max().unwrap_or(0),
+            }
+        };
         let stored = |key: u8| BackedUpKey {
             key: Key::parse(vec![key]).unwrap(),
             object: state.objects.get(&key).cloned().unwrap_or_default().fill(&state.clock),
-            removals: CausalContext::new(),
+            hidden: hidden(key),
         };
         let page = BackupPage {
             keys: keys.into_iter().map(stored).collect(),
@@ -329,4 +347,33 @@ fn a_copy_of_the_cluster_waits_while_the_original_is_backed_up() {
         let time_ms = test.write(1, Some(value));
         assert_eq!(test.restore(time_ms).unwrap(), [value]);
     }
+}
+
+#[test]
+fn a_delete_just_before_a_snapshot_is_not_forgotten() {
+    let mut test = Test::new();
+    test.world.write(2, Some(0));
+    let from_ms = test.write(1, Some(1));
+    let until_ms = test.write(1, None);
+    test.world.0.borrow_mut().doomed = Some(1);
+    (0..25).for_each(|value| _ = test.write(2, Some(value)));
+    assert_eq!(test.world.0.borrow().doomed, None);
+    let backup = test.backup();
+    let point = backup
+        .point(Moment::Point(Some(from_ms)))
+        .now_or_never()
+        .unwrap()
+        .unwrap();
+    let selection = Selection {
+        bucket: None,
+        keys: Wanted::Key(vec![1]),
+    };
+    let keys = backup
+        .keys(&point, &selection, Points::UntilNewest, &|_, _| {})
+        .now_or_never()
+        .unwrap()
+        .unwrap();
+    let stored = keys.of_bucket("b", b"").unwrap().next().unwrap().unwrap();
+    let verdict = Span { from_ms, until_ms }.judge(&stored);
+    assert!(matches!(verdict, Verdict::Kept(Kept::ChangedAgain(_))), "{verdict:?}");
 }

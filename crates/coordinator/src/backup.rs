@@ -21,7 +21,7 @@ pub const BACKUP_MEDIA_TYPE: &str = "application/vnd.annulus.backup";
 pub const BACKUP_CONSUMER_PREFIX: &str = "annulus-backup-";
 
 /// The name and the version of the encoding.
-const HEADER: &[u8] = b"annulus-backup-1";
+const HEADER: &[u8] = b"annulus-backup-2";
 
 /// A request of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,8 +90,40 @@ pub struct BackedUpKey {
     pub key: Key,
     /// It is filled, so the objects of a key can be joined in any order.
     pub object: Object,
-    /// The dots of its removals since the last page. The object does not show one if it has removed what no page had.
-    pub removals: CausalContext,
+    /// What else has happened to it since the last page.
+    pub hidden: HiddenChanges,
+}
+
+/// Changes of a key that have left no version: deletes, removed entries, and writes that were replaced or have expired. The states of a key
+/// do not show them all, because a key may be written and deleted again between two pages.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HiddenChanges {
+    /// Their dots.
+    pub dots: CausalContext,
+    /// The node had learned of all of them at this time, in milliseconds since the Unix epoch. So none of them happened later.
+    pub until_ms: u64,
+}
+
+impl HiddenChanges {
+    /// Adds others.
+    pub fn union(&mut self, other: &HiddenChanges) {
+        self.dots.union(&other.dots);
+        self.until_ms = self.until_ms.max(other.until_ms);
+    }
+
+    /// Appends the encoding. Backups store it, so it is a lasting format.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        self.dots.encode(out);
+        put_varint(out, self.until_ms);
+    }
+
+    /// Reads the encoding of [`HiddenChanges::encode`].
+    pub fn decode(reader: &mut Reader) -> Result<HiddenChanges, DecodeError> {
+        Ok(HiddenChanges {
+            dots: CausalContext::decode(reader)?,
+            until_ms: reader.varint("time")?,
+        })
+    }
 }
 
 impl BackedUp {
@@ -132,10 +164,10 @@ impl BackedUp {
 impl BackupPage {
     fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.keys.len() as u64);
-        for BackedUpKey { key, object, removals } in &self.keys {
+        for BackedUpKey { key, object, hidden } in &self.keys {
             put_bytes(out, key.as_bytes());
             object.encode(out);
-            removals.encode(out);
+            hidden.encode(out);
         }
         put_bytes(out, self.token.as_bytes());
         put_u8(out, u8::from(self.has_more));
@@ -148,7 +180,7 @@ impl BackupPage {
             Ok(BackedUpKey {
                 key: key(reader)?,
                 object: Object::decode(reader)?,
-                removals: CausalContext::decode(reader)?,
+                hidden: HiddenChanges::decode(reader)?,
             })
         });
         Ok(BackupPage {

@@ -4,9 +4,11 @@ use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use annulus_causality::{CausalContext, Export, Object, Origin, Version};
+use annulus_causality::{Export, Object, Origin, Version};
 use annulus_ring::{Bucket, Key, Position};
 use bytes::Bytes;
+
+use crate::backup::HiddenChanges;
 
 /// Most events in one page of changes, without the marks of a snapshot.
 pub const MAX_CHANGES: usize = 1000;
@@ -267,8 +269,8 @@ pub enum KeyState {
     Exported(Box<Export>),
     /// Which versions it has. See [`annulus_causality::Object::digest_of_births`].
     Digest(u64),
-    /// Its filled object, and the dots of the removals that the page has found for it in the log.
-    Object(Box<(Object, CausalContext)>),
+    /// Its filled object, and the changes in the page's part of the log that the object does not show.
+    Object(Box<(Object, HiddenChanges)>),
 }
 
 /// Why a key has no value any more.

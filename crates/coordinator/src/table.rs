@@ -181,10 +181,11 @@ impl Request {
             Request::List(request) => named("list", Needs::Prefix(&request.bucket, &request.prefix)),
             Request::Changes(request) => feed("changes", Needs::Prefix(&request.bucket, &request.prefix), request.wait),
             Request::Follow(request) => feed("follow", Needs::Prefix(&request.bucket, b""), request.wait),
-            Request::Backup(request) if matches!(**request, BackupRequest::KeepLog(..)) => {
-                write("put consumer", Needs::Everything)
-            }
-            Request::Backup(_) => named("backup", Needs::Everything),
+            Request::Backup(request) => match &**request {
+                BackupRequest::Survey => named("backup", Needs::Everything),
+                BackupRequest::Page(bucket, _) => named("backup", Needs::Prefix(bucket, b"")),
+                BackupRequest::KeepLog(..) => write("put consumer", Needs::Everything),
+            },
             Request::Locate(bucket, key) | Request::ExplainKey(bucket, key) => {
                 question(Needs::Key(May::Read, bucket, key))
             }

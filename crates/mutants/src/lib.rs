@@ -131,6 +131,10 @@ mutants! {
     GenerationsJoined,
     /// The retention of a backup deletes the snapshot that its oldest point needs.
     NeededFileDeleted,
+    /// The page of a backup does not name the changes that its objects do not show.
+    HiddenChangesLeftOut,
+    /// The undo of a span trusts the newest point, and does not ask the cluster what has happened since.
+    UndoTrustsBackup,
     /// A node takes whoever answers at an address for the node that it looks for.
     AddressTrusted,
     /// A change feed does not notice that a partition was streamed, which brings no names of deleted keys.

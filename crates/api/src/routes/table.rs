@@ -145,7 +145,7 @@ resources! {
             .refuses(&[CONFLICT, DEADLINE_PASSED]),
     }
     BackupPage Data "/v1/backup/{bucket}" {
-        get("backupPage", "A page of keys for a backup. Only `annulus backup run` uses this; programs read /v1/changes/{bucket}")
+        get("backupPage", "A page of keys for a backup. Only `annulus backup run` and `annulus restore` use this; programs read /v1/changes/{bucket}")
             .takes(&[BACKUP_SINCE])
             .answers(&[status(200, "The page, or why there is none", &[BACKUP_PAGE])])
             .refuses(&[DEADLINE_PASSED]),

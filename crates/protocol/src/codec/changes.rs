@@ -2,7 +2,7 @@
 
 use annulus_causality::{DecodeError, Reader, put_bytes};
 use annulus_coordinator::{
-    Asked, Consumer, ConsumerName, Follower, HeldKeys, KeyEvent, KeyState, Part, Place, Removal, Values,
+    Asked, Consumer, ConsumerName, Follower, HeldKeys, HiddenChanges, KeyEvent, KeyState, Part, Place, Removal, Values,
 };
 
 use super::value::{Wire, wire_enum, wire_struct};
@@ -74,6 +74,8 @@ wire_enum!(KeyState {
     3 => Digest(digest),
     4 => Object(object),
 });
+
+wire_struct!(HiddenChanges { dots, until_ms });
 
 wire_enum!(Removal {
     0 => Deleted,

@@ -1,7 +1,7 @@
 //! Samples and random values of the messages for change feeds.
 
 use annulus_causality::Instant;
-use annulus_coordinator::{Consumer, ConsumerName, KeyEvent, KeyState, Part, Place, Removal, Values};
+use annulus_coordinator::{Consumer, ConsumerName, HiddenChanges, KeyEvent, KeyState, Part, Place, Removal, Values};
 use annulus_protocol::{ConsumerRecord, Message, Pull, PullFrom, Pulled};
 use annulus_ring::{NodeId, Placement};
 use bytes::Bytes;
@@ -184,7 +184,10 @@ fn key_event() -> impl Strategy<Value = KeyEvent> {
         removal.prop_map(|reason| KeyState::Absent { reason }),
         Just(KeyState::Object(Box::new((
             crate::samples::object(),
-            crate::samples::object().context().clone()
+            HiddenChanges {
+                dots: crate::samples::object().context().clone(),
+                until_ms: 1_800_000_000_000
+            }
         )))),
     ];
     (key(), any::<u128>(), text(), state, option::of(number())).prop_map(|(key, id, token, state, revision)| KeyEvent {

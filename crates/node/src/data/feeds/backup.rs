@@ -1,13 +1,18 @@
 //! Serves the pages of a backup. It reads the change feed of a bucket, with objects instead of values.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulus_causality::Object;
 use annulus_coordinator::{
-    Answer, BackedUp, BackedUpKey, BackupPage, ChangesPage, ChangesRequest, Event, Failure, KeyEvent, KeyState,
-    MAX_CHANGES, Part, Reply, Since, Values,
+    Answer, BackedUp, BackedUpKey, BackupPage, ChangesPage, ChangesRequest, Event, Failure, HiddenChanges, KeyEvent,
+    KeyState, MAX_CHANGES, Part, Reply, Since, Values,
 };
-use annulus_ring::Bucket;
+use annulus_mutants::{Mutant, planted};
+use annulus_protocol::Pull;
+use annulus_ring::{Bucket, Key};
+use annulus_storage::{Done, LoggedChange};
 use bytes::Bytes;
 
 use super::follow::page_or_why_not;
@@ -36,6 +41,36 @@ impl DataPath {
     }
 }
 
+/// Adds to each event the changes that its object does not show. Objects show staged writes, so those count too.
+pub(super) fn add_hidden_changes(cx: &Context<'_>, pull: &Pull, changes: &[LoggedChange], events: &mut [KeyEvent]) {
+    let mut states = BTreeMap::<&Key, &mut (Object, HiddenChanges)>::new();
+    for event in events {
+        if let KeyState::Object(state) = &mut event.state {
+            states.insert(&event.key, state);
+        }
+    }
+    let staged: Vec<LoggedChange> = cx.store.replica.staged_changes(&pull.bucket, pull.placement).collect();
+    for change in changes.iter().chain(&staged) {
+        if let Some((object, hidden)) = states.get_mut(&change.address.key)
+            && is_hidden(change, object)
+            && !planted(Mutant::HiddenChangesLeftOut)
+        {
+            hidden.dots.insert_range(change.actor, change.counters.clone());
+            hidden.until_ms = hidden.until_ms.max(change.logged_ms);
+        }
+    }
+}
+
+/// Whether the entry may be a client's change of which the object has no version.
+fn is_hidden(change: &LoggedChange, object: &Object) -> bool {
+    let shown = || object.dots().filter(|dot| change.contains(*dot)).count() as u64;
+    match change.done {
+        Done::Written => shown() <= change.counters.end() - change.counters.start(),
+        Done::Removed | Done::Expired => !change.is_expiry,
+        Done::Unchanged => false,
+    }
+}
+
 pub(super) fn backup_reply(cx: &Context<'_>, bucket: &Bucket, page: Result<Arc<ChangesPage>, Failure>) -> Reply {
     let cluster = cx.cluster;
     let config = cx.catalog.bucket_config(cluster, bucket);
@@ -57,8 +92,8 @@ fn backup_page(page: ChangesPage) -> BackupPage {
             state: KeyState::Object(both),
             ..
         }) => {
-            let (object, removals) = *both;
-            Some(BackedUpKey { key, object, removals })
+            let (object, hidden) = *both;
+            Some(BackedUpKey { key, object, hidden })
         }
         _ => None,
     });

@@ -1,11 +1,12 @@
 //! Reads the changes of a bucket from this node's log.
 
+use super::backup::add_hidden_changes;
 use super::strong;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 
-use annulus_causality::{CausalContext, ConflictPolicy, Object, Origin, etag};
-use annulus_coordinator::{KeyEvent, KeyState, Place, Removal, Values};
+use annulus_causality::{ConflictPolicy, Object, Origin, etag};
+use annulus_coordinator::{HiddenChanges, KeyEvent, KeyState, Place, Removal, Values};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Pull, PullFrom, Pulled, Refusal};
 use annulus_ring::{Address, Key, PartitionId};
@@ -192,7 +193,8 @@ fn read_log(cx: &mut Context<'_>, pull: &Pull, from: Place) -> Result<Pulled, Re
         let is_replaced = change.done == Done::Written && object.dots().all(|dot| !change.contains(dot));
         // A replaced write leaves its event to a later entry. But objects also show staged writes, whose entries are not in the log yet.
         let is_last = last.get(&change.address.key) == Some(&change.until) && !planted(Mutant::BusyKeySkipped);
-        if is_replaced && !is_last {
+        // A backup must hear of every write, even of one that has expired since.
+        if is_replaced && !is_last && pull.values != Values::Objects {
             continue;
         }
         pulled.siblings_shown_by = pulled.siblings_shown_by.or(siblings_shown_by(cx, pull, &object));
@@ -211,33 +213,9 @@ fn read_log(cx: &mut Context<'_>, pull: &Pull, from: Place) -> Result<Pulled, Re
         strong::add_staged(cx, pull, &mut pulled)?;
     }
     if pull.values == Values::Objects {
-        add_removals(cx, pull, &logged.changes, &mut pulled.events);
+        add_hidden_changes(cx, pull, &logged.changes, &mut pulled.events);
     }
     Ok(pulled)
-}
-
-/// Tells a backup which of its keys had removals. Objects show staged writes, so these count too.
-fn add_removals(cx: &Context<'_>, pull: &Pull, changes: &[LoggedChange], events: &mut [KeyEvent]) {
-    let conflicts = cx.catalog.bucket_config(cx.cluster, &pull.bucket).conflicts;
-    let staged: Vec<LoggedChange> = cx.store.replica.staged_changes(&pull.bucket, pull.placement).collect();
-    let mut removals = BTreeMap::<&Key, CausalContext>::new();
-    for change in changes.iter().chain(&staged) {
-        let key = &change.address.key;
-        match change.done {
-            Done::Removed => removals
-                .entry(key)
-                .or_default()
-                .insert_range(change.actor, change.counters.clone()),
-            // This write is the last change now, and has a time of its own.
-            Done::Written if !conflicts.has_entries() => drop(removals.remove(key)),
-            _ => {}
-        }
-    }
-    for event in events {
-        if let (KeyState::Object(both), Some(dots)) = (&mut event.state, removals.remove(&event.key)) {
-            both.1 = dots;
-        }
-    }
 }
 
 /// The event of a log entry: the key's present state.
@@ -348,7 +326,7 @@ pub(super) fn export_event(
 /// The event for a backup.
 pub(super) fn object_event(cluster: &Cluster, catalog: &Catalog, address: &Address, object: Object) -> KeyEvent {
     let object = catalog.without_expired_owned(cluster, &address.bucket, object);
-    bare_event(address, KeyState::Object(Box::new((object, CausalContext::new()))))
+    bare_event(address, KeyState::Object(Box::new((object, HiddenChanges::default()))))
 }
 
 /// Links and backups need neither an ID nor a token.

@@ -1,0 +1,100 @@
+//! Decides which keys the undo of a span selects.
+//!
+//! **A key is undone only if nothing can have happened to it after the span.** A write has the time of its version, and a removal that of the
+//! point which shows it. Every other change is [hidden](annulus_coordinator::HiddenChanges), and has the time at which a node logged it. That
+//! may be late, so it can keep a key as it is, but never selects one.
+
+use std::fmt;
+
+use crate::error::Time;
+use crate::header::Kind;
+use crate::timeline::StoredKey;
+
+/// The times from `from_ms` to `until_ms`, both included, in milliseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Span {
+    /// 0 if it has no beginning.
+    pub from_ms: u64,
+    /// [`u64::MAX`] if it has no end.
+    pub until_ms: u64,
+}
+
+/// What the undo of a span does with a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Its last change is not in the span.
+    Outside,
+    /// It becomes what it was.
+    Undo,
+    /// It stays as it is, although it may look as the span has left it.
+    Kept(Kept),
+    /// It would get back a value or an entry, but a client may have deleted that after the span without a trace.
+    Unknown,
+}
+
+/// Why a key that has changed in a span is not undone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kept {
+    /// It has had a hidden change at this time, or a little earlier.
+    ChangedAgain(u64),
+    /// Something was removed from it in the span, but only the point at this time has stored that.
+    StoredLate(u64),
+    /// It has changed since the undo began.
+    ChangedMeanwhile,
+}
+
+impl fmt::Display for Kept {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Kept::ChangedAgain(time_ms) => {
+                write!(
+                    f,
+                    "a node logged another change of it at {}, after the span",
+                    Time(time_ms)
+                )
+            }
+            Kept::StoredLate(time_ms) => write!(
+                f,
+                "a delete counts at the time of the point that stored it, which is {}, after the span",
+                Time(time_ms)
+            ),
+            Kept::ChangedMeanwhile => write!(f, "it has changed since the restore began"),
+        }
+    }
+}
+
+impl Span {
+    /// Whether a time is in it.
+    pub fn contains(self, time_ms: u64) -> bool {
+        (self.from_ms..=self.until_ms).contains(&time_ms)
+    }
+
+    /// The verdict by the changes that were read.
+    pub fn judge(self, stored: &StoredKey) -> Verdict {
+        let has_nothing = !stored.object.has_values() && !stored.newest.has_values();
+        match (stored.changed_ms, stored.hidden_ms) {
+            (None, _) => Verdict::Outside,
+            _ if has_nothing => Verdict::Outside,
+            (Some(changed_ms), hidden_ms) if self.contains(changed_ms) => match hidden_ms {
+                Some(hidden_ms) if hidden_ms > self.until_ms => Verdict::Kept(Kept::ChangedAgain(hidden_ms)),
+                _ => Verdict::Undo,
+            },
+            (Some(changed_ms), Some(hidden_ms))
+                if stored.is_removed && changed_ms > self.until_ms && self.contains(hidden_ms) =>
+            {
+                Verdict::Kept(Kept::StoredLate(changed_ms))
+            }
+            _ => Verdict::Outside,
+        }
+    }
+
+    /// The verdict if hidden changes after the span may be missing. `now_ms` decides what has expired.
+    pub(crate) fn judge_after_break(self, stored: &StoredKey, kind: Kind, now_ms: u64) -> Verdict {
+        let is_gone = stored.newest.shown(now_ms, kind.conflicts).is_empty();
+        let may_come_back = stored.object.has_values() && (is_gone || kind.conflicts.has_entries());
+        match self.judge(stored) {
+            Verdict::Undo if may_come_back => Verdict::Unknown,
+            verdict => verdict,
+        }
+    }
+}

@@ -1,0 +1,345 @@
+//! The undo of a span: what it takes back, and which later changes it keeps.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use super::{Place, fill, now, put, send, value};
+use crate::support::{Cluster, eventually};
+
+/// A time between the requests before and after it, also for an owner that is a little slow.
+fn pause() -> String {
+    sleep(Duration::from_millis(300));
+    let time = now();
+    sleep(Duration::from_millis(5));
+    time
+}
+
+fn undo(good: &str, until: &str) -> String {
+    format!("--at {good} --changed-from {good} --changed-until {until} --replace")
+}
+
+/// Sends a request about a key through one node, and waits for all owners.
+#[track_caller]
+fn change(cluster: &Cluster, node: usize, method: &str, path: &str, body: &str) {
+    let separator = if path.contains('?') { '&' } else { '?' };
+    let quorum = if path.starts_with("strong") {
+        "timeout=5s"
+    } else {
+        "w=all"
+    };
+    let path = format!("/v1/kv/{path}{separator}{quorum}");
+    let response = cluster.request(node, method, &path, &[], body.as_bytes());
+    assert!(response.status < 300, "{method} {path}: {}", response.text());
+}
+
+const BUCKETS: [&str; 3] = ["plain", "latest", "strong"];
+
+#[test]
+fn only_the_changes_of_a_span_are_undone() {
+    let (cluster, place) = (Cluster::start(1), Place::new());
+    send(&cluster, "PUT buckets/latest", &[], r#"{"conflicts":"lww"}"#);
+    send(&cluster, "PUT buckets/strong", &[], r#"{"consistency":"strong"}"#);
+    eventually("a leader", || cluster.get(0, "/v1/kv/strong/a").status == 404);
+    let buckets = ["plain", "latest", "strong"];
+    let write = |keys: &[&str], value: Option<&str>| {
+        for (bucket, key) in buckets
+            .iter()
+            .flat_map(|bucket| keys.iter().map(move |key| (bucket, key)))
+        {
+            send(
+                &cluster,
+                &format!("{} kv/{bucket}/{key}", value.map_or("DELETE", |_| "PUT")),
+                &[],
+                value.unwrap_or_default(),
+            );
+        }
+    };
+    write(
+        &["early", "spoilt", "removed", "mended", "dropped", "unsaved"],
+        Some("old"),
+    );
+    let backup = place.back_up(&cluster, "");
+    let good = place.next_point();
+    write(&["early"], Some("good"));
+    place.next_point();
+    let from = now();
+    write(&["spoilt", "added", "mended", "dropped", "unsaved"], Some("bad"));
+    write(&["removed"], None);
+    let until = place.next_point();
+    write(&["mended"], Some("good"));
+    write(&["dropped"], None);
+    place.next_point();
+    backup.stop();
+    write(&["unsaved"], None);
+    let span = format!("--at {good} --changed-from {from} --changed-until {until}");
+    assert_eq!(
+        place.restore(&cluster, &format!("{span} --bucket plain --into copy")),
+        [3, 0, 0]
+    );
+    place.fails(
+        &format!("restore PLACE {span} --url {}", cluster.urls()),
+        1,
+        "--replace",
+    );
+    assert_eq!(
+        place.restore(&cluster, &format!("{span} --bucket plain --key removed")),
+        [1, 0, 0]
+    );
+    assert_eq!(place.restore(&cluster, &format!("{span} --replace")), [5, 3, 0]);
+    for bucket in buckets {
+        let values = ["early", "spoilt", "removed", "added", "mended", "dropped", "unsaved"];
+        let values = values.map(|key| value(&cluster, &format!("{bucket}/{key}")).unwrap_or_default());
+        assert_eq!(values, ["good", "old", "old", "", "good", "", ""], "{bucket}");
+    }
+    // Without an end, the span also has what the backup has not seen.
+    assert_eq!(
+        place.restore(
+            &cluster,
+            &format!("--at {good} --changed-from {from} --bucket plain --replace")
+        ),
+        [3, 0, 2]
+    );
+}
+
+#[test]
+fn a_span_of_counters_sets_and_maps_is_undone_with_one_write_each() {
+    let (cluster, place) = (Cluster::start(1), Place::new());
+    fill(&cluster);
+    let post = |path: &str, body: &str| send(&cluster, &format!("POST kv/{path}"), &[], body);
+    send(
+        &cluster,
+        "PUT buckets/stock",
+        &[],
+        r#"{"consistency":"strong","conflicts":"counter"}"#,
+    );
+    eventually("a leader", || cluster.get(0, "/v1/kv/stock/a").status == 404);
+    post("stock/a?op=increment&ttl=80000h", "");
+    post("counts/a?op=increment&ttl=80000h", "");
+    post("sets/later?op=add", "kept");
+    let keys = ["counts/a", "sets/a", "maps/a", "stock/a"];
+    let state = || {
+        keys.map(|key| {
+            let response = cluster.get(0, &format!("/v1/kv/{key}?siblings=exact")).json();
+            let parts = response["parts"].as_array().unwrap().iter();
+            let all = parts.chain(response["siblings"].as_array().unwrap());
+            all.map(|part| format!("{} {}", part["value"], part["expires"]))
+                .collect::<Vec<_>>()
+        })
+    };
+    let (backup, before) = (place.back_up(&cluster, ""), state());
+    let good = place.next_point();
+    for counter in ["counts/a", "stock/a"] {
+        send(&cluster, &format!("DELETE kv/{counter}"), &[], "");
+        post(&format!("{counter}?op=increment&by=50&ttl=1h"), "");
+    }
+    post("sets/a?op=remove", "x");
+    [
+        "sets/a?op=add",
+        "sets/later?op=add",
+        "maps/a?op=set&field=colour",
+        "maps/a?op=set&field=size",
+    ]
+    .iter()
+    .for_each(|path| post(path, "bad"));
+    let until = place.next_point();
+    post("sets/later?op=remove", "kept");
+    place.next_point();
+    let undo = format!("--at {good} --changed-from {good} --changed-until {until} --replace");
+    assert_eq!(place.restore(&cluster, &undo), [4, 0, 0]);
+    assert_eq!(state(), before);
+    assert_eq!(value(&cluster, "sets/later").unwrap(), r#"["bad"]"#);
+    // The backup has neither the write in the span, nor the removal after it.
+    let good = place.next_point();
+    backup.stop();
+    post("sets/a?op=add", "bad");
+    let until = now();
+    post("sets/a?op=remove", "x");
+    let undo = format!("--at {good} --changed-from {good} --changed-until {until} --replace");
+    assert_eq!(place.restore(&cluster, &undo), [0, 0, 0]);
+}
+
+#[test]
+fn removals_after_a_span_stay_although_no_point_shows_them() {
+    for is_stored in [true, false] {
+        let (cluster, place) = (Cluster::start(1), Place::new());
+        fill(&cluster);
+        let ask = |line: &str, body: &str| send(&cluster, line, &[], body);
+        let keys = ["b/undone", "b/again", "b/twice", "b/rewritten"];
+        keys.iter().for_each(|key| put(&cluster, key, "good"));
+        ask("POST kv/sets/again?op=add", "a");
+        let backup = place.back_up(&cluster, "");
+        let good = place.next_point();
+        keys.iter().for_each(|key| ask(&format!("DELETE kv/{key}"), ""));
+        ask("POST kv/sets/again?op=remove", "a");
+        place.next_point();
+        backup.stop();
+        ask("DELETE kv/b/rewritten", "");
+        put(&cluster, "b/rewritten", "bad");
+        std::thread::sleep(std::time::Duration::from_millis(5));
+        let until = super::now();
+        std::thread::sleep(std::time::Duration::from_millis(5));
+        put(&cluster, "b/again", "new");
+        ask("DELETE kv/b/again", "");
+        ask("DELETE kv/b/twice", "");
+        ask("POST kv/sets/again?op=add", "a");
+        ask("POST kv/sets/again?op=remove", "a");
+        if is_stored {
+            let _backup = place.back_up(&cluster, "");
+            place.next_point();
+        }
+        let undo = format!("--at {good} --changed-from {good} --changed-until {until} --replace");
+        assert_eq!(place.restore(&cluster, &undo), [2, 0, 0], "stored: {is_stored}");
+        assert_eq!(
+            ["b/undone", "b/rewritten"].map(|key| value(&cluster, key).unwrap()),
+            ["good"; 2]
+        );
+    }
+}
+
+#[test]
+fn overwrites_through_any_node_are_undone_although_no_point_has_them() {
+    let (cluster, place) = (Cluster::start(3), Place::new());
+    fill(&cluster);
+    let keys = || (0..18).flat_map(|number| BUCKETS.map(|bucket| (number % 3, format!("{bucket}/k{number}"))));
+    keys().for_each(|(node, key)| change(&cluster, node, "PUT", &key, "good"));
+    for is_resumed in [false, true] {
+        let backup = place.back_up(&cluster, "");
+        let good = place.next_point();
+        backup.stop();
+        keys().for_each(|(node, key)| change(&cluster, node, "PUT", &key, "bad"));
+        let until = pause();
+        if is_resumed {
+            let _backup = place.back_up(&cluster, "");
+            place.next_point();
+        }
+        assert_eq!(place.restore(&cluster, &undo(&good, &until)), [54, 0, 0]);
+        keys().for_each(|(_, key)| assert_eq!(value(&cluster, &key).unwrap(), "good"));
+    }
+}
+
+#[test]
+fn expiry_is_no_change_but_hides_none() {
+    for is_resumed in [false, true] {
+        let (cluster, place) = (Cluster::start(3), Place::new());
+        fill(&cluster);
+        let all = |method: &str, key: &str, body: &str| {
+            BUCKETS
+                .iter()
+                .for_each(|bucket| change(&cluster, 1, method, &format!("{bucket}/{key}"), body));
+        };
+        let keys = ["expired", "deleted-before", "deleted-after", "rewritten"];
+        keys.iter().for_each(|key| all("PUT", key, "good"));
+        let backup = place.back_up(&cluster, "");
+        let good = place.next_point();
+        all("DELETE", "rewritten", "");
+        keys[..3]
+            .iter()
+            .for_each(|key| all("PUT", &format!("{key}?ttl=3s"), "bad"));
+        place.next_point();
+        let until = pause();
+        backup.stop();
+        all("DELETE", "deleted-before", "");
+        all("PUT", "rewritten?ttl=1s", "later");
+        let values = |key: &str| BUCKETS.map(|bucket| value(&cluster, &format!("{bucket}/{key}")).unwrap_or_default());
+        eventually("expiry", || keys.iter().all(|key| values(key) == [""; 3]));
+        all("DELETE", "deleted-after", "");
+        if is_resumed {
+            let _backup = place.back_up(&cluster, "");
+            place.next_point();
+        }
+        assert_eq!(place.restore(&cluster, &undo(&good, &until)), [3, 0, 0]);
+        assert_eq!(keys.map(values), [["good"; 3], [""; 3], [""; 3], [""; 3]]);
+    }
+}
+
+#[test]
+fn nothing_is_undone_while_a_region_is_dark() {
+    let mut cluster = Cluster::start_in_regions(tempfile::tempdir().unwrap(), &["eu", "us", "ap"]);
+    let place = Place::new();
+    send(
+        &cluster,
+        "PUT buckets/b",
+        &[],
+        r#"{"conflicts":"lww","regions":{"eu":1,"us":1}}"#,
+    );
+    eventually("the bucket", || {
+        cluster.put(0, "/v1/kv/b/k?w=all", b"good").status == 204
+    });
+    let backup = place.back_up(&cluster, "");
+    let good = place.next_point();
+    change(&cluster, 0, "PUT", "b/k", "bad");
+    let until = place.next_point();
+    backup.stop();
+    cluster.kill(1);
+    let restore = format!(
+        "restore PLACE {} --deadline 1s --url {}",
+        undo(&good, &until),
+        cluster.http(0)
+    );
+    place.fails(&restore, 1, "in each of its regions; nothing was restored");
+    cluster.restart(1);
+    assert_eq!(place.restore(&cluster, &undo(&good, &until)), [1, 0, 0]);
+}
+
+#[test]
+fn keys_that_are_deleted_during_the_undo_stay_deleted() {
+    let (cluster, place) = (Cluster::start(3), Place::new());
+    let _backup = place.back_up(&cluster, "");
+    for (bucket, method, body) in [("deleted", "DELETE", ""), ("overwritten", "PUT", "bad")] {
+        let keys: Vec<String> = (0..150).map(|number| format!("{bucket}/{number:03}")).collect();
+        keys.iter().for_each(|key| put(&cluster, key, "good"));
+        let good = place.next_point();
+        keys.iter()
+            .for_each(|key| send(&cluster, &format!("{method} kv/{key}"), &[], body));
+        place.next_point();
+        let options = format!(
+            "{} --bucket {bucket} --concurrency 1 --url {}",
+            undo(&good, &pause()),
+            cluster.urls()
+        );
+        let mut restore = place.spawn(&format!("restore PLACE {options}"));
+        let is_undone = |key: &String| value(&cluster, key).is_some_and(|value| value == "good");
+        eventually("the first key", || is_undone(&keys[0]));
+        restore.signal("STOP");
+        // One key may be on its way. If the restore is nearly done, fewer than two are left.
+        let next = keys.iter().position(|key| !is_undone(key)).unwrap_or(keys.len());
+        let deleted: Vec<&String> = keys.iter().skip(next + 1).step_by(20).collect();
+        deleted.iter().for_each(|key| change(&cluster, 2, "DELETE", key, ""));
+        restore.signal("CONT");
+        assert!(restore.0.wait().unwrap().success(), "{}", place.log());
+        for key in &keys {
+            assert_eq!(is_undone(key), !deleted.contains(&key), "{key}");
+        }
+    }
+}
+
+#[test]
+fn keys_that_are_kept_are_named() {
+    let (cluster, place) = (Cluster::start(1), Place::new());
+    ["b/again", "b/unstored"]
+        .iter()
+        .for_each(|key| put(&cluster, key, "good"));
+    let backup = place.back_up(&cluster, "");
+    let good = place.next_point();
+    send(&cluster, "DELETE kv/b/again", &[], "");
+    place.next_point();
+    backup.stop();
+    send(&cluster, "DELETE kv/b/unstored", &[], "");
+    let until = pause();
+    send(&cluster, "DELETE kv/b/again", &[], "");
+    let (status, out, error) = place.run(&format!(
+        "restore PLACE {} --url {}",
+        undo(&good, &until),
+        cluster.urls()
+    ));
+    assert!(status == 0 && out.contains("2 kept"), "{out}{error}");
+    assert!(
+        error.contains("b/again is kept as it is: a node logged another change"),
+        "{error}"
+    );
+    assert!(
+        error.contains("b/unstored is kept as it is: a delete counts at the time of the point"),
+        "{error}"
+    );
+    assert!(!error.contains("no key was selected"), "{error}");
+}
