@@ -1,6 +1,7 @@
 //! Runs the real rounds of a backup beside the cluster. Its processes are killed, its storage fails, and its points are restored meanwhile.
 
 mod process;
+mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::{Pin, pin};
@@ -13,7 +14,9 @@ use rand::{RngExt, SeedableRng};
 
 use self::process::Surroundings;
 use crate::oracles::points::{self, Facts, Restored};
+use crate::oracles::undo::Undone;
 use crate::plan::backup::PlannedBackup;
+use crate::process::START_MILLIS;
 use crate::queue::{MILLISECOND, Nanos, SECOND};
 use crate::world::{Answered, World};
 
@@ -24,9 +27,14 @@ const LOOKS: (Nanos, usize) = (100 * MILLISECOND, 12);
 /// The longest time between two restores.
 const RESTORE_PAUSE: Nanos = 4 * SECOND;
 
+/// The longest time between the beginnings of two undos, and how many may run at once.
+const UNDOS: (Nanos, usize) = (SECOND, 4);
+
+type Running<T> = Pin<Box<dyn Future<Output = T>>>;
+
 struct Process {
     /// `None` while it is away.
-    running: Option<Pin<Box<dyn Future<Output = Error>>>>,
+    running: Option<Running<Error>>,
     /// When it is killed, or started again.
     changes_at: Nanos,
 }
@@ -41,6 +49,10 @@ pub(crate) struct Backups {
     next: Option<(Nanos, Nanos)>,
     pub(crate) facts: Facts,
     pub(crate) restored: Vec<Restored>,
+    undos: Vec<Running<Result<Option<Undone>, Error>>>,
+    /// When the next one begins. Never once a clock has been wrong, because a span is only as exact as the clocks.
+    undo_at: Nanos,
+    pub(crate) undone: Vec<Undone>,
 }
 
 impl Backups {
@@ -54,6 +66,9 @@ impl Backups {
             next: None,
             facts: Facts::default(),
             restored: Vec::new(),
+            undos: Vec::new(),
+            undo_at: 0,
+            undone: Vec::new(),
         }
     }
 
@@ -75,11 +90,15 @@ impl Backups {
     }
 
     pub(crate) fn stop(&mut self) {
-        (self.processes, self.next) = (Vec::new(), None);
+        (self.processes, self.undos, self.next) = (Vec::new(), Vec::new(), None);
     }
 
     pub(crate) fn restores(&self) -> u64 {
         self.restored.len() as u64
+    }
+
+    pub(crate) fn undone_keys(&self) -> u64 {
+        self.undone.iter().map(|undone| undone.keys.len() as u64).sum()
     }
 
     pub(crate) fn on_reply(&mut self, answered: Answered) {
@@ -102,8 +121,10 @@ impl Backups {
             };
             (process.changes_at, is_due) = (now + self.rng.random_range(0..longest), true);
         }
+        is_due |= self.begin_undo(world);
         if is_due {
             self.surroundings.begin_turn();
+            self.advance_undos(world);
             for process in &mut self.processes {
                 if let Some(Poll::Ready(error)) = process.running.as_mut().map(|running| poll(running.as_mut())) {
                     world.violated("a backup goes on", format!("its process has ended: {error}"));
@@ -120,6 +141,35 @@ impl Backups {
                 Err(error) => world.violated(points::READABLE, error.to_string()),
             }
         }
+    }
+
+    /// Returns whether one has begun.
+    fn begin_undo(&mut self, world: &World) -> bool {
+        let is_wrong = |process: &crate::process::Process| process.clock.ahead_millis() != 0 || process.restores > 0;
+        if self.undo_at < Nanos::MAX && world.processes.iter().any(is_wrong) {
+            (self.undo_at, self.undos) = (Nanos::MAX, Vec::new());
+        }
+        if self.next.is_none() || world.now < self.undo_at || self.undos.len() >= UNDOS.1 {
+            return false;
+        }
+        self.undo_at = world.now + self.rng.random_range(0..UNDOS.0);
+        let rng = StdRng::seed_from_u64(self.rng.random());
+        self.undos
+            .push(Box::pin(undo::run(self.surroundings.clone(), self.planned, rng)));
+        true
+    }
+
+    fn advance_undos(&mut self, world: &mut World) {
+        self.undos.retain_mut(|undo| {
+            match poll(undo.as_mut()) {
+                Poll::Pending => return true,
+                // A lost disk may have taken an acknowledged write.
+                Poll::Ready(Ok(undone)) => self.undone.extend(undone.filter(|_| world.losses.count() == 0)),
+                Poll::Ready(Err(Error::Empty | Error::NoPoint)) => {}
+                Poll::Ready(Err(error)) => world.violated(points::READABLE, error.to_string()),
+            }
+            false
+        });
     }
 
     /// The keys whose owners the oracle should look at now.
@@ -183,10 +233,19 @@ async fn restore(backup: &Backup<InMemory>, time_ms: Option<u64>) -> Result<Rest
     }
     Ok(Restored {
         // The point may not be later than it was asked for, whatever it says.
-        time: point.time_ms.min(time_ms.unwrap_or(u64::MAX)) * MILLISECOND,
-        complete_until: point.complete_until_ms.unwrap_or(0) * MILLISECOND,
+        time: time_of(point.time_ms.min(time_ms.unwrap_or(u64::MAX))),
+        complete_until: time_of(point.complete_until_ms.unwrap_or(0)),
         keys,
     })
+}
+
+/// What a correct wall clock shows at a time of the simulator.
+fn wall_ms(time: Nanos) -> u64 {
+    START_MILLIS + time / MILLISECOND
+}
+
+fn time_of(wall_ms: u64) -> Nanos {
+    wall_ms.saturating_sub(START_MILLIS) * MILLISECOND
 }
 
 fn poll<T>(future: Pin<&mut (impl Future<Output = T> + ?Sized)>) -> Poll<T> {

@@ -52,6 +52,8 @@ pub struct Summary {
     pub begun_again: u64,
     /// See [`Report::restores`].
     pub restores: u64,
+    /// See [`Report::undone_keys`].
+    pub undone_keys: u64,
     /// See [`Report::judged`].
     pub judged: (u64, u64),
     /// Number of faults by name.
@@ -167,6 +169,7 @@ impl Summary {
         self.judged = (self.judged.0 + report.judged.0, self.judged.1 + report.judged.1);
         self.begun_again += report.begun_again;
         self.restores += report.restores;
+        self.undone_keys += report.undone_keys;
         self.slowest_convergence = self.slowest_convergence.max(Duration::from_nanos(report.converged_in));
         for (&fault, count) in &report.faults {
             *self.faults.entry(fault).or_default() += count;

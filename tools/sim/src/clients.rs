@@ -10,6 +10,7 @@ use annulus_coordinator::{
 use annulus_ring::{Bucket, Key};
 
 use crate::oracles::staleness::Staleness;
+use crate::oracles::undo::Changes;
 use crate::oracles::{Violation, regions, typed};
 use crate::queue::{MICROSECOND, Nanos};
 use crate::workloads::{Ask, Call, Manner, SIGHTS_KEPT, Sight, With};
@@ -45,6 +46,7 @@ pub(crate) struct Clients {
     pub(crate) operations: Vec<Operation>,
     pub(crate) typed: typed::Typed,
     pub(crate) staleness: Staleness,
+    pub(crate) changes: Changes,
     /// The tokens of acknowledged writes, by request number.
     pub(crate) tokens: BTreeMap<u64, String>,
     /// The session tokens that were sent, by request number.
@@ -307,6 +309,8 @@ impl Clients {
                 check_written(number, written, &options, fewest).map_err(answers)?;
                 if options.durability != Some(Durability::Memory) {
                     self.staleness.written(&key, number, at, written);
+                    self.changes
+                        .add(&key, number, operation.start_us * MICROSECOND..at, written);
                 }
                 self.tokens.insert(number, written.token.clone());
                 operation.outcome = Outcome::Written {

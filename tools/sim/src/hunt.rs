@@ -181,6 +181,7 @@ fn scope(mutant: Mutant) -> Scope {
             Some(3),
         ),
         Mutant::GenerationsJoined | Mutant::NeededFileDeleted => (&["slow-link"], &["own-keys", "cycles"], Some(3)),
+        Mutant::HiddenChangesLeftOut | Mutant::UndoTrustsBackup => (&["slow-link"], &["own-keys", "churn"], Some(3)),
         Mutant::AddressTrusted => (&["astray"], &["registers"], None),
         Mutant::StreamedKeysForgotten => (&["ring-change"], &["own-keys"], Some(5)),
         Mutant::ClosedWithoutRegion => (&["region-away"], &["registers", "own-keys"], Some(6)),
@@ -236,7 +237,11 @@ fn scope(mutant: Mutant) -> Scope {
         strong: false,
         backup: Some(matches!(
             mutant,
-            Mutant::PointWithoutMajority | Mutant::GenerationsJoined | Mutant::NeededFileDeleted
+            Mutant::PointWithoutMajority
+                | Mutant::GenerationsJoined
+                | Mutant::NeededFileDeleted
+                | Mutant::HiddenChangesLeftOut
+                | Mutant::UndoTrustsBackup
         )),
         measure: None,
     }

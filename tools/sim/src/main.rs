@@ -368,7 +368,10 @@ fn print(summary: &Summary, jobs: usize) {
     );
     let (judged, excused) = summary.judged;
     println!("strong buckets: {judged} requests were judged, and lost disks excused {excused}");
-    println!("backups: {} points were restored and checked", summary.restores);
+    println!(
+        "backups: {} points were restored and checked, and {} keys of spans",
+        summary.restores, summary.undone_keys
+    );
     println!("change feeds: readers had to begin again {} times", summary.begun_again);
     println!(
         "{:.0} s: {:.1} seeds per second, {:.0} simulated seconds per second and thread",

@@ -8,7 +8,7 @@ use crate::disk::Disk;
 use crate::queue::{MILLISECOND, Nanos, SECOND};
 
 /// The wall-clock time at which every run begins: 2027-01-15.
-const START_MILLIS: u64 = 1_800_000_000_000;
+pub(crate) const START_MILLIS: u64 = 1_800_000_000_000;
 
 /// Peers record the state of a node's disk about once a second. They recognise a backup as old only if it is older than this.
 pub(crate) const WITNESSED_WITHIN: Nanos = 3 * SECOND;

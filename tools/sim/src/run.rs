@@ -48,6 +48,8 @@ pub struct Report {
     pub begun_again: u64,
     /// How many points of a backup were restored and checked.
     pub restores: u64,
+    /// How many keys the undos of spans have selected.
+    pub undone_keys: u64,
     /// Requests to strong buckets that the judge has seen, and those that a lost disk has excused.
     pub judged: (u64, u64),
     /// Number of faults by name.
@@ -175,6 +177,7 @@ impl Run<'_> {
         report.counts = self.world.counts;
         report.begun_again = self.readers.begun_again();
         report.restores = self.backups.as_ref().map_or(0, Backups::restores);
+        report.undone_keys = self.backups.as_ref().map_or(0, Backups::undone_keys);
         for fault in &self.plan.faults {
             *report.faults.entry(faults::ALL[fault.fault].name()).or_default() += 1;
         }

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::NUMBERS;
+use super::{NUMBERS, wall_ms};
 use crate::plan::backup::PlannedBackup;
 use crate::queue::{MILLISECOND, Nanos, SECOND};
 use crate::world::{Answered, World};
@@ -71,6 +71,15 @@ impl Surroundings {
 
     pub(super) fn files(&self) -> InMemory {
         self.0.borrow().files.clone()
+    }
+
+    pub(super) fn now(&self) -> Nanos {
+        self.0.borrow().now
+    }
+
+    /// The cluster, as a process sees it.
+    pub(super) fn source(&self, planned: PlannedBackup) -> impl Source + use<> {
+        Own(self.clone(), planned)
     }
 
     pub(super) fn last_trouble(&self) -> String {
@@ -152,7 +161,7 @@ impl Surroundings {
         .await
     }
 
-    async fn sleep(&self, time: Nanos) {
+    pub(super) async fn sleep(&self, time: Nanos) {
         self.wait(time, |_| None::<()>).await;
     }
 
@@ -165,7 +174,7 @@ impl Surroundings {
             shared.last_number
         };
         let why = match self.wait(TIMEOUT, |shared| shared.replies.remove(&number)).await {
-            Some((at, Some(Ok(answer)))) => return Ok((answer, at / MILLISECOND)),
+            Some((at, Some(Ok(answer)))) => return Ok((answer, wall_ms(at))),
             Some((_, Some(Err(failure)))) => failure.to_string(),
             _ => "the node has not answered".to_owned(),
         };
@@ -237,7 +246,7 @@ impl Machine for Own {
     }
 
     fn wall_ms(&self) -> u64 {
-        self.0.0.borrow().now / MILLISECOND
+        wall_ms(self.0.now())
     }
 
     fn random(&self) -> Salt {

@@ -15,6 +15,7 @@ pub(crate) mod present;
 pub(crate) mod regions;
 pub(crate) mod staleness;
 pub(crate) mod typed;
+pub(crate) mod undo;
 
 use annulus_node::{Settings, Usage};
 use annulus_protocol::{Message, PeerRelay, PeerWrite};

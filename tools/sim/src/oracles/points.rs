@@ -20,7 +20,7 @@ const NOT_LATER: &str = "a point has no later write";
 const WHOLE: &str = "a point splits no batch";
 
 /// A bucket and a key.
-type Name = (String, Vec<u8>);
+pub(crate) type Name = (String, Vec<u8>);
 
 /// A point that was restored. Its times are the simulator's.
 #[derive(Debug)]
@@ -263,10 +263,10 @@ fn name_of(address: &Address) -> Name {
     (address.bucket.as_str().to_owned(), address.key.as_bytes().to_vec())
 }
 
-fn shown((bucket, key): &Name) -> String {
+pub(super) fn shown((bucket, key): &Name) -> String {
     format!("{bucket}/{}", key.escape_ascii())
 }
 
-fn seconds(time: Nanos) -> f64 {
+pub(super) fn seconds(time: Nanos) -> f64 {
     time as f64 / SECOND as f64
 }

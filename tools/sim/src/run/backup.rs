@@ -26,7 +26,7 @@ impl Run<'_> {
         }
     }
 
-    /// Checks both bounds of the points that were restored while the clients wrote.
+    /// Checks both bounds of the points that were restored while the clients wrote, and the spans that were undone.
     pub(super) fn check_points(&mut self) -> Stage {
         let Some(backups) = &self.backups else { return Ok(()) };
         // A lost disk may have taken a part of a batch.
@@ -38,6 +38,10 @@ impl Run<'_> {
             .iter()
             .map(|operation| (operation.number, operation.start_us))
             .collect();
+        backups
+            .undone
+            .iter()
+            .try_for_each(|undone| self.clients.changes.check(undone))?;
         backups.restored.iter().try_for_each(|point| {
             backups.facts.check_complete(point)?;
             points::check_not_later(point, &begun)?;
