@@ -201,7 +201,7 @@ impl Report {
 
     fn keep(&mut self, name: &str, why: Kept) {
         match self.kept {
-            0..SHOWN_CHANGES => self.bar.suspend(|| eprintln!("note: {name} is kept as it is: {why}")),
+            0..SHOWN_CHANGES => self.bar.suspend(|| eprintln!("note: {name} is not restored: {why}")),
             SHOWN_CHANGES => self
                 .bar
                 .suspend(|| eprintln!("note: further keys that are kept are only counted")),

@@ -334,12 +334,41 @@ fn keys_that_are_kept_are_named() {
     ));
     assert!(status == 0 && out.contains("2 kept"), "{out}{error}");
     assert!(
-        error.contains("b/again is kept as it is: a node logged another change"),
+        error.contains("b/again is not restored: a node logged another change"),
         "{error}"
     );
     assert!(
-        error.contains("b/unstored is kept as it is: a delete counts at the time of the point"),
+        error.contains("b/unstored is not restored: the backup had not stored its delete"),
         "{error}"
     );
     assert!(!error.contains("no key was selected"), "{error}");
+    let late = format!("{} --late-deletes", undo(&good, &until));
+    assert_eq!(place.restore(&cluster, &late), [1, 0, 0]);
+    assert_eq!(value(&cluster, "b/again"), None);
+}
+
+#[test]
+fn late_deletes_are_undone_without_the_changes_that_the_same_point_has() {
+    let (cluster, place) = (Cluster::start(1), Place::new());
+    fill(&cluster);
+    let keys = ["b/bad", "b/deleted", "b/written"];
+    keys.iter().for_each(|key| put(&cluster, key, "good"));
+    let backup = place.back_up(&cluster, "");
+    let good = place.next_point();
+    backup.stop();
+    send(&cluster, "DELETE kv/b/bad", &[], "");
+    send(&cluster, "POST kv/sets/a?op=remove", &[], "x");
+    let until = pause();
+    send(&cluster, "DELETE kv/b/deleted", &[], "");
+    put(&cluster, "b/written", "later");
+    send(&cluster, "POST kv/sets/a?op=add", &[], "z");
+    let _backup = place.back_up(&cluster, "");
+    place.next_point();
+    assert_eq!(place.restore(&cluster, &undo(&good, &until)), [0, 0, 0]);
+    let late = format!("{} --late-deletes", undo(&good, &until));
+    assert_eq!(place.restore(&cluster, &late), [1, 0, 0]);
+    assert_eq!(
+        keys.map(|key| value(&cluster, key).unwrap_or_default()),
+        ["good", "", "later"]
+    );
 }

@@ -34,7 +34,7 @@ const NO_TYPE: &str = "application/octet-stream";
 
 /// When a key that differs is written.
 pub(super) enum Only {
-    /// Always.
+    /// There is no further condition.
     IfItDiffers,
     /// If its values in the cluster say that it last changed in this span. An archive knows nothing of its changes.
     IfChangedIn(Span),
@@ -60,7 +60,8 @@ impl Load {
                 key: entry.key.0.clone(),
             };
             let answers = match jobs {
-                [(_, Only::IfUnchanged { .. })] => Vec::new(),
+                // For one key, a batch saves no request.
+                [_] => Vec::new(),
                 _ => {
                     let gets: Vec<Operation> = jobs.iter().map(get).collect();
                     self.client
@@ -111,7 +112,7 @@ impl Load {
         for _ in 0..ATTEMPTS {
             let exact = self.learn(self.client.get_exact(bucket, &entry.key.0, &self.options(target)).await)?;
             let live = Entry::new(None, Vec::new(), stored(&exact.values), stored(&exact.parts));
-            let is_left_out = live.values.is_empty() && (entry.values.is_empty() || mode == Mode::FindPresent);
+            let is_left_out = live.values.is_empty() && (entry.values.is_empty() || mode == Mode::FindExisting);
             if is_left_out || !only.selects(&live.values, entry, target) {
                 return Ok(None);
             }
@@ -162,8 +163,8 @@ impl Load {
             return Ok(true);
         }
         match mode {
-            Mode::Write => changes.has(bucket, &entry.key.0).await,
-            Mode::Dry | Mode::FindPresent => Ok(false),
+            Mode::Write => changes.has_changed(bucket, &entry.key.0).await,
+            Mode::Dry | Mode::FindExisting => Ok(false),
         }
     }
 

@@ -126,7 +126,7 @@ impl Load {
         match mode {
             Mode::Write => restored.extend(self.write(&bucket, entries, target).await),
             Mode::Dry => restored.extend(entries.iter().map(|entry| written(&bucket, entry, Ok(())))),
-            Mode::FindPresent => {}
+            Mode::FindExisting => {}
         }
         restored
     }

@@ -21,7 +21,7 @@ pub(super) enum Mode {
     /// Gives the same outcomes, and writes nothing.
     Dry,
     /// Writes nothing. Only the selected keys that have a value now get an outcome.
-    FindPresent,
+    FindExisting,
 }
 
 /// What a key is to become. An entry without values stands for a key that is to be deleted.
@@ -117,7 +117,7 @@ impl Growing {
         let bytes = memory_of(&job);
         batch.bytes += bytes;
         self.bytes += bytes;
-        // Such a key needs requests of its own in any case.
+        // The undo reads and writes each key separately, so a batch would only make the others wait.
         let is_single = matches!(job, Job::Compare(_, Only::IfUnchanged { .. }));
         batch.jobs.push(job);
         let full = if is_single || batch.jobs.len() >= KEYS || batch.bytes >= BYTES {

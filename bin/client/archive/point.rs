@@ -26,8 +26,7 @@ use crate::client::{
 /// Keys per page of a listing.
 const PAGE: usize = 1000;
 
-const UNKNOWN: &str = "it may have been deleted again after the span, and the nodes no longer know; to restore it anyway, select it with --key and \
-                       leave out --changed-until";
+const UNKNOWN: &str = "it may have been deleted again after the span, and the nodes no longer know; to restore it anyway, leave out --changed-until";
 
 /// What a backup has of the selected buckets.
 pub(crate) struct FromBackup {
@@ -60,7 +59,7 @@ impl Load {
         .await?;
         if !backup.may_replace
             && let Some(name) = load
-                .find_present(backup, &plan)
+                .find_existing(backup, &plan)
                 .await
                 .map_err(|failure| failure.and(NOTHING))?
         {
@@ -106,7 +105,7 @@ impl Load {
     }
 
     /// The name of a selected key that has a value.
-    async fn find_present(self: &Arc<Self>, backup: &FromBackup, plan: &Plan) -> Result<Option<String>, Failure> {
+    async fn find_existing(self: &Arc<Self>, backup: &FromBackup, plan: &Plan) -> Result<Option<String>, Failure> {
         if let (None, Wanted::Prefix(prefix)) = (&self.selection.changed, &self.selection.keys) {
             for bucket in plan.targets.keys() {
                 if let Some(key) = Listing::of(self, bucket, prefix).await?.next().await? {
@@ -121,7 +120,7 @@ impl Load {
             Outcome::Misfit | Outcome::Kept(_) => {}
             _ => present = Some(name),
         };
-        self.pass(backup, plan, Mode::FindPresent, done).await?;
+        self.pass(backup, plan, Mode::FindExisting, done).await?;
         failure.map_or(Ok(present), |why| Err(Failure::new(why)))
     }
 

@@ -57,6 +57,7 @@ impl SelectionArgs {
         let changed = from.or(until).map(|_| Span {
             from_ms: from.unwrap_or(0),
             until_ms: until.unwrap_or(u64::MAX),
+            has_late_deletes: false,
         });
         if changed.is_some_and(|span| span.from_ms > span.until_ms) {
             return Err(Failure::Usage("--changed-from is after --changed-until".to_owned()));

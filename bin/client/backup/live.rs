@@ -9,7 +9,7 @@ use tokio::{sync::Mutex, time::sleep};
 use super::source::Cluster;
 use crate::client::failure::Failure;
 
-/// The pause before a log is read again that lacks some of what a majority has.
+/// The pause between reads of a log that is behind.
 const RETRY: Duration = Duration::from_millis(50);
 
 /// The changes since an undo began. All keys that are being written share it.
@@ -46,7 +46,7 @@ impl LiveChanges {
                 return Err(Failure::Failed {
                     message: format!("cannot find out which keys have changed after the span: {why}"),
                     advice: Some(
-                        "Repeat this when the nodes are back. Meanwhile, --bucket and --into restore the keys beside the real ones.",
+                        "Repeat this when the nodes are back. `annulus backup get` shows old values without a cluster.",
                     ),
                 });
             }
@@ -70,7 +70,7 @@ impl LiveChanges {
     }
 
     /// Whether a key has changed until now. Callers that wait at the same time share one read of the log.
-    pub(crate) async fn has(&self, bucket: &str, key: &[u8]) -> Result<bool, String> {
+    pub(crate) async fn has_changed(&self, bucket: &str, key: &[u8]) -> Result<bool, String> {
         let asked = Instant::now();
         let followed = &mut *self.followed.lock().await;
         while !matches!(&followed.last_read, Some((read, began)) if read == bucket && *began >= asked) {
@@ -88,6 +88,6 @@ impl LiveChanges {
             };
             return Err(format!("cannot find out whether it has changed meanwhile: {why}"));
         }
-        Ok(followed.watch.has(bucket, key))
+        Ok(followed.watch.has_changed(bucket, key))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use annulus_backup::{Backup, Moment, Point, Points, Time};
+use annulus_backup::{Backup, Moment, Point, Points, Span, Time};
 use annulus_client::{BackupAccess, Client, Options, Quorum};
 use serde::Serialize;
 
@@ -18,8 +18,7 @@ use crate::client::{
     when::now_ms,
 };
 
-const REPEAT: &str =
-    "To finish, run the command again with --replace. Give it absolute times, because \"10m ago\" is then a later one.";
+const REPEAT: &str = "Once the cause is gone, run the command again, with --replace. Give it absolute times, because \"10m ago\" is then a later one.";
 
 /// Make keys what they were at some time, from a backup
 ///
@@ -39,6 +38,9 @@ pub(crate) struct Restore {
     bucket: Option<String>,
     #[command(flatten)]
     selection: SelectionArgs,
+    /// Also undo deletes that happened in the span, but that the backup had not stored by its end
+    #[arg(long, requires = "changed_until", help_heading = "Selection")]
+    late_deletes: bool,
     /// Overwrite and delete the selected keys that the cluster has. Without it, nothing is written if there are any
     #[arg(long)]
     replace: bool,
@@ -84,9 +86,9 @@ impl Restore {
             .backup_survey(None)
             .await
             .map_or_else(|_| now_ms(), |survey| survey.time_ms);
-        let selection = self.selection.clone().resolve(self.bucket.take(), now_ms)?;
-        if selection.changed.is_some() && self.at.at.is_none() && selection.into.is_none() {
-            eprintln!("note: without --at, this restores the newest point, which already has the changes of that span");
+        let mut selection = self.selection.clone().resolve(self.bucket.take(), now_ms)?;
+        if let Some(span) = &mut selection.changed {
+            span.has_late_deletes = self.late_deletes;
         }
         let is_in_place = cluster.cluster == backup.cluster() && selection.keeps_names();
         let point = self
@@ -94,6 +96,14 @@ impl Restore {
             .point(&self.location, &backup, now_ms)
             .await
             .map_err(|failure| failure.and(NOTHING))?;
+        // A span without a beginning has every point before its end.
+        let begun_ms = |span: Span| if span.from_ms > 0 { span.from_ms } else { span.until_ms };
+        if selection.into.is_none() && selection.changed.is_some_and(|span| point.time_ms > begun_ms(span)) {
+            eprintln!(
+                "note: the point at {} may already have changes of the span; to undo all of them, give an --at before it",
+                Time(point.time_ms)
+            );
+        }
         let prepared = self
             .prepare(&client, (&backup, point), &selection, is_in_place.then_some(now_ms))
             .await;

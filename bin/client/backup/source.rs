@@ -1,4 +1,4 @@
-//! The real cluster and the real machine of `annulus backup run`.
+//! The real cluster and the real machine of `annulus backup run`. The undo of a span reads the same cluster.
 
 use std::{
     collections::BTreeMap,

@@ -49,7 +49,7 @@ pub(crate) fn state(encoded: Bytes) -> Result<(Object, HiddenChanges), DecodeErr
     let (object, mut hidden) = (Object::decode(reader)?, HiddenChanges::default());
     if !reader.is_empty() {
         hidden.dots = CausalContext::decode(reader)?;
-        hidden.until_ms = if reader.is_empty() {
+        hidden.logged_ms = if reader.is_empty() {
             u64::MAX
         } else {
             reader.varint("time")?

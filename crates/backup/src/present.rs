@@ -59,7 +59,7 @@ impl Present {
     /// Reads until it has every write that a majority had when it first asked. Returns why it is not there yet; then call it again later.
     ///
     /// # Errors
-    /// Only if another call is of no use.
+    /// Only if a retry cannot succeed.
     pub async fn catch_up(&mut self, source: &impl Source) -> Result<Option<String>, Error> {
         while let Some(bucket) = self.behind.last().filter(|_| !planted(Mutant::UndoTrustsBackup)) {
             let (which, token) = self.writer.needed_for_point(bucket);
@@ -95,7 +95,7 @@ impl Present {
         self.behind.len()
     }
 
-    /// Call this once [`Present::catch_up`] is there. Removals that no file has count at `now_ms`, the time at which the undo began.
+    /// Call this after [`Present::catch_up`] has returned `None`. Removals that no file has count at `now_ms`, the time at which the undo began.
     pub fn finish(mut self, span: Span, now_ms: u64) -> Result<(Keys, Undo, Watch), Error> {
         let mut header = self.writer.header;
         header.number += 1;

@@ -17,6 +17,8 @@ pub struct Span {
     pub from_ms: u64,
     /// [`u64::MAX`] if it has no end.
     pub until_ms: u64,
+    /// Whether it also has the removals that a node logged within it, and that only a later point shows.
+    pub has_late_deletes: bool,
 }
 
 /// What the undo of a span does with a key.
@@ -37,8 +39,8 @@ pub enum Verdict {
 pub enum Kept {
     /// It has had a hidden change at this time, or a little earlier.
     ChangedAgain(u64),
-    /// Something was removed from it in the span, but only the point at this time has stored that.
-    StoredLate(u64),
+    /// Something was removed from it in the span, but only a later point shows that.
+    StoredLate,
     /// It has changed since the undo began.
     ChangedMeanwhile,
 }
@@ -53,10 +55,9 @@ impl fmt::Display for Kept {
                     Time(time_ms)
                 )
             }
-            Kept::StoredLate(time_ms) => write!(
+            Kept::StoredLate => write!(
                 f,
-                "a delete counts at the time of the point that stored it, which is {}, after the span",
-                Time(time_ms)
+                "the backup had not stored its delete by the end of the span; --late-deletes undoes it"
             ),
             Kept::ChangedMeanwhile => write!(f, "it has changed since the restore began"),
         }
@@ -72,18 +73,18 @@ impl Span {
     /// The verdict by the changes that were read.
     pub fn judge(self, stored: &StoredKey) -> Verdict {
         let has_nothing = !stored.object.has_values() && !stored.newest.has_values();
-        match (stored.changed_ms, stored.hidden_ms) {
-            (None, _) => Verdict::Outside,
-            _ if has_nothing => Verdict::Outside,
-            (Some(changed_ms), hidden_ms) if self.contains(changed_ms) => match hidden_ms {
-                Some(hidden_ms) if hidden_ms > self.until_ms => Verdict::Kept(Kept::ChangedAgain(hidden_ms)),
-                _ => Verdict::Undo,
-            },
-            (Some(changed_ms), Some(hidden_ms))
-                if stored.is_removed && changed_ms > self.until_ms && self.contains(hidden_ms) =>
-            {
-                Verdict::Kept(Kept::StoredLate(changed_ms))
+        let Some(changed_ms) = stored.changed_ms().filter(|_| !has_nothing) else {
+            return Verdict::Outside;
+        };
+        // Only the point of a removal is after the span.
+        let is_stored_late = changed_ms > self.until_ms && stored.written_ms <= Some(self.until_ms);
+        match stored.hidden_ms {
+            Some(hidden_ms) if self.contains(changed_ms) && hidden_ms > self.until_ms => {
+                Verdict::Kept(Kept::ChangedAgain(hidden_ms))
             }
+            _ if self.contains(changed_ms) => Verdict::Undo,
+            Some(hidden_ms) if is_stored_late && self.contains(hidden_ms) && self.has_late_deletes => Verdict::Undo,
+            Some(hidden_ms) if is_stored_late && self.contains(hidden_ms) => Verdict::Kept(Kept::StoredLate),
             _ => Verdict::Outside,
         }
     }

@@ -29,12 +29,19 @@ pub struct StoredKey {
     pub object: Object,
     /// What it was at the last point that was read.
     pub newest: Object,
-    /// When it was last written, or the time of the point that stored its last removal. Expiry is no change.
-    pub changed_ms: Option<u64>,
-    /// Whether that change was a removal.
-    pub(crate) is_removed: bool,
+    /// When it was last written.
+    pub(crate) written_ms: Option<u64>,
+    /// The time of the last point that shows a removal. Expiry is none.
+    pub(crate) removed_ms: Option<u64>,
     /// The time of its last [hidden change](HiddenChanges) after the point that was asked for.
     pub(crate) hidden_ms: Option<u64>,
+}
+
+impl StoredKey {
+    /// The time of its last change that a point shows.
+    pub(crate) fn changed_ms(&self) -> Option<u64> {
+        self.written_ms.max(self.removed_ms)
+    }
 }
 
 /// From the point with this index on, a bucket has this generation. `None` if the points lack the bucket.
@@ -165,11 +172,11 @@ impl<F: FnMut(Change<'_>)> Replay<'_, F> {
         let object = &self.stored.newest;
         let hidden = self.current.and_then(|(generation, _)| self.hidden.remove(&generation));
         if let Some(hidden) = hidden.filter(|hidden| point > 0 && is_news(&hidden.dots, &before, &self.known)) {
-            // Only files that lack the time have none.
-            let hidden_ms = if hidden.until_ms == u64::MAX {
+            // Early files store no time, so use that of the point.
+            let hidden_ms = if hidden.logged_ms == u64::MAX {
                 time_ms
             } else {
-                hidden.until_ms
+                hidden.logged_ms
             };
             self.stored.hidden_ms = self.stored.hidden_ms.max(Some(hidden_ms));
         }
@@ -182,10 +189,8 @@ impl<F: FnMut(Change<'_>)> Replay<'_, F> {
                 ConflictPolicy::Map => has_others(gone, object, |version| &version.meta),
                 _ => written_ms.is_none() && gone.next().is_some(),
             };
-            let changed_ms = written_ms.max(is_removed.then_some(time_ms));
-            if changed_ms > self.stored.changed_ms {
-                (self.stored.changed_ms, self.stored.is_removed) = (changed_ms, is_removed);
-            }
+            self.stored.written_ms = self.stored.written_ms.max(written_ms);
+            self.stored.removed_ms = self.stored.removed_ms.max(is_removed.then_some(time_ms));
             (self.on_change)(Change { time_ms, object, kind });
         }
     }

@@ -51,7 +51,7 @@ impl Watch {
             };
             for BackedUpKey { key, object, hidden } in &page.keys {
                 let written = object.versions().iter().map(|(_, version)| version.modified.millis);
-                if written.fold(hidden.until_ms, u64::max) > self.after_ms && self.wanted.has(key.as_bytes()) {
+                if written.fold(hidden.logged_ms, u64::max) > self.after_ms && self.wanted.has(key.as_bytes()) {
                     changed.insert(key.as_bytes().into());
                 }
             }
@@ -65,7 +65,7 @@ impl Watch {
     }
 
     /// Whether a key has changed, as far as the log was read.
-    pub fn has(&self, bucket: &str, key: &[u8]) -> bool {
+    pub fn has_changed(&self, bucket: &str, key: &[u8]) -> bool {
         self.changed.get(bucket).is_some_and(|keys| keys.contains(key))
     }
 }

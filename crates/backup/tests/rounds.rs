@@ -96,7 +96,7 @@ impl Source for World {
             let deletes = || state.deletes.iter().filter(|(index, ..)| is_new(*index));
             HiddenChanges {
                 dots: deletes().map(|(_, dot, _)| *dot).collect(),
-                until_ms: deletes().map(|(.., time_ms)| *time_ms).max().unwrap_or(0),
+                logged_ms: deletes().map(|(.., time_ms)| *time_ms).max().unwrap_or(0),
             }
         };
         let stored = |key: u8| BackedUpKey {
@@ -374,6 +374,11 @@ fn a_delete_just_before_a_snapshot_is_not_forgotten() {
         .unwrap()
         .unwrap();
     let stored = keys.of_bucket("b", b"").unwrap().next().unwrap().unwrap();
-    let verdict = Span { from_ms, until_ms }.judge(&stored);
+    let verdict = Span {
+        from_ms,
+        until_ms,
+        has_late_deletes: true,
+    }
+    .judge(&stored);
     assert!(matches!(verdict, Verdict::Kept(Kept::ChangedAgain(_))), "{verdict:?}");
 }

@@ -101,27 +101,27 @@ pub struct HiddenChanges {
     /// Their dots.
     pub dots: CausalContext,
     /// The node had learned of all of them at this time, in milliseconds since the Unix epoch. So none of them happened later.
-    pub until_ms: u64,
+    pub logged_ms: u64,
 }
 
 impl HiddenChanges {
     /// Adds others.
     pub fn union(&mut self, other: &HiddenChanges) {
         self.dots.union(&other.dots);
-        self.until_ms = self.until_ms.max(other.until_ms);
+        self.logged_ms = self.logged_ms.max(other.logged_ms);
     }
 
     /// Appends the encoding. Backups store it, so it is a lasting format.
     pub fn encode(&self, out: &mut Vec<u8>) {
         self.dots.encode(out);
-        put_varint(out, self.until_ms);
+        put_varint(out, self.logged_ms);
     }
 
     /// Reads the encoding of [`HiddenChanges::encode`].
     pub fn decode(reader: &mut Reader) -> Result<HiddenChanges, DecodeError> {
         Ok(HiddenChanges {
             dots: CausalContext::decode(reader)?,
-            until_ms: reader.varint("time")?,
+            logged_ms: reader.varint("time")?,
         })
     }
 }

@@ -136,7 +136,7 @@ resources! {
             .refuses(&[DEADLINE_PASSED]),
     }
     Backup Admin "/v1/backup" {
-        get("backupSurvey", "Show the buckets and accounts that a backup must store. Only `annulus backup run` uses this")
+        get("backupSurvey", "Show the buckets and accounts that a backup must store. Only `annulus backup run` and `annulus restore` use this")
             .takes(&[ACCESS_TAG])
             .answers(&[status(200, "The buckets and accounts", &[json!(BackupSurvey)])]),
         put("putBackupPosition", "Keep the log for a backup. Only `annulus backup run` uses this")

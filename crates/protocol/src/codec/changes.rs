@@ -75,7 +75,7 @@ wire_enum!(KeyState {
     4 => Object(object),
 });
 
-wire_struct!(HiddenChanges { dots, until_ms });
+wire_struct!(HiddenChanges { dots, logged_ms });
 
 wire_enum!(Removal {
     0 => Deleted,

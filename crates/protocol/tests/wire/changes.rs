@@ -186,7 +186,7 @@ fn key_event() -> impl Strategy<Value = KeyEvent> {
             crate::samples::object(),
             HiddenChanges {
                 dots: crate::samples::object().context().clone(),
-                until_ms: 1_800_000_000_000
+                logged_ms: 1_800_000_000_000
             }
         )))),
     ];

@@ -40,7 +40,14 @@ pub(super) async fn run(
         }
         around.sleep(PATIENCE.1).await;
     }
-    let (keys, undo, mut watch) = present.finish(Span { from_ms, until_ms }, wall_ms(begun))?;
+    let (keys, undo, mut watch) = present.finish(
+        Span {
+            from_ms,
+            until_ms,
+            has_late_deletes: rng.random(),
+        },
+        wall_ms(begun),
+    )?;
     if rng.random_bool(0.2) {
         around.sleep(rng.random_range(0..LONGEST_WAIT)).await;
     }
@@ -59,7 +66,7 @@ pub(super) async fn run(
             {
                 undone.keys.push(UndoneKey {
                     name: (bucket.clone(), stored.key.to_vec()),
-                    written: (is_watched && !watch.has(bucket, &stored.key)).then_some(asked),
+                    watched_until: (is_watched && !watch.has_changed(bucket, &stored.key)).then_some(asked),
                 });
             }
         }

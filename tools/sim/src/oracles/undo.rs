@@ -25,7 +25,7 @@ pub(crate) struct Undone {
 pub(crate) struct UndoneKey {
     pub(crate) name: Name,
     /// When the undo looked for changes last. `None` if it would not have written the key after that.
-    pub(crate) written: Option<Nanos>,
+    pub(crate) watched_until: Option<Nanos>,
 }
 
 /// The writes and deletes that a majority of the owners has acknowledged: the number of each, and from when to when it ran.
@@ -41,8 +41,8 @@ impl Changes {
     }
 
     pub(crate) fn check(&self, undone: &Undone) -> Result<(), Violation> {
-        for UndoneKey { name, written } in &undone.keys {
-            let known_until = undone.begun.max(written.unwrap_or(0).saturating_sub(LAG));
+        for UndoneKey { name, watched_until } in &undone.keys {
+            let known_until = undone.begun.max(watched_until.unwrap_or(0).saturating_sub(LAG));
             let mut changes = self.0.get(name).into_iter().flatten();
             if let Some((number, ran)) = changes.find(|(_, ran)| ran.start >= undone.span_end && ran.end < known_until)
             {

@@ -56,7 +56,7 @@ pub(super) fn add_hidden_changes(cx: &Context<'_>, pull: &Pull, changes: &[Logge
             && !planted(Mutant::HiddenChangesLeftOut)
         {
             hidden.dots.insert_range(change.actor, change.counters.clone());
-            hidden.until_ms = hidden.until_ms.max(change.logged_ms);
+            hidden.logged_ms = hidden.logged_ms.max(change.logged_ms);
         }
     }
 }
