@@ -1,10 +1,14 @@
 //! The undo of a span: what it takes back, and which later changes it keeps.
 
-use std::thread::sleep;
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{sleep, spawn};
 use std::time::Duration;
 
 use super::{Place, fill, now, put, send, value};
-use crate::support::{Cluster, eventually};
+use crate::support::{Cluster, eventually, run};
 
 /// A time between the requests before and after it, also for an owner that is a little slow.
 fn pause() -> String {
@@ -371,4 +375,49 @@ fn late_deletes_are_undone_without_the_changes_that_the_same_point_has() {
         keys.map(|key| value(&cluster, key).unwrap_or_default()),
         ["good", "", "later"]
     );
+}
+
+/// Starts a proxy for a node. It calls `meanwhile` instead of passing on the first `PUT` of a key, and closes that connection.
+fn proxy_that_drops_a_write(cluster: &Cluster, meanwhile: impl Fn() + Send + Sync + 'static) -> String {
+    let listener = TcpListener::bind((cluster.host(), 0)).unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let (node, shared) = (
+        cluster.http(0).to_owned(),
+        Arc::new((meanwhile, AtomicBool::new(false))),
+    );
+    let serve = move |mut client: TcpStream| {
+        let (mut node, shared) = (TcpStream::connect(&node).unwrap(), Arc::clone(&shared));
+        let (mut answers, mut back) = (node.try_clone().unwrap(), client.try_clone().unwrap());
+        spawn(move || std::io::copy(&mut answers, &mut back));
+        spawn(move || {
+            let mut buffer = vec![0; 64 << 10];
+            while let Ok(length @ 1..) = client.read(&mut buffer) {
+                if buffer.starts_with(b"PUT /v1/kv/") && !shared.1.swap(true, Ordering::SeqCst) {
+                    shared.0();
+                    break;
+                }
+                node.write_all(&buffer[..length]).unwrap();
+            }
+            client.shutdown(std::net::Shutdown::Both)
+        });
+    };
+    spawn(move || listener.incoming().flatten().for_each(serve));
+    address
+}
+
+#[test]
+fn a_write_is_retried_only_if_its_key_is_still_unchanged() {
+    let (cluster, place) = (Cluster::start(1), Place::new());
+    let _backup = place.back_up(&cluster, "");
+    put(&cluster, "b/other", "stays");
+    for (key, expected) in [("other", Some("good")), ("k", None)] {
+        put(&cluster, "b/k", "good");
+        let good = place.next_point();
+        send(&cluster, "DELETE kv/b/k", &[], "");
+        let (until, url) = (place.next_point(), cluster.urls());
+        let delete = move || assert!(run(&["delete", "b", key, "--url", &url]).status.success());
+        let proxy = proxy_that_drops_a_write(&cluster, delete);
+        place.succeeds(&format!("restore PLACE {} --url {proxy}", undo(&good, &until)));
+        assert_eq!(value(&cluster, "b/k").as_deref(), expected);
+    }
 }

@@ -6,10 +6,14 @@
 //! is conditional. So a restore that is killed leaves no key half written, which would count as changed after the span. Siblings go in one
 //! batch, unless they are too large for it.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use annulus_backup::{Kept, Span};
-use annulus_client::{Answer, Condition, Conflicts, Error, Exact, Operation, Put, Value};
+use annulus_client::{Answer, Condition, Conflicts, Error, Exact, Operation, Options, Put, Value};
 use serde_json::Value as Json;
 
 use super::{
@@ -29,6 +33,8 @@ use crate::client::{
 const FIRST_READS: usize = 8;
 /// How often a key is tried that clients keep changing.
 const ATTEMPTS: usize = 5;
+/// The pause after the write of an undo has failed.
+const RETRY: Duration = Duration::from_millis(200);
 /// The content type that a batch shows for a value without one.
 const NO_TYPE: &str = "application/octet-stream";
 
@@ -109,9 +115,15 @@ impl Load {
         } else {
             Outcome::Done
         };
-        for _ in 0..ATTEMPTS {
+        // The client would retry a write without asking the nodes' logs again.
+        let attempts = matches!(only, Only::IfUnchanged { .. }).then_some(1);
+        let (end, mut conflicts, mut may_have_written) = (self.patience.end(), 0, false);
+        while conflicts < ATTEMPTS {
             let exact = self.learn(self.client.get_exact(bucket, &entry.key.0, &self.options(target)).await)?;
             let live = Entry::new(None, Vec::new(), stored(&exact.values), stored(&exact.parts));
+            if may_have_written && is_same(&live, entry, target) {
+                return Ok(Some(outcome));
+            }
             let is_left_out = live.values.is_empty() && (entry.values.is_empty() || mode == Mode::FindExisting);
             if is_left_out || !only.selects(&live.values, entry, target) {
                 return Ok(None);
@@ -127,9 +139,15 @@ impl Load {
             }
             let is_typed = !matches!(target.conflicts, Conflicts::Siblings | Conflicts::Lww);
             let written = if !is_typed || entry.values.is_empty() {
-                self.write_over(bucket, entry, &exact, target).await
+                self.write_over(bucket, entry, &exact, target, attempts).await
             } else if self.selection.changed.is_some() {
-                let (contents, options) = (contents(entry, target)?, self.options(target));
+                let (contents, options) = (
+                    contents(entry, target)?,
+                    Options {
+                        attempts,
+                        ..self.options(target)
+                    },
+                );
                 let replaced = self
                     .client
                     .replace_contents(bucket, &entry.key.0, contents, &exact, &options);
@@ -137,8 +155,13 @@ impl Load {
             } else {
                 return self.merge(bucket, entry, target).await.map(|()| Some(outcome));
             };
-            if !written.as_ref().is_err_and(|error| error.status() == Some(412)) {
-                return self.learn(written).map(|()| Some(outcome));
+            match written {
+                Err(error) if error.status() == Some(412) => conflicts += 1,
+                Err(error) if error.is_transient() && attempts.is_some() && Instant::now() + RETRY < end => {
+                    may_have_written = true;
+                    tokio::time::sleep(RETRY).await;
+                }
+                written => return self.learn(written).map(|()| Some(outcome)),
             }
         }
         Err("clients keep changing it".to_owned())
@@ -168,8 +191,19 @@ impl Load {
         }
     }
 
-    /// Replaces or deletes what a read has seen.
-    async fn write_over(&self, bucket: &str, entry: &Entry, seen: &Exact, target: Target) -> Result<(), Error> {
+    /// Replaces or deletes what a read has seen. `attempts` limits those of each request, until something is written.
+    async fn write_over(
+        &self,
+        bucket: &str,
+        entry: &Entry,
+        seen: &Exact,
+        target: Target,
+        mut attempts: Option<u32>,
+    ) -> Result<(), Error> {
+        let options = |attempts| Options {
+            attempts,
+            ..self.options(target)
+        };
         let (key, keeps_later_writes) = (&entry.key.0, self.selection.changed.is_some());
         // There, a context is a condition.
         let is_conditional = target.is_strong || target.conflicts == Conflicts::Counter;
@@ -180,10 +214,9 @@ impl Load {
             None => Condition::Absent,
         };
         if entry.values.is_empty() {
-            let options = self.options(target);
             return self
                 .client
-                .delete_if(bucket, key, context.as_ref(), &condition, &options)
+                .delete_if(bucket, key, context.as_ref(), &condition, &options(attempts))
                 .await
                 .map(drop);
         }
@@ -193,17 +226,21 @@ impl Load {
             ..put
         };
         let puts: Vec<(&[u8], Put)> = puts(entry, target).map(|put| (&key[..], over(put))).collect();
-        let together = if puts.len() > 1 {
-            self.client.put_many(bucket, &puts, &self.options(target)).await.ok()
-        } else {
-            None
-        };
-        let mut answers = together.into_iter().flatten();
-        for (_, put) in puts {
-            match answers.next() {
-                Some(Answer::Written { .. }) => {}
-                _ if target.is_strong => self.overwrite(bucket, key, put, target).await?,
-                _ => drop(self.client.put(bucket, key, put, &self.options(target)).await?),
+        let mut answers = Vec::new();
+        if puts.len() > 1 {
+            match self.client.put_many(bucket, &puts, &options(attempts)).await {
+                Ok(all) => answers = all,
+                Err(error) if error.is_transient() && attempts.is_some() => return Err(error),
+                Err(_) => {}
+            }
+        }
+        let is_written = |answer: &Answer| matches!(answer, Answer::Written { .. });
+        attempts.take_if(|_| answers.iter().any(is_written));
+        for (index, (_, put)) in puts.into_iter().enumerate() {
+            match answers.get(index) {
+                Some(answer) if is_written(answer) => {}
+                _ if target.is_strong => self.overwrite(bucket, key, put, &options(attempts.take())).await?,
+                _ => drop(self.client.put(bucket, key, put, &options(attempts.take())).await?),
             }
         }
         Ok(())

@@ -158,7 +158,9 @@ impl Load {
     async fn replace(&self, bucket: &str, entry: &Entry, target: Target) -> Result<(), String> {
         let (key, puts): (_, Vec<Put>) = (&entry.key.0, puts(entry, target).collect());
         let context = match &puts[..] {
-            [put] if target.is_strong => return self.learn(self.overwrite(bucket, key, put.clone(), target).await),
+            [put] if target.is_strong => {
+                return self.learn(self.overwrite(bucket, key, put.clone(), &self.options(target)).await);
+            }
             [Put { expires: None, .. }] => None,
             _ => Some(
                 self.learn(self.client.head(bucket, key, &self.options(target)).await)?
@@ -176,14 +178,12 @@ impl Load {
     }
 
     /// Writes a key of a strong bucket, or deletes it if the node finds that the value has expired.
-    pub(super) async fn overwrite(&self, bucket: &str, key: &[u8], put: Put, target: Target) -> Result<(), Error> {
+    pub(super) async fn overwrite(&self, bucket: &str, key: &[u8], put: Put, options: &Options) -> Result<(), Error> {
         let context = put.context.clone();
         let is_too_late = |problem: &Problem| problem.facts.get("parameter").is_some_and(|name| name == "expires");
-        let written = match self.client.put(bucket, key, put, &self.options(target)).await {
+        let written = match self.client.put(bucket, key, put, options).await {
             Err(error) if error.problem().is_some_and(is_too_late) => {
-                self.client
-                    .delete(bucket, key, context.as_ref(), &self.options(target))
-                    .await
+                self.client.delete(bucket, key, context.as_ref(), options).await
             }
             written => written,
         };
