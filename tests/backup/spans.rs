@@ -421,3 +421,35 @@ fn a_write_is_retried_only_if_its_key_is_still_unchanged() {
         assert_eq!(value(&cluster, "b/k").as_deref(), expected);
     }
 }
+
+#[test]
+fn a_bucket_that_follows_another_cluster_keeps_its_changes() {
+    let (cluster, mut source, place) = (Cluster::start(1), Cluster::start(1), Place::new());
+    ["b/deleted", "b/spoilt", "b/mended"]
+        .iter()
+        .for_each(|key| put(&source, key, "good"));
+    let link = format!(
+        "link add l --bucket b --from {} --url {}",
+        source.urls(),
+        cluster.urls()
+    );
+    place.succeeds(&link);
+    eventually("the copy", || value(&cluster, "b/mended").is_some());
+    let _backup = place.back_up(&cluster, "");
+    let good = place.next_point();
+    send(&source, "DELETE kv/b/deleted", &[], "");
+    ["b/spoilt", "b/mended"].iter().for_each(|key| put(&source, key, "bad"));
+    eventually("the damage", || {
+        value(&cluster, "b/mended").unwrap() == "bad" && value(&cluster, "b/deleted").is_none()
+    });
+    place.next_point();
+    let restore = format!("restore PLACE {} --url {}", undo(&good, &pause()), cluster.urls());
+    send(&source, "DELETE kv/b/deleted", &[], "");
+    put(&source, "b/mended", "later");
+    source.kill(0);
+    place.fails(&format!("{restore} --deadline 1s"), 1, "a link of bucket b is behind");
+    source.restart(0);
+    place.fails(&restore, 1, "b/deleted: it may have been deleted again");
+    let values = ["b/deleted", "b/spoilt", "b/mended"].map(|key| value(&cluster, key).unwrap_or_default());
+    assert_eq!(values, ["", "good", "later"]);
+}

@@ -26,7 +26,7 @@ use crate::client::{
 /// Keys per page of a listing.
 const PAGE: usize = 1000;
 
-const UNKNOWN: &str = "it may have been deleted again after the span, and the nodes no longer know; to restore it anyway, leave out --changed-until";
+const UNKNOWN: &str = "it may have been deleted again after the span; to restore it anyway, leave out --changed-until";
 
 /// What a backup has of the selected buckets.
 pub(crate) struct FromBackup {

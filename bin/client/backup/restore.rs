@@ -204,10 +204,11 @@ impl Restore {
                 let present = present.map_err(|error| location.failed(error))?;
                 let (keys, undo, changes) =
                     LiveChanges::begin(client, present, span, now_ms, self.transfer.deadline).await?;
-                for bucket in buckets.keys().filter(|bucket| !undo.is_followed(bucket)) {
-                    progress.0.suspend(|| {
-                        eprintln!("warning: some deletes in bucket {bucket} are not known any more, so keys without a value are not undone");
-                    });
+                drop(progress);
+                for bucket in buckets.keys() {
+                    if let Some(why) = undo.doubt(bucket) {
+                        eprintln!("warning: in bucket {bucket}, nothing that was removed comes back, because {why}");
+                    }
                 }
                 (keys, Some((undo, Arc::new(changes))))
             }

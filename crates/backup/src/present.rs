@@ -9,7 +9,7 @@ use annulus_mutants::{Mutant, planted};
 
 use crate::backup::{Backup, Moment, Point};
 use crate::error::Error;
-use crate::header::Generation;
+use crate::header::Kind;
 use crate::keys::{Keys, Points, Selection, Unsorted, Wanted};
 use crate::place::Place;
 use crate::source::{Source, SourceError};
@@ -27,6 +27,10 @@ pub struct Present {
     behind: Vec<String>,
     /// The cluster's time at its first answer.
     begun_ms: Option<u64>,
+    /// The buckets that have what their links' sources had then: since when that is known, and [`LinkTimes::latest_ms`].
+    ///
+    /// [`LinkTimes::latest_ms`]: annulus_coordinator::LinkTimes::latest_ms
+    linked: BTreeMap<String, (u64, u64)>,
 }
 
 impl<P: Place> Backup<P> {
@@ -51,6 +55,7 @@ impl<P: Place> Backup<P> {
             writer: Writer::on(header),
             behind: point.buckets.keys().filter(is_selected).cloned().collect(),
             begun_ms: None,
+            linked: BTreeMap::new(),
         })
     }
 }
@@ -73,6 +78,17 @@ impl Present {
             let begun_ms = *self
                 .begun_ms
                 .insert(answer.wall_ms.min(self.begun_ms.unwrap_or(u64::MAX)));
+            if answer.links.earliest_ms < begun_ms {
+                return Ok(Some(format!(
+                    "a link of bucket {bucket} is behind; if its source is lost, remove the link"
+                )));
+            }
+            // What a link has brought may not be in this page yet.
+            let mut needed_ms = begun_ms;
+            if answer.links.latest_ms > 0 {
+                let known = (answer.wall_ms, answer.links.latest_ms);
+                needed_ms = self.linked.entry(bucket.clone()).or_insert(known).0;
+            }
             let reached = self.writer.add_page(bucket, which, &answer);
             let (file, body) = (self.writer.header.number + 1, self.writer.take_body());
             self.unsorted.add(file, body, &self.wanted, |_, _| true)?;
@@ -83,7 +99,7 @@ impl Present {
                         "the nodes do not keep the changes of bucket {bucket} for long enough"
                     )));
                 }
-                Reached::End(until_ms) if until_ms >= Some(begun_ms) => drop(self.behind.pop()),
+                Reached::End(until_ms) if until_ms >= Some(needed_ms) => drop(self.behind.pop()),
                 _ => return Ok(Some(unconfirmed(bucket))),
             }
         }
@@ -107,13 +123,30 @@ impl Present {
             .map(|(bucket, generation)| (bucket.clone(), generation.clone()))
             .collect();
         let after_ms = span.until_ms.min(now_ms).min(self.begun_ms.unwrap_or(now_ms));
-        let watch = Watch::new(generations.clone(), self.wanted, after_ms);
-        let undo = Undo {
-            generations,
-            span,
-            now_ms,
-        };
-        Ok((self.unsorted.sort()?, undo, watch))
+        let mut doubts = BTreeMap::new();
+        for (bucket, generation) in &generations {
+            let why = if generation
+                .followed_since_ms
+                .is_none_or(|since_ms| since_ms > span.until_ms)
+            {
+                "the backup and the nodes no longer know all deletes after the span"
+            } else if self
+                .linked
+                .get(bucket)
+                .is_some_and(|(_, latest_ms)| *latest_ms > span.until_ms)
+            {
+                "its links do not pass on the delete of a key that has no value"
+            } else {
+                continue;
+            };
+            doubts.insert(bucket.clone(), (why, generation.facts.kind));
+        }
+        let undo = Undo { doubts, span, now_ms };
+        Ok((
+            self.unsorted.sort()?,
+            undo,
+            Watch::new(generations, self.wanted, after_ms),
+        ))
     }
 }
 
@@ -123,28 +156,22 @@ pub(crate) fn unconfirmed(bucket: &str) -> String {
 
 /// Judges the keys that a [`Present`] has read.
 pub struct Undo {
-    generations: BTreeMap<String, Generation>,
+    doubts: BTreeMap<String, (&'static str, Kind)>,
     span: Span,
     now_ms: u64,
 }
 
 impl Undo {
-    /// Whether the feed of a bucket has been read without a break since the end of the span.
-    pub fn is_followed(&self, bucket: &str) -> bool {
-        let since_ms = self
-            .generations
-            .get(bucket)
-            .and_then(|generation| generation.followed_since_ms);
-        since_ms.is_some_and(|since_ms| since_ms <= self.span.until_ms)
+    /// Why some hidden changes after the span may be missing in a bucket, if they may.
+    pub fn doubt(&self, bucket: &str) -> Option<&'static str> {
+        self.doubts.get(bucket).map(|(why, _)| *why)
     }
 
     /// What becomes of one of the keys.
     pub fn judge(&self, bucket: &str, stored: &StoredKey) -> Verdict {
-        if self.is_followed(bucket) {
-            return self.span.judge(stored);
+        match self.doubts.get(bucket) {
+            Some((_, kind)) => self.span.judge_in_doubt(stored, *kind, self.now_ms),
+            None => self.span.judge(stored),
         }
-        let kind = self.generations.get(bucket).map(|generation| generation.facts.kind);
-        self.span
-            .judge_after_break(stored, kind.unwrap_or_default(), self.now_ms)
     }
 }

@@ -90,7 +90,7 @@ impl Span {
     }
 
     /// The verdict if hidden changes after the span may be missing. `now_ms` decides what has expired.
-    pub(crate) fn judge_after_break(self, stored: &StoredKey, kind: Kind, now_ms: u64) -> Verdict {
+    pub(crate) fn judge_in_doubt(self, stored: &StoredKey, kind: Kind, now_ms: u64) -> Verdict {
         let is_gone = stored.newest.shown(now_ms, kind.conflicts).is_empty();
         let may_come_back = stored.object.has_values() && (is_gone || kind.conflicts.has_entries());
         match self.judge(stored) {

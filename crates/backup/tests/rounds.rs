@@ -11,7 +11,7 @@ use annulus_backup::{
     SourceError, Span, Survey, Verdict, Wanted,
 };
 use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Origin, Timestamp, Version};
-use annulus_coordinator::{BackedUp, BackedUpKey, BackupPage, HiddenChanges, Losses, NoPage};
+use annulus_coordinator::{BackedUp, BackedUpKey, BackupPage, HiddenChanges, LinkTimes, Losses, NoPage};
 use annulus_ring::Key;
 use futures_util::FutureExt as _;
 
@@ -117,6 +117,7 @@ impl Source for World {
             conflicts: ConflictPolicy::Siblings,
             is_strong: false,
             losses: Losses::default(),
+            links: LinkTimes::NONE,
             page: if state.is_restored && since.is_some() {
                 Err(NoPage::Restored)
             } else if since.is_some_and(|since| since < state.trimmed) {

@@ -66,8 +66,27 @@ pub struct BackedUp {
     pub is_strong: bool,
     /// When the cluster's nodes have lost data.
     pub losses: Losses,
+    /// How far the bucket's links have come.
+    pub links: LinkTimes,
     /// The page, or why there is none.
     pub page: Result<BackupPage, NoPage>,
+}
+
+/// Until when a bucket has the writes of the clusters that it follows, in milliseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkTimes {
+    /// The earliest time of its present links, except promoted ones. [`u64::MAX`] if there is none.
+    pub earliest_ms: u64,
+    /// The latest time of all links that it has had. 0 if there is none.
+    pub latest_ms: u64,
+}
+
+impl LinkTimes {
+    /// Those of a bucket that has never had a link.
+    pub const NONE: LinkTimes = LinkTimes {
+        earliest_ms: u64::MAX,
+        latest_ms: 0,
+    };
 }
 
 /// Some keys of a bucket, as its replicas have them.
@@ -137,6 +156,8 @@ impl BackedUp {
         fields::put_conflicts(out, self.conflicts);
         put_u8(out, u8::from(self.is_strong));
         fields::put_losses(out, self.losses);
+        put_varint(out, self.links.earliest_ms);
+        put_varint(out, self.links.latest_ms);
         fields::put_page(out, &self.page, BackupPage::encode);
         body
     }
@@ -154,6 +175,10 @@ impl BackedUp {
             conflicts: fields::conflicts(reader)?,
             is_strong: flag(reader)?,
             losses: fields::losses(reader)?,
+            links: LinkTimes {
+                earliest_ms: reader.varint("time")?,
+                latest_ms: reader.varint("time")?,
+            },
             page: fields::page(reader, BackupPage::decode)?,
         };
         reader.finish("answer")?;

@@ -36,7 +36,7 @@ pub use account::{
 };
 pub use backup::{
     BACKUP_CONSUMER_PREFIX, BACKUP_MEDIA_TYPE, BackedUp, BackedUpKey, BackupPage, BackupRequest, BackupSurvey,
-    HiddenChanges,
+    HiddenChanges, LinkTimes,
 };
 pub use changes::{
     Asked, ChangesPage, ChangesRequest, Event, Follower, HeldKeys, KeyEvent, KeyState, MAX_CHANGES, Part, Removal,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_causality::{Instant, Origin, Reach};
-use annulus_coordinator::{Failure, Link, LinkName, LinkRole};
+use annulus_coordinator::{Failure, Link, LinkName, LinkRole, LinkTimes};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{LINKS_SINCE, LinkProgress, LinkRecord, Message};
 use annulus_ring::{Bucket, NodeId};
@@ -162,6 +162,20 @@ impl KnownLinks {
         reports
             .map(|progress| progress.map_or(0, |progress| progress.source_wall_ms))
             .max()
+    }
+
+    pub(crate) fn times_of(&self, bucket: &Bucket) -> LinkTimes {
+        let present = self
+            .of_bucket(bucket)
+            .filter(|(_, link)| link.role != LinkRole::Promoted);
+        let current = present.map(|(record, _)| self.progress_of(record).and_then(|progress| progress.current_at_ms));
+        let so_far = self
+            .positions_so_far(bucket)
+            .filter_map(|progress| progress.current_at_ms);
+        LinkTimes {
+            earliest_ms: current.map(Option::unwrap_or_default).min().unwrap_or(u64::MAX),
+            latest_ms: so_far.max().unwrap_or(0),
+        }
     }
 
     /// Whether the bucket was a standby, and takes writes now.

@@ -62,7 +62,8 @@ pub(super) async fn run(
         for stored in keys.of_bucket(bucket, b"")? {
             let stored = stored?;
             // After a break in the feed, the promise is only about keys that come back.
-            if undo.judge(bucket, &stored) == Verdict::Undo && (undo.is_followed(bucket) || !stored.newest.has_values())
+            if undo.judge(bucket, &stored) == Verdict::Undo
+                && (undo.doubt(bucket).is_none() || !stored.newest.has_values())
             {
                 undone.keys.push(UndoneKey {
                     name: (bucket.clone(), stored.key.to_vec()),

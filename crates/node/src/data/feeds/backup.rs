@@ -82,6 +82,7 @@ pub(super) fn backup_reply(cx: &Context<'_>, bucket: &Bucket, page: Result<Arc<C
         conflicts: config.conflicts,
         is_strong: config.placement.is_strong(),
         losses: cx.store.losses(),
+        links: cx.catalog.links().times_of(bucket),
     })))
 }
 
