@@ -256,4 +256,8 @@ fn an_import_has_the_same_selection() {
         ["b/x1", "b/y"].map(|key| value(&cluster, key).unwrap()),
         ["good", "old"]
     );
+    send(&cluster, "DELETE kv/c/x", &[], "");
+    let ended = format!("--bucket c --changed-from {from} --changed-until {}", now());
+    assert_eq!(import(&ended), "stored 0 (0 B), 1 kept\n");
+    assert_eq!(value(&cluster, "c/x"), None);
 }

@@ -85,11 +85,8 @@ impl Load {
                 };
                 bytes += seen.iter().flatten().map(|value| value.value.len()).sum::<usize>();
                 let outcome = match seen {
-                    Some(live)
-                        if !only.selects(&live, entry, target) || (live.is_empty() && entry.values.is_empty()) =>
-                    {
-                        Ok(None)
-                    }
+                    Some(live) if live.is_empty() && entry.values.is_empty() => Ok(None),
+                    Some(live) if let Err(outcome) = only.select(&live, entry, target) => Ok(outcome),
                     Some(live) if is_surely_same(&live, entry) => Ok(Some(Outcome::Unchanged)),
                     _ => self.settle(bucket, entry, only, target, mode).await,
                 };
@@ -125,8 +122,11 @@ impl Load {
                 return Ok(Some(outcome));
             }
             let is_left_out = live.values.is_empty() && (entry.values.is_empty() || mode == Mode::FindExisting);
-            if is_left_out || !only.selects(&live.values, entry, target) {
+            if is_left_out {
                 return Ok(None);
+            }
+            if let Err(outcome) = only.select(&live.values, entry, target) {
+                return Ok(outcome);
             }
             if is_same(&live, entry, target) {
                 return Ok(Some(Outcome::Unchanged));
@@ -248,21 +248,21 @@ impl Load {
 }
 
 impl Only {
-    /// Whether the key belongs to the selection, given its values in the cluster.
-    fn selects(&self, live: &[Stored], wanted: &Entry, target: Target) -> bool {
+    /// Fails unless the key belongs to the selection, given its values in the cluster. The error has an outcome if the user should hear of it.
+    fn select(&self, live: &[Stored], wanted: &Entry, target: Target) -> Result<(), Option<Outcome>> {
         let Only::IfChangedIn(span) = self else {
-            return true;
+            return Ok(());
         };
         let lacks_some = (live.is_empty() && !wanted.values.is_empty())
             || !entry_names(&wanted.values, target).is_subset(&entry_names(live, target));
         let modified = |value: &Stored| Some(value.modified.as_deref()?.parse::<When>().ok()?.millis(0));
-        // A removal leaves no time in the cluster, so it may have only just happened.
-        let last_ms = if lacks_some {
-            Some(now_ms() + 1)
-        } else {
-            live.iter().filter_map(modified).max()
-        };
-        last_ms.is_some_and(|last_ms| span.contains(last_ms))
+        match live.iter().filter_map(modified).max() {
+            // A removal leaves no time in the cluster, so it may have only just happened.
+            _ if lacks_some && span.contains(now_ms() + 1) => Ok(()),
+            written_ms if lacks_some && written_ms <= Some(span.until_ms) => Err(Some(Outcome::Kept(Kept::Undated))),
+            Some(written_ms) if span.contains(written_ms) => Ok(()),
+            _ => Err(None),
+        }
     }
 }
 

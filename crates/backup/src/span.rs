@@ -43,6 +43,8 @@ pub enum Kept {
     StoredLate,
     /// It has changed since the undo began.
     ChangedMeanwhile,
+    /// It lacks something that an archive has, and nothing says since when.
+    Undated,
 }
 
 impl fmt::Display for Kept {
@@ -58,6 +60,10 @@ impl fmt::Display for Kept {
             Kept::StoredLate => write!(
                 f,
                 "the backup had not stored its delete by the end of the span; --late-deletes undoes it"
+            ),
+            Kept::Undated => write!(
+                f,
+                "it has lost a value or an entry, and an archive cannot tell whether that was in the span"
             ),
             Kept::ChangedMeanwhile => write!(f, "it has changed since the restore began"),
         }
