@@ -103,3 +103,18 @@ fn a_standby_is_filled_from_a_backup_and_then_follows_the_cluster() {
             .contains("compared: 2499")
     );
 }
+
+#[test]
+fn a_node_that_is_added_at_once_causes_no_snapshot() {
+    let (mut cluster, place) = (Cluster::start(3), Place::new());
+    put(&cluster, "b/k", "v");
+    let _backup = place.back_up(&cluster, "");
+    place.next_point();
+    let new = cluster.join();
+    let add = format!("ring add n{} --yes --wait --url {}", new + 1, cluster.http(0));
+    eventually("the change", || place.run(&add).0 == 0);
+    // Nodes announce a loss within a second.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    place.next_point();
+    assert!(!place.log().contains("a node has lost data"), "{}", place.log());
+}

@@ -77,6 +77,7 @@ pub(crate) fn confirm_epoch(cluster: &mut Cluster, store: &mut Store) {
 
 fn act_in_epoch(cluster: &mut Cluster, store: &mut Store) {
     cluster.trust_epoch();
+    store.forget_loss_outside_ring(cluster);
     store.doubt_data(cluster);
     // Hints may have been waiting for this.
     store.check_hints_now(cluster);

@@ -49,22 +49,27 @@ impl Store {
         }
     }
 
+    /// A new node starts with an empty disk, too. Call this as soon as the epoch is confirmed, because the node may be added a moment later.
+    pub(crate) fn forget_loss_outside_ring(&mut self, cluster: &Cluster) {
+        let is_outside = cluster
+            .topology()
+            .is_none_or(|topology| topology.member(cluster.me()).is_none());
+        if self.losses.pending.take_if(|_| is_outside).is_some() {
+            records::put_losses(&mut self.replica, self.losses);
+        }
+    }
+
     /// Gives a pending loss its number. That waits until peers have been heard, because this node may have lost the earlier numbers too.
     pub(crate) fn announce_loss(&mut self, cluster: &Cluster) {
-        let is_confirmed = cluster.is_epoch_confirmed();
-        let Some(loss) = self.losses.pending.take_if(|_| is_confirmed) else {
+        if !cluster.is_epoch_confirmed() {
             return;
-        };
-        // A new node starts with an empty disk, too.
-        if cluster
-            .topology()
-            .is_some_and(|topology| topology.member(cluster.me()).is_some())
-        {
-            let number = self.version_after(cluster, self.losses.of_cluster.last);
-            self.losses.of_cluster.last = number;
-            if loss == Loss::Certain {
-                self.losses.of_cluster.certain = number;
-            }
+        }
+        self.forget_loss_outside_ring(cluster);
+        let Some(loss) = self.losses.pending.take() else { return };
+        let number = self.version_after(cluster, self.losses.of_cluster.last);
+        self.losses.of_cluster.last = number;
+        if loss == Loss::Certain {
+            self.losses.of_cluster.certain = number;
         }
         records::put_losses(&mut self.replica, self.losses);
     }
