@@ -1,10 +1,10 @@
 //! `annulus backup get` and `annulus backup history`: one key in a backup. Both read all files that they need, so they suit people, not programs in a hurry.
 
-use annulus_backup::{Change, Points, Selection, Time, Wanted};
+use annulus_backup::{Backup, Change, Error, Keys, Points, Selection, Time, Wanted};
 use annulus_client::{Context, Read, Value};
 use serde::Serialize;
 
-use super::{At, Location, lacks};
+use super::{At, Location, Progress, lacks, storage::Storage};
 use crate::client::{
     archive::values_at,
     failure::Failure,
@@ -98,12 +98,36 @@ struct Line {
     values: Vec<Value>,
 }
 
+/// Reads all points, or those after the last file that is lost.
+async fn changes(backup: &Backup<Storage>, selection: &Selection) -> Result<Keys, Error> {
+    let (progress, mut lost) = (Progress::new("reading"), None);
+    let show = |done, total| progress.show(done, total);
+    for range in backup.ranges() {
+        let read = async {
+            backup
+                .keys(&backup.first_point(range).await?, selection, Points::UntilNewest, &show)
+                .await
+        };
+        match (read.await, &lost) {
+            (Err(missing @ Error::Missing(_)), _) => lost = Some(missing),
+            (Ok(keys), Some(why)) => {
+                drop(progress);
+                eprintln!("warning: {why}, so the history begins at {}", Time(range.from_ms));
+                return Ok(keys);
+            }
+            (read, _) => return read,
+        }
+    }
+    Err(lost.unwrap_or(Error::NoPoint))
+}
+
 impl History {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let (location, selection) = (&self.location, selection(&self.key)?);
         let backup = location.open().await?;
-        let first = backup.first_point().await.map_err(|error| location.failed(error))?;
-        let keys = location.keys(&backup, &first, &selection, Points::UntilNewest).await?;
+        let keys = changes(&backup, &selection)
+            .await
+            .map_err(|error| location.failed(error))?;
         let (mut printed, mut had_value, mut count) = (Ok(()), false, 0);
         keys.changes_of_first(&self.key.bucket, |Change { time_ms, object, kind }| {
             let values = values_at(object, kind, time_ms);

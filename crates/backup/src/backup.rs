@@ -138,9 +138,8 @@ impl<P: Place> Backup<P> {
         Ok(Point::new(header, time_ms, Some(last.complete_until_ms.min(time_ms))))
     }
 
-    /// The oldest point.
-    pub async fn first_point(&self) -> Result<Point, Error> {
-        let first = self.ranges().first().ok_or(Error::NoPoint)?;
+    /// The oldest point of a range.
+    pub async fn first_point(&self, first: &Range) -> Result<Point, Error> {
         let header = self.files.head(first.files.0).await?.header;
         let point = header.point.ok_or(Error::NoPoint)?;
         // Retention may have moved the beginning of the range past this point.

@@ -54,12 +54,15 @@ impl<P: Place> Files<P> {
         Ok(names.into_iter().filter_map(numbered).collect())
     }
 
-    /// The sizes of these files. Fails if one is missing.
+    /// The sizes of these files. Fails if one is missing or empty.
     pub(crate) async fn list_all(&self, numbers: RangeInclusive<u64>) -> Result<BTreeMap<u64, u64>, Error> {
         let mut sizes = self.list(*numbers.start()).await?;
         sizes.retain(|number, _| numbers.contains(number));
-        let missing = numbers.into_iter().find(|number| !sizes.contains_key(number));
-        missing.map_or(Ok(sizes), |missing| Err(Error::Missing(name_of(missing))))
+        match first_lost(numbers, &sizes) {
+            Some(number) if sizes.contains_key(&number) => Err(damaged(&name_of(number), "it is empty")),
+            Some(number) => Err(Error::Missing(name_of(number))),
+            None => Ok(sizes),
+        }
     }
 
     pub(crate) async fn exists(&self, number: u64) -> Result<bool, Error> {
@@ -118,7 +121,7 @@ impl<P: Place> Files<P> {
             numbers = self.list(0).await?;
         }
         let (last, mut damage) = (*numbers.keys().next_back().ok_or(Error::Empty)?, None);
-        for number in (1..=last).rev() {
+        while let Some((number, _)) = numbers.pop_last() {
             match self.head(number).await {
                 Ok(Head { header, checksum, .. }) => {
                     let latest = latest.filter(|latest| latest.previous == checksum);
@@ -130,9 +133,13 @@ impl<P: Place> Files<P> {
                     });
                 }
                 // Retention has deleted all before it, or too much is lost.
-                Err(Error::Missing(_)) if numbers.range(..number).next().is_none() => break,
+                Err(Error::Missing(_)) if numbers.is_empty() => break,
                 Err(error) if error.is_about_a_file() => damage = damage.or(Some(error)),
                 Err(error) => return Err(error),
+            }
+            if numbers.is_empty() {
+                numbers = self.list(0).await?;
+                numbers.split_off(&number);
             }
         }
         Err(damage.unwrap_or(Error::Empty))
@@ -201,6 +208,11 @@ impl<P: Place> Files<P> {
         }
         Ok(())
     }
+}
+
+/// The first of these files that is missing or empty. A copy that was interrupted leaves such files.
+pub(crate) fn first_lost(mut numbers: RangeInclusive<u64>, sizes: &BTreeMap<u64, u64>) -> Option<u64> {
+    numbers.find(|number| sizes.get(number).is_none_or(|size| *size == 0))
 }
 
 /// `None` for a file that is missing or damaged.

@@ -28,7 +28,7 @@ impl<P: Place> Backup<P> {
     pub async fn verify(&self, progress: &dyn Fn(u64, u64)) -> Result<Verified, Error> {
         // Earlier files are about to be deleted.
         let sizes = self.files.list(0).await?.split_off(&self.newest.header.floor);
-        let needed = self.newest.header.floor..=sizes.keys().next_back().copied().unwrap_or(0);
+        let needed = self.newest.header.floor..=self.newest.header.number;
         let mut missing: Vec<u64> = needed.filter(|number| !sizes.contains_key(number)).collect();
         let (mut verified, mut done, total) = (Verified::default(), 0, sizes.values().sum());
         let scanned = self.files.scan(sizes, |number, size, file| {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::body::{put_catalog, put_page};
 use crate::error::{Error, Time};
 use crate::file::{self, Salt};
-use crate::files::{Files, LATEST, Newest, name_of, unless_flawed};
+use crate::files::{Files, LATEST, Newest, first_lost, name_of, unless_flawed};
 use crate::header::{Facts, Generation, Generations, Header, PointTimes, Range};
 use crate::place::{Creation, Place};
 use crate::source::Survey;
@@ -295,7 +295,12 @@ impl Writer {
     ) -> Result<PointTimes, Stop> {
         let (time_ms, interval_ms) = (self.time_ms(), interval.as_millis() as u64);
         let is_in_time = |range: &Range| (range.to_ms..=range.to_ms + interval_ms + LATE_MS).contains(&time_ms);
-        let continues = self.header.ranges.last().is_some_and(is_in_time);
+        let is_whole = |range: &Range| self.header.point.is_some_and(|point| point.file == range.files.1);
+        let continues = self
+            .header
+            .ranges
+            .last()
+            .is_some_and(|range| is_in_time(range) && is_whole(range));
         let gap_from_ms = self.header.ranges.last().filter(|_| !continues).map(|last| last.to_ms);
         let is_quiet = continues && !self.has_news() && self.header.own_point().is_some();
         let file = self.header.number + u64::from(!is_quiet);
@@ -360,28 +365,42 @@ impl Writer {
             self.unpatrolled = first + 1..self.header.number + 1;
             first
         });
-        if files.exists(number).await? {
-            return Ok(());
+        match files.place.read(&name_of(number), Some(1)).await? {
+            Some(start) if !start.is_empty() => Ok(()),
+            _ => self.on_lost(files, number).await,
         }
-        self.on_missing(files, &Error::Missing(name_of(number))).await
     }
 
-    /// Looks for all files that the newest state needs.
+    /// Looks for all files that the newest state needs. Fails if the newest one is damaged.
     pub(crate) async fn check_needed_files<P: Place>(&mut self, files: &Files<P>) -> Result<(), Error> {
-        match files.list_all(self.header.first_needed()..=self.header.number).await {
-            Err(missing @ Error::Missing(_)) => self.on_missing(files, &missing).await,
-            listed => listed.map(drop),
+        let (first, last) = (self.header.first_needed(), self.header.number);
+        match files.whole(last).await {
+            // Another process may have gone on.
+            Ok(_) | Err(Error::Missing(_)) => {}
+            Err(error) => return Err(error),
+        }
+        match first_lost(first..=last, &files.list(first).await?) {
+            Some(number) => self.on_lost(files, number).await,
+            None => Ok(()),
         }
     }
 
-    /// There is no further point until all buckets have new snapshots.
-    async fn on_missing<P: Place>(&mut self, files: &Files<P>, missing: &Error) -> Result<(), Error> {
+    /// The points from this file on are lost. There is no further one until all buckets have new snapshots.
+    async fn on_lost<P: Place>(&mut self, files: &Files<P>, number: u64) -> Result<(), Error> {
         // Another process may have gone on, and its retention may have deleted the file.
         self.check_newest_exists(files).await?;
         if files.exists(self.header.number + 1).await? {
             return Ok(());
         }
-        tracing::warn!("{missing}, so the points that need it are lost; taking a new snapshot");
+        let name = name_of(number);
+        tracing::warn!("file {name} is missing or empty, so the points that need it are lost; taking a new snapshot");
+        let before = unless_flawed(files.head(number - 1).await)?.and_then(|head| head.header.point);
+        self.header.ranges.retain_mut(|range| {
+            if let Some(last) = before.filter(|last| (range.files.0..range.files.1).contains(&last.file)) {
+                (range.to_ms, range.files.1) = (last.time_ms.max(range.from_ms), last.file);
+            }
+            range.files.1 < number
+        });
         for both in self.header.buckets.values_mut() {
             both.next = None;
             both.current.iter_mut().for_each(|current| current.token = None);

@@ -308,7 +308,7 @@ fn a_missing_file_causes_a_new_snapshot() {
     assert!(test.backup().check_needed_files().now_or_never().unwrap().is_err());
     let mended_ms = (0..4).map(|_| test.write(2, Some(2))).last().unwrap();
     assert!(test.backup().check_needed_files().now_or_never().unwrap().is_ok());
-    assert!(matches!(test.restore(lost_ms), Err(Error::Missing(_))));
+    assert!(matches!(test.restore(lost_ms), Err(Error::OutOfRange(..))));
     assert_eq!(test.restore(mended_ms).unwrap(), [1, 2]);
 }
 
@@ -382,4 +382,43 @@ fn a_delete_just_before_a_snapshot_is_not_forgotten() {
     }
     .judge(&stored);
     assert!(matches!(verdict, Verdict::Kept(Kept::ChangedAgain(_))), "{verdict:?}");
+}
+
+#[test]
+fn only_the_points_from_an_empty_file_on_are_given_up() {
+    let mut test = Test::new();
+    let points_ms: Vec<u64> = (0..4).map(|value| test.write(1, Some(value))).collect();
+    let third = test.files.0.borrow().keys().nth(2).unwrap().clone();
+    test.files.0.borrow_mut().insert(third, bytes::Bytes::new());
+    let mut test = Test::on(test.world, test.files);
+    let mended_ms = test.write(1, Some(9));
+    let ranges: Vec<_> = test
+        .backup()
+        .ranges()
+        .iter()
+        .map(|range| (range.from_ms, range.to_ms))
+        .collect();
+    assert_eq!(ranges, [(points_ms[0], points_ms[1]), (mended_ms, mended_ms)]);
+    assert_eq!(
+        [points_ms[1], mended_ms].map(|time_ms| test.restore(time_ms).unwrap()),
+        [[1], [9]]
+    );
+}
+
+#[test]
+fn a_stray_file_with_a_great_number_is_named() {
+    let mut test = Test::new();
+    let point_ms = test.write(1, Some(1));
+    test.write(1, Some(2));
+    test.files
+        .0
+        .borrow_mut()
+        .insert("202701311800.backup".to_owned(), "a dump".into());
+    let backup = test.backup();
+    assert!(matches!(backup.check_newest(), Err(Error::Damaged { name, .. }) if name == "202701311800.backup"));
+    assert_eq!(
+        backup.verify(&|_, _| {}).now_or_never().unwrap().unwrap().flaws.len(),
+        1
+    );
+    assert_eq!(test.restore(point_ms).unwrap(), [1]);
 }
