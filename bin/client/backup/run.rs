@@ -36,6 +36,8 @@ const GRACE: Duration = Duration::from_secs(2);
 /// A round that fails is only logged if there has been no point for this long. The same trouble is logged again after `REMINDER`.
 const TOLERATED: Duration = Duration::from_secs(3);
 const REMINDER: Duration = Duration::from_secs(60);
+/// A round that takes so long is logged before it ends.
+const OVERDUE: Duration = Duration::from_secs(15);
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
 /// No interval is longer. With a longer one than `LONGEST_INTERVAL_WITHOUT_WARNING`, the nodes think that the backup has stopped.
 const LONGEST_INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -138,14 +140,17 @@ async fn ship(
     mut stop: watch::Receiver<()>,
 ) -> Result<(), Error> {
     // The channel closes for good, so each further wait ends at once.
+    let mut is_stuck = false;
     while stop.has_changed().is_ok() {
         let mut round = pin!(shipper.round());
         let round = tokio::select! {
-            round = &mut round => round?,
-            _ = stop.changed() => match timeout(GRACE, round).await {
-                Ok(round) => round?,
-                Err(_) => return Ok(()),
-            },
+            round = &mut round => Some(round),
+            _ = stop.changed() => timeout(GRACE, round).await.ok(),
+            never = warn_while_overdue() => match never {},
+        };
+        let Some(round) = round.transpose()? else {
+            is_stuck = true;
+            break;
         };
         health.borrow_mut().note(&round);
         tokio::select! {
@@ -153,14 +158,33 @@ async fn ship(
             _ = stop.changed() => {}
         }
     }
-    if let Ok(round) = timeout(GRACE, shipper.round()).await {
-        health.borrow_mut().note(&round?);
-    }
-    match health.borrow().point {
-        Some(point) => info!("stopped; the last point is {}", Time(point.time_ms)),
-        None => info!("stopped"),
+    let last = if is_stuck {
+        None
+    } else {
+        timeout(GRACE, shipper.round()).await.ok().transpose()?
+    };
+    last.iter().for_each(|round| health.borrow_mut().note(round));
+    let point = health
+        .borrow()
+        .point
+        .map(|point| format!("; the last point is {}", Time(point.time_ms)));
+    if last.is_some_and(|round| round.point.is_some() || round.stands_by) {
+        info!("stopped{}", point.unwrap_or_default());
+    } else {
+        warn!("stopped without storing the latest writes{}", point.unwrap_or_default());
     }
     Ok(())
+}
+
+/// A request to a storage that hangs fails only after minutes.
+async fn warn_while_overdue() -> Infallible {
+    let began = Instant::now();
+    sleep(OVERDUE).await;
+    loop {
+        let seconds = began.elapsed().as_secs();
+        warn!("no point for now: the place or the nodes have kept this round waiting for {seconds} s");
+        sleep(REMINDER).await;
+    }
 }
 
 async fn serve_metrics(listener: Option<TcpListener>, health: &RefCell<Health>) -> Infallible {
