@@ -447,9 +447,34 @@ fn a_bucket_that_follows_another_cluster_keeps_its_changes() {
     send(&source, "DELETE kv/b/deleted", &[], "");
     put(&source, "b/mended", "later");
     source.kill(0);
-    place.fails(&format!("{restore} --deadline 1s"), 1, "a link of bucket b is behind");
+    place.fails(&format!("{restore} --deadline 1s"), 1, "bucket b is behind a cluster");
     source.restart(0);
     place.fails(&restore, 1, "b/deleted: it may have been deleted again");
     let values = ["b/deleted", "b/spoilt", "b/mended"].map(|key| value(&cluster, key).unwrap_or_default());
     assert_eq!(values, ["", "good", "later"]);
+}
+
+#[test]
+fn an_undo_waits_for_the_source_of_a_source() {
+    let (mut first, second, third) = (Cluster::start(1), Cluster::start(1), Cluster::start(1));
+    let place = Place::new();
+    put(&first, "b/k", "good");
+    for (source, follower) in [(&first, &second), (&second, &third)] {
+        place.succeeds(&format!(
+            "link add l --bucket b --from {} --url {}",
+            source.urls(),
+            follower.urls()
+        ));
+    }
+    eventually("the copy", || value(&third, "b/k").is_some());
+    let _backup = place.back_up(&third, "");
+    let good = place.next_point();
+    put(&first, "b/k", "bad");
+    eventually("the damage", || value(&third, "b/k").unwrap() == "bad");
+    let undo = undo(&good, &place.next_point());
+    assert_eq!(place.restore(&third, &format!("{undo} --dry-run")), [1, 0, 0]);
+    first.kill(0);
+    let restore = format!("restore PLACE {undo} --deadline 3s --url {}", third.urls());
+    place.fails(&restore, 1, "--ignore-links");
+    assert_eq!(place.restore(&third, &format!("{undo} --ignore-links")), [1, 0, 0]);
 }

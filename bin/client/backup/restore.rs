@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use annulus_backup::{Backup, Moment, Point, Points, Span, Time};
+use annulus_backup::{Backup, Error, Moment, Point, Points, Span, Time};
 use annulus_client::{BackupAccess, Client, Options, Quorum};
 use serde::Serialize;
 
@@ -41,6 +41,9 @@ pub(crate) struct Restore {
     /// Also undo deletes that happened in the span, but that the backup had not stored by its end
     #[arg(long, requires = "changed_until", help_heading = "Selection")]
     late_deletes: bool,
+    /// Undo a span although a cluster that this one follows may have later changes, which may then be lost
+    #[arg(long, help_heading = "Selection")]
+    ignore_links: bool,
     /// Overwrite and delete the selected keys that the cluster has. Without it, nothing is written if there are any
     #[arg(long)]
     replace: bool,
@@ -201,7 +204,15 @@ impl Restore {
                 let present = backup
                     .present(&point, &wanted, &|done, total| progress.show(done, total))
                     .await;
-                let present = present.map_err(|error| location.failed(error))?;
+                let mut present = present.map_err(|error| match error {
+                    Error::Missing(_) | Error::Damaged { .. } => {
+                        location.failed(error).and("a span needs all files since its point")
+                    }
+                    _ => location.failed(error),
+                })?;
+                if self.ignore_links {
+                    present.ignore_links();
+                }
                 let (keys, undo, changes) =
                     LiveChanges::begin(client, present, span, now_ms, self.transfer.deadline).await?;
                 drop(progress);

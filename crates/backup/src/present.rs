@@ -27,6 +27,7 @@ pub struct Present {
     behind: Vec<String>,
     /// The cluster's time at its first answer.
     begun_ms: Option<u64>,
+    waits_for_links: bool,
     /// The buckets that have what their links' sources had then: since when that is known, and [`LinkTimes::latest_ms`].
     ///
     /// [`LinkTimes::latest_ms`]: annulus_coordinator::LinkTimes::latest_ms
@@ -55,12 +56,18 @@ impl<P: Place> Backup<P> {
             writer: Writer::on(header),
             behind: point.buckets.keys().filter(is_selected).cloned().collect(),
             begun_ms: None,
+            waits_for_links: true,
             linked: BTreeMap::new(),
         })
     }
 }
 
 impl Present {
+    /// Does not wait for the changes that linked clusters have not passed on yet.
+    pub fn ignore_links(&mut self) {
+        self.waits_for_links = false;
+    }
+
     /// Reads until it has every write that a majority had when it first asked. Returns why it is not there yet; then call it again later.
     ///
     /// # Errors
@@ -78,9 +85,9 @@ impl Present {
             let begun_ms = *self
                 .begun_ms
                 .insert(answer.wall_ms.min(self.begun_ms.unwrap_or(u64::MAX)));
-            if answer.links.earliest_ms < begun_ms {
+            if answer.links.earliest_ms < begun_ms && self.waits_for_links {
                 return Ok(Some(format!(
-                    "a link of bucket {bucket} is behind; if its source is lost, remove the link"
+                    "bucket {bucket} is behind a cluster that it follows, directly or through others; if that one is gone for good, add --ignore-links"
                 )));
             }
             // What a link has brought may not be in this page yet.

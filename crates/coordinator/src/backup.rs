@@ -75,7 +75,7 @@ pub struct BackedUp {
 /// Until when a bucket has the writes of the clusters that it follows, in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LinkTimes {
-    /// The earliest time of its present links, except promoted ones. [`u64::MAX`] if there is none.
+    /// The earliest time of its present links, except promoted ones, and of the clusters that their sources follow. [`u64::MAX`] if there is none.
     pub earliest_ms: u64,
     /// The latest time of all links that it has had. 0 if there is none.
     pub latest_ms: u64,

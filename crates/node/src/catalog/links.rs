@@ -165,15 +165,31 @@ impl KnownLinks {
     }
 
     pub(crate) fn times_of(&self, bucket: &Bucket) -> LinkTimes {
-        let present = self
-            .of_bucket(bucket)
-            .filter(|(_, link)| link.role != LinkRole::Promoted);
-        let current = present.map(|(record, _)| self.progress_of(record).and_then(|progress| progress.current_at_ms));
+        let present = || {
+            let links = self
+                .of_bucket(bucket)
+                .filter(|(_, link)| link.role != LinkRole::Promoted);
+            links.map(|(record, _)| self.progress_of(record))
+        };
+        let direct = present().map(|progress| progress.and_then(|progress| progress.current_at_ms).unwrap_or(0));
+        // A source may be behind its own sources.
+        let is_brought = |origin: Origin| {
+            let mut reaches = present().flatten().flat_map(|progress| &progress.source.reach.0);
+            reaches.any(|(brought, _)| *brought == origin)
+        };
+        let reach = self
+            .reach_of(bucket)
+            .0
+            .into_iter()
+            .filter(|(origin, _)| is_brought(*origin));
         let so_far = self
             .positions_so_far(bucket)
             .filter_map(|progress| progress.current_at_ms);
         LinkTimes {
-            earliest_ms: current.map(Option::unwrap_or_default).min().unwrap_or(u64::MAX),
+            earliest_ms: direct
+                .chain(reach.map(|(_, until_ms)| until_ms))
+                .min()
+                .unwrap_or(u64::MAX),
             latest_ms: so_far.max().unwrap_or(0),
         }
     }
