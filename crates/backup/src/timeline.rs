@@ -171,7 +171,8 @@ impl<F: FnMut(Change<'_>)> Replay<'_, F> {
         let before = std::mem::replace(&mut self.stored.newest, object);
         let object = &self.stored.newest;
         let hidden = self.current.and_then(|(generation, _)| self.hidden.remove(&generation));
-        if let Some(hidden) = hidden.filter(|hidden| point > 0 && is_news(&hidden.dots, &before, &self.known)) {
+        let hidden = hidden.filter(|hidden| point > 0 && is_news(&hidden.dots, &before, &self.known));
+        if let Some(hidden) = &hidden {
             // Early files store no time, so use that of the point.
             let hidden_ms = if hidden.logged_ms == u64::MAX {
                 time_ms
@@ -191,6 +192,10 @@ impl<F: FnMut(Change<'_>)> Replay<'_, F> {
             };
             self.stored.written_ms = self.stored.written_ms.max(written_ms);
             self.stored.removed_ms = self.stored.removed_ms.max(is_removed.then_some(time_ms));
+            if is_removed && hidden.is_none() {
+                // No log has named it, as after a break in the feed. It may have happened at any time until this point.
+                self.stored.hidden_ms = self.stored.hidden_ms.max(Some(time_ms));
+            }
             (self.on_change)(Change { time_ms, object, kind });
         }
     }

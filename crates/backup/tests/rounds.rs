@@ -195,6 +195,29 @@ impl Test {
         self.files.0.borrow().len()
     }
 
+    /// What the undo of a span does with a key, late deletes included.
+    fn judge(&self, key: u8, from_ms: u64, until_ms: u64) -> Verdict {
+        let (backup, selection) = (
+            self.backup(),
+            Selection {
+                bucket: None,
+                keys: Wanted::Key(vec![key]),
+            },
+        );
+        let read = async {
+            let point = backup.point(Moment::Point(Some(from_ms))).await?;
+            backup.keys(&point, &selection, Points::UntilNewest, &|_, _| {}).await
+        };
+        let keys = read.now_or_never().unwrap().unwrap();
+        let stored = keys.of_bucket("b", b"").unwrap().next().unwrap().unwrap();
+        Span {
+            from_ms,
+            until_ms,
+            has_late_deletes: true,
+        }
+        .judge(&stored)
+    }
+
     /// The values at a time, in the order of their keys.
     fn restore(&self, time_ms: u64) -> Result<Vec<u8>, Error> {
         let (backup, all) = (
@@ -359,28 +382,7 @@ fn a_delete_just_before_a_snapshot_is_not_forgotten() {
     test.world.0.borrow_mut().doomed = Some(1);
     (0..25).for_each(|value| _ = test.write(2, Some(value)));
     assert_eq!(test.world.0.borrow().doomed, None);
-    let backup = test.backup();
-    let point = backup
-        .point(Moment::Point(Some(from_ms)))
-        .now_or_never()
-        .unwrap()
-        .unwrap();
-    let selection = Selection {
-        bucket: None,
-        keys: Wanted::Key(vec![1]),
-    };
-    let keys = backup
-        .keys(&point, &selection, Points::UntilNewest, &|_, _| {})
-        .now_or_never()
-        .unwrap()
-        .unwrap();
-    let stored = keys.of_bucket("b", b"").unwrap().next().unwrap().unwrap();
-    let verdict = Span {
-        from_ms,
-        until_ms,
-        has_late_deletes: true,
-    }
-    .judge(&stored);
+    let verdict = test.judge(1, from_ms, until_ms);
     assert!(matches!(verdict, Verdict::Kept(Kept::ChangedAgain(_))), "{verdict:?}");
 }
 
@@ -421,4 +423,17 @@ fn a_stray_file_with_a_great_number_is_named() {
         1
     );
     assert_eq!(test.restore(point_ms).unwrap(), [1]);
+}
+
+#[test]
+fn a_delete_that_no_log_has_named_is_no_late_one() {
+    let mut test = Test::new();
+    test.world.write(2, Some(0));
+    let from_ms = test.write(1, Some(1));
+    test.world.write(1, None);
+    let until_ms = test.write(1, Some(2));
+    test.world.write(1, None);
+    test.world.0.borrow_mut().trimmed = 5;
+    test.round().point.unwrap();
+    assert_eq!(test.judge(1, from_ms, until_ms), Verdict::Outside);
 }
