@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{sleep, spawn};
 use std::time::Duration;
 
-use super::{Place, fill, now, put, send, value};
+use super::{Place, fill, now, put, send, shown, value};
 use crate::support::{Cluster, eventually, run};
 
 /// A time between the requests before and after it, also for an owner that is a little slow.
@@ -377,23 +377,19 @@ fn late_deletes_are_undone_without_the_changes_that_the_same_point_has() {
     );
 }
 
-/// Starts a proxy for a node. It calls `meanwhile` instead of passing on the first `PUT` of a key, and closes that connection.
-fn proxy_that_drops_a_write(cluster: &Cluster, meanwhile: impl Fn() + Send + Sync + 'static) -> String {
+/// Starts a proxy for a node. It closes the connection instead of passing on a request that `drops` selects by its first bytes.
+fn proxy(cluster: &Cluster, drops: impl Fn(&[u8]) -> bool + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind((cluster.host(), 0)).unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let (node, shared) = (
-        cluster.http(0).to_owned(),
-        Arc::new((meanwhile, AtomicBool::new(false))),
-    );
+    let (node, drops) = (cluster.http(0).to_owned(), Arc::new(drops));
     let serve = move |mut client: TcpStream| {
-        let (mut node, shared) = (TcpStream::connect(&node).unwrap(), Arc::clone(&shared));
+        let (mut node, drops) = (TcpStream::connect(&node).unwrap(), Arc::clone(&drops));
         let (mut answers, mut back) = (node.try_clone().unwrap(), client.try_clone().unwrap());
         spawn(move || std::io::copy(&mut answers, &mut back));
         spawn(move || {
             let mut buffer = vec![0; 64 << 10];
             while let Ok(length @ 1..) = client.read(&mut buffer) {
-                if buffer.starts_with(b"PUT /v1/kv/") && !shared.1.swap(true, Ordering::SeqCst) {
-                    shared.0();
+                if drops(&buffer[..length]) {
                     break;
                 }
                 node.write_all(&buffer[..length]).unwrap();
@@ -415,11 +411,39 @@ fn a_write_is_retried_only_if_its_key_is_still_unchanged() {
         let good = place.next_point();
         send(&cluster, "DELETE kv/b/k", &[], "");
         let (until, url) = (place.next_point(), cluster.urls());
-        let delete = move || assert!(run(&["delete", "b", key, "--url", &url]).status.success());
-        let proxy = proxy_that_drops_a_write(&cluster, delete);
+        let is_dropped = AtomicBool::new(false);
+        let proxy = proxy(&cluster, move |request| {
+            let drops = request.starts_with(b"PUT /v1/kv/") && !is_dropped.swap(true, Ordering::SeqCst);
+            drops && run(&["delete", "b", key, "--url", &url]).status.success()
+        });
         place.succeeds(&format!("restore PLACE {} --url {proxy}", undo(&good, &until)));
         assert_eq!(value(&cluster, "b/k").as_deref(), expected);
     }
+}
+
+#[test]
+fn siblings_that_need_several_requests_all_come_back() {
+    let (cluster, place) = (Cluster::start(1), Place::new());
+    let context = cluster.get(0, "/v1/kv/b/k").token();
+    for digit in 0..8 {
+        send(
+            &cluster,
+            "PUT kv/b/k",
+            &[("annulus-context", &context)],
+            &digit.to_string().repeat(900_000),
+        );
+    }
+    let (_backup, before) = (place.back_up(&cluster, ""), shown(&cluster, "b/k").1);
+    let good = place.next_point();
+    put(&cluster, "b/k", "bad");
+    let (until, url) = (place.next_point(), cluster.urls());
+    let is_dropped = AtomicBool::new(false);
+    let proxy = proxy(&cluster, move |request| {
+        let is_begun = || run(&["get", "b", "k", "--url", &url]).stdout != b"bad";
+        request.starts_with(b"POST /v1/batch") && is_begun() && !is_dropped.swap(true, Ordering::SeqCst)
+    });
+    place.succeeds(&format!("restore PLACE {} --url {proxy}", undo(&good, &until)));
+    assert_eq!(shown(&cluster, "b/k").1, before);
 }
 
 #[test]

@@ -35,6 +35,7 @@ const FIRST_READS: usize = 8;
 const ATTEMPTS: usize = 5;
 /// The pause after the write of an undo has failed.
 const RETRY: Duration = Duration::from_millis(200);
+const HALF_WRITTEN: &str = "it may have only some of its siblings; restore it with --key, and without a span";
 /// The content type that a batch shows for a value without one.
 const NO_TYPE: &str = "application/octet-stream";
 
@@ -115,6 +116,7 @@ impl Load {
         // The client would retry a write without asking the nodes' logs again.
         let attempts = matches!(only, Only::IfUnchanged { .. }).then_some(1);
         let (end, mut conflicts, mut may_have_written) = (self.patience.end(), 0, false);
+        let has_siblings = target.conflicts == Conflicts::Siblings && puts(entry, target).count() > 1;
         while conflicts < ATTEMPTS {
             let exact = self.learn(self.client.get_exact(bucket, &entry.key.0, &self.options(target)).await)?;
             let live = Entry::new(None, Vec::new(), stored(&exact.values), stored(&exact.parts));
@@ -131,7 +133,12 @@ impl Load {
             if is_same(&live, entry, target) {
                 return Ok(Some(Outcome::Unchanged));
             }
-            if self.has_changed(bucket, entry, &live.values, only, mode).await? {
+            // A client's write or delete would have left other values, or none.
+            let is_half_written = may_have_written && has_siblings && is_part_of(&live, entry);
+            if !is_half_written && self.has_changed(bucket, entry, &live.values, only, mode).await? {
+                if may_have_written && has_siblings {
+                    return Err(format!("a client has changed it meanwhile; {HALF_WRITTEN}"));
+                }
                 return Ok(Some(Outcome::Kept(Kept::ChangedMeanwhile)));
             }
             if mode != Mode::Write {
@@ -160,6 +167,9 @@ impl Load {
                 Err(error) if error.is_transient() && attempts.is_some() && Instant::now() + RETRY < end => {
                     may_have_written = true;
                     tokio::time::sleep(RETRY).await;
+                }
+                Err(error) if attempts.is_some() && has_siblings => {
+                    return self.learn(Err(error)).map_err(|why| format!("{why}; {HALF_WRITTEN}"));
                 }
                 written => return self.learn(written).map(|()| Some(outcome)),
             }
@@ -191,16 +201,16 @@ impl Load {
         }
     }
 
-    /// Replaces or deletes what a read has seen. `attempts` limits those of each request, until something is written.
+    /// Replaces or deletes what a read has seen. `attempts` limits those of each request.
     async fn write_over(
         &self,
         bucket: &str,
         entry: &Entry,
         seen: &Exact,
         target: Target,
-        mut attempts: Option<u32>,
+        attempts: Option<u32>,
     ) -> Result<(), Error> {
-        let options = |attempts| Options {
+        let options = || Options {
             attempts,
             ..self.options(target)
         };
@@ -216,7 +226,7 @@ impl Load {
         if entry.values.is_empty() {
             return self
                 .client
-                .delete_if(bucket, key, context.as_ref(), &condition, &options(attempts))
+                .delete_if(bucket, key, context.as_ref(), &condition, &options())
                 .await
                 .map(drop);
         }
@@ -228,19 +238,17 @@ impl Load {
         let puts: Vec<(&[u8], Put)> = puts(entry, target).map(|put| (&key[..], over(put))).collect();
         let mut answers = Vec::new();
         if puts.len() > 1 {
-            match self.client.put_many(bucket, &puts, &options(attempts)).await {
+            match self.client.put_many(bucket, &puts, &options()).await {
                 Ok(all) => answers = all,
                 Err(error) if error.is_transient() && attempts.is_some() => return Err(error),
                 Err(_) => {}
             }
         }
-        let is_written = |answer: &Answer| matches!(answer, Answer::Written { .. });
-        attempts.take_if(|_| answers.iter().any(is_written));
         for (index, (_, put)) in puts.into_iter().enumerate() {
             match answers.get(index) {
-                Some(answer) if is_written(answer) => {}
-                _ if target.is_strong => self.overwrite(bucket, key, put, &options(attempts.take())).await?,
-                _ => drop(self.client.put(bucket, key, put, &options(attempts.take())).await?),
+                Some(Answer::Written { .. }) => {}
+                _ if target.is_strong => self.overwrite(bucket, key, put, &options()).await?,
+                _ => drop(self.client.put(bucket, key, put, &options()).await?),
             }
         }
         Ok(())
@@ -288,6 +296,12 @@ fn are_equal<'a, T: Ord>(one: &'a [Stored], other: &'a [Stored], what: impl Fn(&
         shown
     });
     one == other
+}
+
+/// Whether the key has some of the wanted values, and no others.
+fn is_part_of(live: &Entry, wanted: &Entry) -> bool {
+    let is_wanted = |value: &Stored| wanted.values.iter().any(|wanted| wanted.value == value.value);
+    !live.values.is_empty() && live.values.iter().all(is_wanted)
 }
 
 fn is_same(live: &Entry, wanted: &Entry, target: Target) -> bool {
