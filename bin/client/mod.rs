@@ -138,7 +138,12 @@ pub(crate) enum Command {
 pub(crate) fn run(command: Command) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = match runtime {
-        Ok(runtime) => runtime.block_on(dispatch(command)),
+        Ok(runtime) => {
+            let result = runtime.block_on(dispatch(command));
+            // A thread may wait for a file system that hangs.
+            runtime.shutdown_timeout(std::time::Duration::from_secs(2));
+            result
+        }
         Err(error) => Err(Failure::new(format!("cannot start the runtime: {error}"))),
     };
     result.map_or_else(|failure| failure.report(), |()| ExitCode::SUCCESS)
