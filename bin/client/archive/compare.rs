@@ -40,13 +40,13 @@ const HALF_WRITTEN: &str = "it may have only some of its siblings; restore it wi
 const NO_TYPE: &str = "application/octet-stream";
 
 /// When a key that differs is written.
-pub(super) enum Only {
+pub(super) enum WriteIf {
     /// There is no further condition.
-    IfItDiffers,
+    Different,
     /// If its values in the cluster say that it last changed in this span. An archive knows nothing of its changes.
-    IfChangedIn(Span),
+    ChangedIn(Span),
     /// If it still has the values that the undo of a span has found, and the nodes' logs name no change since.
-    IfUnchanged {
+    Unchanged {
         found: Vec<Stored>,
         changes: Arc<LiveChanges>,
     },
@@ -56,13 +56,13 @@ impl Load {
     pub(super) async fn compare(
         &self,
         bucket: &str,
-        jobs: Vec<(Entry, Only)>,
+        jobs: Vec<(Entry, WriteIf)>,
         target: Target,
         mode: Mode,
     ) -> Vec<Restored> {
         let (mut restored, mut rest, mut count) = (Vec::new(), &jobs[..], FIRST_READS);
         while let Some(jobs) = rest.split_off(..count.min(rest.len())).filter(|jobs| !jobs.is_empty()) {
-            let get = |(entry, _): &(Entry, Only)| Operation::Get {
+            let get = |(entry, _): &(Entry, WriteIf)| Operation::Get {
                 bucket: bucket.to_owned(),
                 key: entry.key.0.clone(),
             };
@@ -79,7 +79,7 @@ impl Load {
             };
             let mut answers = answers.into_iter();
             let mut bytes = 1;
-            for (entry, only) in jobs {
+            for (entry, write_if) in jobs {
                 let seen = match answers.next() {
                     Some(Answer::Read(read)) => Some(stored(read.values())),
                     _ => None,
@@ -87,9 +87,9 @@ impl Load {
                 bytes += seen.iter().flatten().map(|value| value.value.len()).sum::<usize>();
                 let outcome = match seen {
                     Some(live) if live.is_empty() && entry.values.is_empty() => Ok(None),
-                    Some(live) if let Err(outcome) = only.select(&live, entry, target) => Ok(outcome),
+                    Some(live) if let Err(outcome) = write_if.select(&live, entry, target) => Ok(outcome),
                     Some(live) if is_surely_same(&live, entry) => Ok(Some(Outcome::Unchanged)),
-                    _ => self.settle(bucket, entry, only, target, mode).await,
+                    _ => self.settle(bucket, entry, write_if, target, mode).await,
                 };
                 let outcome = outcome.unwrap_or_else(|why| Some(Outcome::Failed(why)));
                 restored.extend(outcome.map(|outcome| (name_of(bucket, &entry.key.0), entry.size(), outcome)));
@@ -104,7 +104,7 @@ impl Load {
         &self,
         bucket: &str,
         entry: &Entry,
-        only: &Only,
+        write_if: &WriteIf,
         target: Target,
         mode: Mode,
     ) -> Result<Option<Outcome>, String> {
@@ -114,7 +114,7 @@ impl Load {
             Outcome::Done
         };
         // The client would retry a write without asking the nodes' logs again.
-        let attempts = matches!(only, Only::IfUnchanged { .. }).then_some(1);
+        let attempts = matches!(write_if, WriteIf::Unchanged { .. }).then_some(1);
         let (end, mut conflicts, mut may_have_written) = (self.patience.end(), 0, false);
         let has_siblings = target.conflicts == Conflicts::Siblings && puts(entry, target).count() > 1;
         while conflicts < ATTEMPTS {
@@ -127,15 +127,15 @@ impl Load {
             if is_left_out {
                 return Ok(None);
             }
-            if let Err(outcome) = only.select(&live.values, entry, target) {
+            if let Err(outcome) = write_if.select(&live.values, entry, target) {
                 return Ok(outcome);
             }
             if is_same(&live, entry, target) {
                 return Ok(Some(Outcome::Unchanged));
             }
             // A client's write or delete would have left other values, or none.
-            let is_half_written = may_have_written && has_siblings && is_part_of(&live, entry);
-            if !is_half_written && self.has_changed(bucket, entry, &live.values, only, mode).await? {
+            let is_half_written = may_have_written && has_siblings && write_if.is_begun(&live, entry);
+            if !is_half_written && self.has_changed(bucket, entry, &live.values, write_if, mode).await? {
                 if may_have_written && has_siblings {
                     return Err(format!("a client has changed it meanwhile; {HALF_WRITTEN}"));
                 }
@@ -183,10 +183,10 @@ impl Load {
         bucket: &str,
         entry: &Entry,
         live: &[Stored],
-        only: &Only,
+        write_if: &WriteIf,
         mode: Mode,
     ) -> Result<bool, String> {
-        let Only::IfUnchanged { found, changes } = only else {
+        let WriteIf::Unchanged { found, changes } = write_if else {
             return Ok(false);
         };
         let is_live =
@@ -255,10 +255,22 @@ impl Load {
     }
 }
 
-impl Only {
+impl WriteIf {
+    /// Whether some of the wanted values have replaced all that the undo has found.
+    fn is_begun(&self, live: &Entry, wanted: &Entry) -> bool {
+        let WriteIf::Unchanged { found, .. } = self else {
+            return false;
+        };
+        let is_own = |value: &Stored| {
+            wanted.values.iter().any(|wanted| wanted.value == value.value)
+                && found.iter().all(|found| found.modified != value.modified)
+        };
+        !live.values.is_empty() && live.values.iter().all(is_own)
+    }
+
     /// Fails unless the key belongs to the selection, given its values in the cluster. The error has an outcome if the user should hear of it.
     fn select(&self, live: &[Stored], wanted: &Entry, target: Target) -> Result<(), Option<Outcome>> {
-        let Only::IfChangedIn(span) = self else {
+        let WriteIf::ChangedIn(span) = self else {
             return Ok(());
         };
         let lacks_some = (live.is_empty() && !wanted.values.is_empty())
@@ -296,12 +308,6 @@ fn are_equal<'a, T: Ord>(one: &'a [Stored], other: &'a [Stored], what: impl Fn(&
         shown
     });
     one == other
-}
-
-/// Whether the key has some of the wanted values, and no others.
-fn is_part_of(live: &Entry, wanted: &Entry) -> bool {
-    let is_wanted = |value: &Stored| wanted.values.iter().any(|wanted| wanted.value == value.value);
-    !live.values.is_empty() && live.values.iter().all(is_wanted)
 }
 
 fn is_same(live: &Entry, wanted: &Entry, target: Target) -> bool {

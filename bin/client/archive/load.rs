@@ -8,7 +8,7 @@ use annulus_client::{Answer, Client, Conflicts, Error, Options, Problem, Put, Qu
 
 use super::{
     Contents, Entry, Selection, Stored,
-    compare::Only,
+    compare::WriteIf,
     pipeline::{Batch, Job, Mode, Pipeline, Restored},
     plan::{Inventory, NOTHING, Plan, Target},
     reader::{Checked, Source},
@@ -71,7 +71,7 @@ impl Load {
             let target = named.as_ref().or(only).map(|name| selection.target_of(name));
             if let Some(target) = target.filter(|_| selection.keys.has(&entry.key.0)) {
                 let job = match selection.changed {
-                    Some(span) => Job::Compare(entry, Only::IfChangedIn(span)),
+                    Some(span) => Job::Compare(entry, WriteIf::ChangedIn(span)),
                     None => Job::Write(entry),
                 };
                 pipeline.add(target, job).await?;
@@ -119,7 +119,7 @@ impl Load {
         for job in jobs {
             match job {
                 Job::Write(entry) => entries.push(entry),
-                Job::Compare(entry, only) => compared.push((entry, only)),
+                Job::Compare(entry, write_if) => compared.push((entry, write_if)),
             }
         }
         let mut restored = self.compare(&bucket, compared, target, mode).await;

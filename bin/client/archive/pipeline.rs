@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Entry, Load, Stored, compare::Only, plan::Target};
+use super::{Entry, Load, Stored, compare::WriteIf, plan::Target};
 use crate::client::{each::Pool, failure::Failure, report::Outcome};
 
 /// A batch ends when it has so many keys, or so many bytes.
@@ -29,7 +29,7 @@ pub(super) enum Job {
     /// Whatever it is now.
     Write(Entry),
     /// Only if it is selected, and differs.
-    Compare(Entry, Only),
+    Compare(Entry, WriteIf),
 }
 
 /// Keys of one bucket that are restored together.
@@ -118,7 +118,7 @@ impl Growing {
         batch.bytes += bytes;
         self.bytes += bytes;
         // The undo reads and writes each key separately, so a batch would only make the others wait.
-        let is_single = matches!(job, Job::Compare(_, Only::IfUnchanged { .. }));
+        let is_single = matches!(job, Job::Compare(_, WriteIf::Unchanged { .. }));
         batch.jobs.push(job);
         let full = if is_single || batch.jobs.len() >= KEYS || batch.bytes >= BYTES {
             self.batches.remove(bucket)
@@ -135,7 +135,7 @@ impl Growing {
 /// About how many bytes of memory a key takes. Its values may be the smallest part.
 fn memory_of(job: &Job) -> usize {
     let (entry, found) = match job {
-        Job::Compare(entry, Only::IfUnchanged { found, .. }) => (entry, &found[..]),
+        Job::Compare(entry, WriteIf::Unchanged { found, .. }) => (entry, &found[..]),
         Job::Write(entry) | Job::Compare(entry, _) => (entry, &[][..]),
     };
     let of_value = |value: &Stored| {

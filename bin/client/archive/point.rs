@@ -8,7 +8,7 @@ use annulus_client::{Bucket, Context, Page, Value};
 
 use super::{
     Contents, Entry, Load, Stored,
-    compare::Only,
+    compare::WriteIf,
     disks::conflicts,
     has_ordinary_value,
     load::name_of,
@@ -176,7 +176,7 @@ impl Load {
             if has_ordinary_value(target.conflicts, &entry.values) {
                 pipeline.report((name_of(name, &entry.key.0), 0, Outcome::Misfit));
             } else if is_listed {
-                pipeline.add(name, Job::Compare(entry, Only::IfItDiffers)).await?;
+                pipeline.add(name, Job::Compare(entry, WriteIf::Different)).await?;
             } else if !entry.values.is_empty() {
                 pipeline.add(name, Job::Write(entry)).await?;
             }
@@ -217,13 +217,13 @@ impl Load {
         Ok(())
     }
 
-    fn condition(&self, backup: &FromBackup, stored: &StoredKey, kind: Kind) -> Only {
+    fn condition(&self, backup: &FromBackup, stored: &StoredKey, kind: Kind) -> WriteIf {
         match &backup.in_place {
-            Some((_, changes)) => Only::IfUnchanged {
+            Some((_, changes)) => WriteIf::Unchanged {
                 found: self.entry(b"", &stored.newest, kind).values,
                 changes: Arc::clone(changes),
             },
-            None => Only::IfItDiffers,
+            None => WriteIf::Different,
         }
     }
 }
