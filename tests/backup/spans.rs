@@ -422,7 +422,7 @@ fn a_write_is_retried_only_if_its_key_is_still_unchanged() {
 }
 
 #[test]
-fn siblings_that_need_several_requests_all_come_back() {
+fn a_key_that_gets_only_some_of_its_siblings_fails() {
     let (cluster, place) = (Cluster::start(1), Place::new());
     let context = cluster.get(0, "/v1/kv/b/k").token();
     for digit in 0..8 {
@@ -442,7 +442,12 @@ fn siblings_that_need_several_requests_all_come_back() {
         let is_begun = || run(&["get", "b", "k", "--url", &url]).stdout != b"bad";
         request.starts_with(b"POST /v1/batch") && is_begun() && !is_dropped.swap(true, Ordering::SeqCst)
     });
-    place.succeeds(&format!("restore PLACE {} --url {proxy}", undo(&good, &until)));
+    place.fails(
+        &format!("restore PLACE {} --url {proxy}", undo(&good, &until)),
+        1,
+        "only some of its siblings",
+    );
+    place.restore(&cluster, &format!("--at {good} --bucket b --key k --replace"));
     assert_eq!(shown(&cluster, "b/k").1, before);
 }
 

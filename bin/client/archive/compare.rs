@@ -35,7 +35,8 @@ const FIRST_READS: usize = 8;
 const ATTEMPTS: usize = 5;
 /// The pause after the write of an undo has failed.
 const RETRY: Duration = Duration::from_millis(200);
-const HALF_WRITTEN: &str = "it may have only some of its siblings; restore it with --key, and without a span";
+const HALF_WRITTEN: &str =
+    "it may have only some of its siblings; look at it, and then restore it with --key, without a span";
 /// The content type that a batch shows for a value without one.
 const NO_TYPE: &str = "application/octet-stream";
 
@@ -133,11 +134,13 @@ impl Load {
             if is_same(&live, entry, target) {
                 return Ok(Some(Outcome::Unchanged));
             }
-            // A client's write or delete would have left other values, or none.
-            let is_half_written = may_have_written && has_siblings && write_if.is_begun(&live, entry);
-            if !is_half_written && self.has_changed(bucket, entry, &live.values, write_if, mode).await? {
-                if may_have_written && has_siblings {
-                    return Err(format!("a client has changed it meanwhile; {HALF_WRITTEN}"));
+            if self.has_changed(bucket, entry, &live.values, write_if, mode).await? {
+                // Its own siblings cannot be told from equal ones of a client.
+                let is_wanted = |value: &Stored| entry.values.iter().any(|wanted| wanted.value == value.value);
+                if may_have_written && has_siblings && live.values.iter().any(is_wanted) {
+                    return Err(format!(
+                        "a write has failed, and the key has changed since; {HALF_WRITTEN}"
+                    ));
                 }
                 return Ok(Some(Outcome::Kept(Kept::ChangedMeanwhile)));
             }
@@ -256,18 +259,6 @@ impl Load {
 }
 
 impl WriteIf {
-    /// Whether some of the wanted values have replaced all that the undo has found.
-    fn is_begun(&self, live: &Entry, wanted: &Entry) -> bool {
-        let WriteIf::Unchanged { found, .. } = self else {
-            return false;
-        };
-        let is_own = |value: &Stored| {
-            wanted.values.iter().any(|wanted| wanted.value == value.value)
-                && found.iter().all(|found| found.modified != value.modified)
-        };
-        !live.values.is_empty() && live.values.iter().all(is_own)
-    }
-
     /// Fails unless the key belongs to the selection, given its values in the cluster. The error has an outcome if the user should hear of it.
     fn select(&self, live: &[Stored], wanted: &Entry, target: Target) -> Result<(), Option<Outcome>> {
         let WriteIf::ChangedIn(span) = self else {
