@@ -46,7 +46,7 @@ impl LiveChanges {
                 return Err(Failure::Failed {
                     message: format!("cannot find out which keys have changed after the span: {why}"),
                     advice: Some(
-                        "Repeat this when the nodes are back. `annulus backup get` shows old values without a cluster.",
+                        "Repeat this once the cause is gone. `annulus backup get` shows old values without a cluster.",
                     ),
                 });
             }

@@ -171,8 +171,9 @@ impl KnownLinks {
                 .filter(|(_, link)| link.role != LinkRole::Promoted);
             links.map(|(record, _)| self.progress_of(record))
         };
-        let direct = present().map(|progress| progress.and_then(|progress| progress.current_at_ms).unwrap_or(0));
-        // A source may be behind its own sources.
+        let current_at = |progress: &LinkProgress| progress.current_at_ms.filter(|_| !progress.is_source_behind);
+        let direct = present().map(|progress| progress.and_then(current_at).unwrap_or(0));
+        // A source says whether it is behind, but knows nothing of the sources of its own sources.
         let is_brought = |origin: Origin| {
             let mut reaches = present().flatten().flat_map(|progress| &progress.source.reach.0);
             reaches.any(|(brought, _)| *brought == origin)
