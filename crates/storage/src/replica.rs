@@ -99,16 +99,16 @@ struct Brought<'a> {
     dots: &'a CausalContext,
     before: &'a Object,
     after: &'a Object,
-    source: Source,
+    source: Source<'a>,
 }
 
 /// What is known about the dots that arrive for a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Source {
+#[derive(Clone, Copy, Debug)]
+enum Source<'a> {
     /// They may belong to any number of writes.
     Unknown,
-    /// They all belong to one write, which adds a version.
-    OneWrite,
+    /// These belong to one write, and the others to versions that come with it.
+    Write(&'a CausalContext),
     /// A node removes expired versions.
     Expiry,
     /// They merge the key from a linked cluster. Feeds need no event if that changes nothing.
@@ -447,14 +447,7 @@ impl<E: Engine> Replica<E> {
         delta: Object,
         dots: &CausalContext,
     ) -> Result<Applied, ApplyError> {
-        let clock = self.clocks.get(address.partition);
-        let adds_version = delta.dots().any(|dot| dots.contains(dot) && !clock.contains(dot));
-        let source = if adds_version {
-            Source::OneWrite
-        } else {
-            Source::Unknown
-        };
-        self.apply_delta(address, delta, dots, source)
+        self.apply_delta(address, delta, dots, Source::Write(dots))
     }
 
     /// [`Replica::apply`] for a node's removal of expired versions. The log tells it from a client's delete.
@@ -487,17 +480,19 @@ impl<E: Engine> Replica<E> {
         address: &Address,
         delta: Object,
         dots: &CausalContext,
-        source: Source,
+        source: Source<'_>,
     ) -> Result<Applied, ApplyError> {
         self.check()?;
         debug_assert!(
             address.partition.is_one_of(self.partitions),
             "the address must follow halvings"
         );
-        let mut dots = dots.clone();
-        dots.extend(delta.dots());
+        let mut dots = Cow::Borrowed(dots);
+        if !delta.dots().all(|dot| dots.contains(dot)) {
+            dots.to_mut().extend(delta.dots());
+        }
         if planted(Mutant::ClockBeforeObjects) {
-            dots.union(delta.context());
+            dots.to_mut().union(delta.context());
         }
         check_plausible(&dots)?;
         if self.are_closed(address.partition, &dots) {

@@ -296,7 +296,9 @@ impl<E: Engine> Replica<E> {
         let is_written = |dot: Dot| dot.actor == first.actor && counters.contains(&dot.counter);
         let done = match brought.source {
             _ if brought.after.dots().any(is_written) => Done::Written,
-            Source::OneWrite if brought.after.dots().any(|dot| new.contains(dot)) => Done::Unchanged,
+            Source::Write(own) if brought.after.dots().any(|dot| own.contains(dot) && new.contains(dot)) => {
+                Done::Unchanged
+            }
             Source::Merge if brought.after.says_the_same_as(brought.before) => Done::Unchanged,
             _ => brought.removal(self.wall_ms),
         };
@@ -310,7 +312,7 @@ impl<E: Engine> Replica<E> {
         for part in self.partitions.overlapping(whole) {
             self.log_index.insert(part, &entry, self.next_batch);
         }
-        if brought.source == Source::Expiry && done != Done::Written {
+        if matches!(brought.source, Source::Expiry) && done != Done::Written {
             self.log.push(entry.clone(), self.wall_ms);
             let done = Done::Unchanged;
             self.log.push(LogEntry { done, ..entry }, self.wall_ms);
