@@ -2,7 +2,8 @@
 //! batch, so it costs little per write.
 //!
 //! A record's key is the batch's number, so that a scan reads the log in order. Its payload holds:
-//! - the actors of the batch;
+//! - the actors of the batch. Those of [incidental](LogEntry::is_incidental) entries follow a second time, and these entries name that copy.
+//!   Earlier versions read that as usual, but would take a new field for damage;
 //! - its entries: the partition, an index into the actors, a range of counters, and `bucket ‖ 0 ‖ key`;
 //! - dots that were added without keys;
 //! - the changes of the fingerprints;
@@ -33,8 +34,7 @@ pub enum Done {
     Removed,
     /// It removed all versions, and all of them had expired.
     Expired,
-    /// Nothing that needs an event: it merged the key from a linked cluster without a visible change, or these are further dots of a write.
-    /// If the entry before it has the same dots, it marks that one as an expiry. Earlier versions would take a new tag for damage.
+    /// It merged the key from a linked cluster, and changed nothing that feeds show.
     Unchanged,
 }
 
@@ -65,12 +65,9 @@ pub struct LogEntry {
     pub scope: Bytes,
     /// What the batch did to the key.
     pub done: Done,
-}
-
-/// Whether the entry at this index is marked as the removal of expired versions by a node. A client may delete such versions too.
-pub(crate) fn is_expiry(entries: &[LogEntry], index: usize) -> bool {
-    matches!(&entries[index..], [entry, mark, ..] if mark.done == Done::Unchanged
-        && (mark.partition, mark.actor, &mark.counters) == (entry.partition, entry.actor, &entry.counters))
+    /// Whether the dots are known to be no change of a client: a node has removed expired versions, or they are further dots of a write that
+    /// has added a version.
+    pub is_incidental: bool,
 }
 
 /// A committed batch.
@@ -153,11 +150,22 @@ impl LogWriter {
                 actors.push(entry.actor);
             }
         }
+        let distinct = actors.len();
+        for entry in self.entries.iter().filter(|entry| entry.is_incidental) {
+            if !actors[distinct..].contains(&entry.actor) {
+                actors.push(entry.actor);
+            }
+        }
         put_varint(out, actors.len() as u64);
         actors.iter().for_each(|actor| actor.encode(out));
         put_varint(out, self.entries.len() as u64);
         for entry in &self.entries {
-            let index = actors.iter().take_while(|actor| **actor != entry.actor).count();
+            let first = if entry.is_incidental { distinct } else { 0 };
+            let index = first
+                + actors[first..]
+                    .iter()
+                    .take_while(|actor| **actor != entry.actor)
+                    .count();
             put_partition(out, entry.partition);
             put_varint(out, index as u64);
             put_varint(out, *entry.counters.start());
@@ -325,9 +333,8 @@ fn skip_entry(reader: &mut Reader) -> Result<(), DecodeError> {
 }
 
 fn decode_entry(reader: &mut Reader, partition: PartitionId, actors: &[Actor]) -> Result<LogEntry, DecodeError> {
-    let actor = reader.varint("actor")?;
-    let actor = usize::try_from(actor).ok().and_then(|actor| actors.get(actor));
-    let actor = *actor.ok_or_else(|| reader.malformed("actor"))?;
+    let index = usize::try_from(reader.varint("actor")?).unwrap_or(usize::MAX);
+    let actor = *actors.get(index).ok_or_else(|| reader.malformed("actor"))?;
     let start = reader.varint("counter")?;
     let end = start
         .checked_add(reader.varint("counter")?)
@@ -338,5 +345,6 @@ fn decode_entry(reader: &mut Reader, partition: PartitionId, actors: &[Actor]) -
         counters: start..=end,
         scope: reader.bytes("key")?,
         done: Done::Written,
+        is_incidental: actors[..index].contains(&actor),
     })
 }

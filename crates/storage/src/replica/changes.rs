@@ -55,8 +55,8 @@ pub struct LoggedChange {
     pub counters: RangeInclusive<u64>,
     /// What it did.
     pub done: Done,
-    /// Whether it is certain that a node has removed expired versions, and that no client has asked for it.
-    pub is_expiry: bool,
+    /// See [`LogEntry::is_incidental`].
+    pub is_incidental: bool,
     /// When this replica learned of it, or a little later, in milliseconds since the Unix epoch.
     pub logged_ms: u64,
     /// The position after it.
@@ -180,7 +180,7 @@ impl<E: Engine> Replica<E> {
                     actor: entry.actor,
                     counters: entry.counters.clone(),
                     done: entry.done,
-                    is_expiry: log::is_expiry(&batch.entries, index as usize),
+                    is_incidental: entry.is_incidental,
                     logged_ms: batch.last_stamp.unwrap_or_default().millis,
                     until: LogPosition { entry: index + 1, ..at },
                 }));
@@ -217,7 +217,7 @@ impl<E: Engine> Replica<E> {
             actor: entry.actor,
             counters: entry.counters.clone(),
             done: entry.done,
-            is_expiry: log::is_expiry(self.log.entries(), index),
+            is_incidental: entry.is_incidental,
             logged_ms: self.log.stamp().unwrap_or_default().millis,
             until: LogPosition {
                 batch: self.next_batch,
@@ -296,11 +296,14 @@ impl<E: Engine> Replica<E> {
         let is_written = |dot: Dot| dot.actor == first.actor && counters.contains(&dot.counter);
         let done = match brought.source {
             _ if brought.after.dots().any(is_written) => Done::Written,
-            Source::Write(own) if brought.after.dots().any(|dot| own.contains(dot) && new.contains(dot)) => {
-                Done::Unchanged
-            }
             Source::Merge if brought.after.says_the_same_as(brought.before) => Done::Unchanged,
             _ => brought.removal(self.wall_ms),
+        };
+        let is_incidental = match brought.source {
+            _ if done == Done::Written => false,
+            Source::Write(own) => brought.after.dots().any(|dot| own.contains(dot) && new.contains(dot)),
+            Source::Expiry => true,
+            Source::Unknown | Source::Merge => false,
         };
         let entry = LogEntry {
             partition: whole,
@@ -308,17 +311,12 @@ impl<E: Engine> Replica<E> {
             counters,
             scope: brought.key.slice(SCOPE_OFFSET..),
             done,
+            is_incidental,
         };
         for part in self.partitions.overlapping(whole) {
             self.log_index.insert(part, &entry, self.next_batch);
         }
-        if matches!(brought.source, Source::Expiry) && done != Done::Written {
-            self.log.push(entry.clone(), self.wall_ms);
-            let done = Done::Unchanged;
-            self.log.push(LogEntry { done, ..entry }, self.wall_ms);
-        } else {
-            self.log.push(entry, self.wall_ms);
-        }
+        self.log.push(entry, self.wall_ms);
     }
 
     /// Notes that the log does not name everything that happened to this partition before the end of the next batch.

@@ -248,7 +248,7 @@ fn only_a_nodes_own_removal_is_an_expiry() {
         .unwrap();
     log.replica.commit().unwrap();
     let changes = log.changes(start, usize::MAX).unwrap().changes;
-    let seen = Vec::from_iter(changes.iter().map(|change| (change.done, change.is_expiry)));
+    let seen = Vec::from_iter(changes.iter().map(|change| (change.done, change.is_incidental)));
     assert_eq!(seen, [(Done::Expired, false), (Done::Expired, true)]);
 }
 
@@ -270,8 +270,10 @@ fn further_dots_of_a_write_are_no_removal() {
             .unwrap();
     }
     log.replica.commit().unwrap();
+    let changes = log.changes(start, usize::MAX).unwrap().changes;
+    let seen = Vec::from_iter(changes.iter().map(|change| (change.done, change.is_incidental)));
     assert_eq!(
-        log.seen(start),
-        [Done::Written, Done::Removed].map(|done| ("k".to_owned(), done))
+        seen,
+        [(Done::Written, false), (Done::Removed, true), (Done::Removed, false)]
     );
 }

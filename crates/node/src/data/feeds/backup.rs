@@ -66,7 +66,7 @@ fn is_hidden(change: &LoggedChange, object: &Object) -> bool {
     let shown = || object.dots().filter(|dot| change.contains(*dot)).count() as u64;
     match change.done {
         Done::Written => shown() <= change.counters.end() - change.counters.start(),
-        Done::Removed | Done::Expired => !change.is_expiry,
+        Done::Removed | Done::Expired => !change.is_incidental,
         Done::Unchanged => false,
     }
 }
