@@ -1,6 +1,6 @@
 //! Reports the results of an import or export: a progress bar, failures as they happen, and a summary.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use annulus_backup::Kept;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -45,6 +45,9 @@ pub(crate) struct Report {
     on_stderr: bool,
     #[serde(skip)]
     is_dry: bool,
+    /// The first names that a dry run would change, and how. Outcomes arrive in any order, so they are printed at the end.
+    #[serde(skip)]
+    changes: BTreeMap<String, &'static str>,
     /// What to do after a failure.
     #[serde(skip)]
     advice: &'static str,
@@ -116,6 +119,7 @@ impl Report {
             bar,
             on_stderr: false,
             is_dry: false,
+            changes: BTreeMap::new(),
             advice: "After the cause is gone, run the same command again to continue; finished files are skipped.",
             done: 0,
             bytes: 0,
@@ -162,7 +166,7 @@ impl Report {
 
     pub(crate) fn add(&mut self, name: String, size: u64, outcome: Outcome) {
         if self.is_dry {
-            self.name_change(&name, &outcome);
+            self.note_change(&name, &outcome);
         }
         match outcome {
             Outcome::Done => {
@@ -185,17 +189,15 @@ impl Report {
         ));
     }
 
-    /// A dry run names the first keys that it would change.
-    fn name_change(&self, name: &str, outcome: &Outcome) {
+    fn note_change(&mut self, name: &str, outcome: &Outcome) {
         let verb = match outcome {
             Outcome::Done => "write",
             Outcome::Deleted => "delete",
             _ => return,
         };
-        match self.done + self.deleted {
-            0..SHOWN_CHANGES => self.bar.suspend(|| eprintln!("would {verb} {name}")),
-            SHOWN_CHANGES => self.bar.suspend(|| eprintln!("further keys are only counted")),
-            _ => {}
+        self.changes.insert(name.to_owned(), verb);
+        if self.changes.len() as u64 > SHOWN_CHANGES {
+            self.changes.pop_last();
         }
     }
 
@@ -265,6 +267,12 @@ impl Report {
     /// Like [`Report::finish`], with another summary.
     pub(crate) fn finish_with(self, summary: &str) -> Result<(), Failure> {
         self.bar.finish_and_clear();
+        for (name, verb) in &self.changes {
+            eprintln!("would {verb} {name}");
+        }
+        if self.is_dry && self.done + self.deleted > SHOWN_CHANGES {
+            eprintln!("further keys are only counted");
+        }
         if self.on_stderr {
             eprintln!("{summary}");
         } else {
@@ -321,6 +329,16 @@ mod tests {
             "stored 1 (10 B), 1 unchanged, 2 symbolic links skipped, 1 failed"
         );
         assert!(report.finish(false).is_err());
+    }
+
+    #[test]
+    fn a_dry_run_names_the_first_keys_in_whatever_order_they_come() {
+        let mut report = Report::new("restore", "restored", None);
+        report.only_pretend("would restore");
+        for index in (10..50).rev() {
+            report.add(index.to_string(), 1, Outcome::Done);
+        }
+        assert!(report.changes.into_keys().eq((10..30).map(|index| index.to_string())));
     }
 
     #[test]
