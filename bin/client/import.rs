@@ -38,6 +38,8 @@ const LARGE: u64 = 1 << 20;
 const LOOKS: u32 = 1;
 /// Pause before the next write, after a read did not return what was written.
 const PAUSE: Duration = Duration::from_millis(100);
+const REPEAT: &str =
+    "After the cause is gone, run the same command again. It restores all keys, also those that have changed since.";
 
 /// Store a directory tree, one key per file, or restore an archive
 ///
@@ -118,11 +120,11 @@ impl Import {
             };
             return until_interrupted(async {
                 let mut report = Report::new("import", "stored", None);
-                report.advise(
-                    "After the cause is gone, run the same command again. It restores all keys, also those that have changed since.",
-                );
-                if load.selection.is_dry { report.only_pretend("would store"); }
- load.run(source, &mut report).await?;
+                report.advise(REPEAT);
+                if load.selection.is_dry {
+                    report.only_pretend("would store");
+                }
+                load.run(source, &mut report).await?;
                 report.finish(self.target.json)
             })
             .await;

@@ -507,3 +507,51 @@ fn an_undo_waits_for_the_source_of_a_source() {
     place.fails(&restore, 1, "--ignore-links");
     assert_eq!(place.restore(&third, &format!("{undo} --ignore-links")), [1, 0, 0]);
 }
+
+#[test]
+fn an_undo_waits_for_a_source_whose_own_source_has_never_answered() {
+    let (mut first, second, third) = (Cluster::start(1), Cluster::start(1), Cluster::start(1));
+    let (place, gone) = (Place::new(), first.urls());
+    first.kill(0);
+    put(&second, "b/k", "good");
+    for (source, follower) in [(gone, &second), (second.urls(), &third)] {
+        place.succeeds(&format!(
+            "link add l --bucket b --from {source} --url {}",
+            follower.urls()
+        ));
+    }
+    eventually("the copy", || value(&third, "b/k").is_some());
+    let _backup = place.back_up(&third, "");
+    let good = place.next_point();
+    put(&third, "b/k", "bad");
+    let undo = undo(&good, &place.next_point());
+    let restore = format!("restore PLACE {undo} --deadline 4s --url {}", third.urls());
+    place.fails(&restore, 1, "bucket b is behind a cluster");
+}
+
+#[test]
+fn an_import_brings_back_no_sibling_that_was_deleted_after_the_span() {
+    let (cluster, place) = (Cluster::start(1), Place::new());
+    send(&cluster, "PUT buckets/strong", &[], r#"{"consistency":"strong"}"#);
+    eventually("a leader", || cluster.get(0, "/v1/kv/strong/k").status == 404);
+    put(&cluster, "strong/k", "old");
+    let (context, url) = (|| cluster.get(0, "/v1/kv/b/k").token(), cluster.urls());
+    let of_nothing = context();
+    put(&cluster, "b/k", "old");
+    let of_old = context();
+    place.succeeds(&format!("export PLACE --archive --url {url}"));
+    let from = pause();
+    send(&cluster, "PUT kv/b/k", &[("annulus-context", &of_nothing)], "new");
+    put(&cluster, "strong/k", "new");
+    let import = format!(
+        "import PLACE --changed-from {from} --changed-until {} --url {url}",
+        pause()
+    );
+    assert_eq!(place.succeeds(&format!("{import} --dry-run")), "would store 2 (6 B)\n");
+    send(&cluster, "DELETE kv/b/k", &[("annulus-context", &of_old)], "");
+    assert_eq!(place.succeeds(&import), "stored 1 (3 B), 1 kept\n");
+    let values = || ["b/k", "strong/k"].map(|key| value(&cluster, key).unwrap());
+    assert_eq!(values(), ["new", "old"]);
+    place.succeeds(&format!("{import} --trust-values"));
+    assert_eq!(values(), ["old", "old"]);
+}

@@ -6,64 +6,39 @@
 //! is conditional. So a restore that is killed leaves no key half written, which would count as changed after the span. Siblings go in one
 //! batch, unless they are too large for it.
 
-use std::{
-    collections::BTreeSet,
-    sync::Arc,
-    time::{Duration, Instant},
-};
-
-use annulus_backup::{Kept, Span};
+use annulus_backup::Span;
 use annulus_client::{Answer, Condition, Conflicts, Error, Exact, Operation, Options, Put, Value};
-use serde_json::Value as Json;
 
 use super::{
     Entry, Load, Stored,
+    dated::select,
     load::{name_of, puts},
     merged::contents,
     pipeline::{BYTES, KEYS, Mode, Restored},
     plan::Target,
 };
-use crate::client::{
-    backup::live::LiveChanges,
-    report::Outcome,
-    when::{When, now_ms},
-};
+use crate::client::{report::Outcome, when::now_ms};
 
 /// The keys of the first batch of reads. Then it is known how large the values are.
 const FIRST_READS: usize = 8;
 /// How often a key is tried that clients keep changing.
-const ATTEMPTS: usize = 5;
-/// The pause after the write of an undo has failed.
-const RETRY: Duration = Duration::from_millis(200);
-const HALF_WRITTEN: &str =
-    "it may have only some of its siblings; look at it, and then restore it with --key, without a span";
+pub(super) const ATTEMPTS: usize = 5;
+pub(super) const BUSY: &str = "clients keep changing it";
 /// The content type that a batch shows for a value without one.
 const NO_TYPE: &str = "application/octet-stream";
 
-/// When a key that differs is written.
-pub(super) enum WriteIf {
-    /// There is no further condition.
-    Different,
-    /// If its values in the cluster say that it last changed in this span. An archive knows nothing of its changes.
-    ChangedIn(Span),
-    /// If it still has the values that the undo of a span has found, and the nodes' logs name no change since.
-    Unchanged {
-        found: Vec<Stored>,
-        changes: Arc<LiveChanges>,
-    },
-}
-
 impl Load {
+    /// A key that comes with a span is selected by its values in the cluster.
     pub(super) async fn compare(
         &self,
         bucket: &str,
-        jobs: Vec<(Entry, WriteIf)>,
+        jobs: Vec<(Entry, Option<Span>)>,
         target: Target,
         mode: Mode,
     ) -> Vec<Restored> {
         let (mut restored, mut rest, mut count) = (Vec::new(), &jobs[..], FIRST_READS);
         while let Some(jobs) = rest.split_off(..count.min(rest.len())).filter(|jobs| !jobs.is_empty()) {
-            let get = |(entry, _): &(Entry, WriteIf)| Operation::Get {
+            let get = |(entry, _): &(Entry, _)| Operation::Get {
                 bucket: bucket.to_owned(),
                 key: entry.key.0.clone(),
             };
@@ -80,7 +55,7 @@ impl Load {
             };
             let mut answers = answers.into_iter();
             let mut bytes = 1;
-            for (entry, write_if) in jobs {
+            for (entry, span) in jobs {
                 let seen = match answers.next() {
                     Some(Answer::Read(read)) => Some(stored(read.values())),
                     _ => None,
@@ -88,12 +63,11 @@ impl Load {
                 bytes += seen.iter().flatten().map(|value| value.value.len()).sum::<usize>();
                 let outcome = match seen {
                     Some(live) if live.is_empty() && entry.values.is_empty() => Ok(None),
-                    Some(live) if let Err(outcome) = write_if.select(&live, entry, target) => Ok(outcome),
+                    Some(live) if let Err(outcome) = select(*span, &live, entry, target, now_ms()) => Ok(outcome),
                     Some(live) if is_surely_same(&live, entry) => Ok(Some(Outcome::Unchanged)),
-                    _ => self.settle(bucket, entry, write_if, target, mode).await,
+                    _ => self.settle(bucket, entry, *span, target, mode).await,
                 };
-                let outcome = outcome.unwrap_or_else(|why| Some(Outcome::Failed(why)));
-                restored.extend(outcome.map(|outcome| (name_of(bucket, &entry.key.0), entry.size(), outcome)));
+                restored.extend(entry.restored(bucket, outcome));
             }
             count = (BYTES * jobs.len() / bytes).clamp(1, KEYS);
         }
@@ -105,106 +79,64 @@ impl Load {
         &self,
         bucket: &str,
         entry: &Entry,
-        write_if: &WriteIf,
+        span: Option<Span>,
         target: Target,
         mode: Mode,
     ) -> Result<Option<Outcome>, String> {
-        let outcome = if entry.values.is_empty() {
-            Outcome::Deleted
-        } else {
-            Outcome::Done
-        };
-        // The client would retry a write without asking the nodes' logs again.
-        let attempts = matches!(write_if, WriteIf::Unchanged { .. }).then_some(1);
-        let (end, mut conflicts, mut may_have_written) = (self.patience.end(), 0, false);
-        let has_siblings = target.conflicts == Conflicts::Siblings && puts(entry, target).count() > 1;
-        while conflicts < ATTEMPTS {
-            let exact = self.learn(self.client.get_exact(bucket, &entry.key.0, &self.options(target)).await)?;
-            let live = Entry::new(None, Vec::new(), stored(&exact.values), stored(&exact.parts));
-            if may_have_written && is_same(&live, entry, target) {
-                return Ok(Some(outcome));
-            }
-            let is_left_out = live.values.is_empty() && (entry.values.is_empty() || mode == Mode::FindExisting);
-            if is_left_out {
+        for _ in 0..ATTEMPTS {
+            let (seen, live) = self.read(bucket, entry, target).await?;
+            if is_left_out(&live, entry, mode) {
                 return Ok(None);
             }
-            if let Err(outcome) = write_if.select(&live.values, entry, target) {
+            if let Err(outcome) = select(span, &live.values, entry, target, now_ms()) {
                 return Ok(outcome);
             }
             if is_same(&live, entry, target) {
                 return Ok(Some(Outcome::Unchanged));
             }
-            if self.has_changed(bucket, entry, &live.values, write_if, mode).await? {
-                // Its own siblings cannot be told from equal ones of a client.
-                let is_wanted = |value: &Stored| entry.values.iter().any(|wanted| wanted.value == value.value);
-                if may_have_written && has_siblings && live.values.iter().any(is_wanted) {
-                    return Err(format!(
-                        "a write has failed, and the key has changed since; {HALF_WRITTEN}"
-                    ));
-                }
-                return Ok(Some(Outcome::Kept(Kept::ChangedMeanwhile)));
-            }
             if mode != Mode::Write {
-                return Ok(Some(outcome));
+                return Ok(Some(entry.outcome()));
             }
-            let is_typed = !matches!(target.conflicts, Conflicts::Siblings | Conflicts::Lww);
-            let written = if !is_typed || entry.values.is_empty() {
-                self.write_over(bucket, entry, &exact, target, attempts).await
-            } else if self.selection.changed.is_some() {
-                let (contents, options) = (
-                    contents(entry, target)?,
-                    Options {
-                        attempts,
-                        ..self.options(target)
-                    },
-                );
-                let replaced = self
-                    .client
-                    .replace_contents(bucket, &entry.key.0, contents, &exact, &options);
-                replaced.await.map(drop)
-            } else {
-                return self.merge(bucket, entry, target).await.map(|()| Some(outcome));
-            };
-            match written {
-                Err(error) if error.status() == Some(412) => conflicts += 1,
-                Err(error) if error.is_transient() && attempts.is_some() && Instant::now() + RETRY < end => {
-                    may_have_written = true;
-                    tokio::time::sleep(RETRY).await;
-                }
-                Err(error) if attempts.is_some() && has_siblings => {
-                    return self.learn(Err(error)).map_err(|why| format!("{why}; {HALF_WRITTEN}"));
-                }
-                written => return self.learn(written).map(|()| Some(outcome)),
+            if has_contents(entry, target) && self.selection.changed.is_none() {
+                return self.merge(bucket, entry, target).await.map(|()| Some(Outcome::Done));
+            }
+            match self.write_once(bucket, entry, &seen, target, None).await? {
+                Err(error) if error.status() == Some(412) => {}
+                written => return self.learn(written).map(|()| Some(entry.outcome())),
             }
         }
-        Err("clients keep changing it".to_owned())
+        Err(BUSY.to_owned())
     }
 
-    /// Asks the nodes' logs last, so that as little time as possible remains until the write.
-    async fn has_changed(
+    /// What the cluster has of a key: the answer, and the same as an entry.
+    pub(super) async fn read(&self, bucket: &str, entry: &Entry, target: Target) -> Result<(Exact, Entry), String> {
+        let seen = self.learn(self.client.get_exact(bucket, &entry.key.0, &self.options(target)).await)?;
+        let live = Entry::new(None, Vec::new(), stored(&seen.values), stored(&seen.parts));
+        Ok((seen, live))
+    }
+
+    /// Replaces or deletes what a read has seen, without another read. `attempts` limits those of each request. The inner error is the cluster's.
+    pub(super) async fn write_once(
         &self,
         bucket: &str,
         entry: &Entry,
-        live: &[Stored],
-        write_if: &WriteIf,
-        mode: Mode,
-    ) -> Result<bool, String> {
-        let WriteIf::Unchanged { found, changes } = write_if else {
-            return Ok(false);
+        seen: &Exact,
+        target: Target,
+        attempts: Option<u32>,
+    ) -> Result<Result<(), Error>, String> {
+        if !has_contents(entry, target) {
+            return Ok(self.write_over(bucket, entry, seen, target, attempts).await);
+        }
+        let options = Options {
+            attempts,
+            ..self.options(target)
         };
-        let is_live =
-            |values: &[Stored]| are_equal(live, values, |value| (value.value.clone(), value.modified.clone()));
-        let unexpired = found.iter().filter(|value| value.lifetime() != Some(Duration::ZERO));
-        if !is_live(found) && !is_live(&unexpired.cloned().collect::<Vec<_>>()) {
-            return Ok(true);
-        }
-        match mode {
-            Mode::Write => changes.has_changed(bucket, &entry.key.0).await,
-            Mode::Dry | Mode::FindExisting => Ok(false),
-        }
+        let replaced = self
+            .client
+            .replace_contents(bucket, &entry.key.0, contents(entry, target)?, seen, &options);
+        Ok(replaced.await.map(drop))
     }
 
-    /// Replaces or deletes what a read has seen. `attempts` limits those of each request.
     async fn write_over(
         &self,
         bucket: &str,
@@ -258,33 +190,30 @@ impl Load {
     }
 }
 
-impl WriteIf {
-    /// Fails unless the key belongs to the selection, given its values in the cluster. The error has an outcome if the user should hear of it.
-    fn select(&self, live: &[Stored], wanted: &Entry, target: Target) -> Result<(), Option<Outcome>> {
-        let WriteIf::ChangedIn(span) = self else {
-            return Ok(());
-        };
-        let lacks_some = (live.is_empty() && !wanted.values.is_empty())
-            || !entry_names(&wanted.values, target).is_subset(&entry_names(live, target));
-        let modified = |value: &Stored| Some(value.modified.as_deref()?.parse::<When>().ok()?.millis(0));
-        match live.iter().filter_map(modified).max() {
-            // A removal leaves no time in the cluster, so it may have only just happened.
-            _ if lacks_some && span.contains(now_ms() + 1) => Ok(()),
-            written_ms if lacks_some && written_ms <= Some(span.until_ms) => Err(Some(Outcome::Kept(Kept::Undated))),
-            Some(written_ms) if span.contains(written_ms) => Ok(()),
-            _ => Err(None),
+impl Entry {
+    /// The outcome of writing it.
+    pub(super) fn outcome(&self) -> Outcome {
+        if self.values.is_empty() {
+            Outcome::Deleted
+        } else {
+            Outcome::Done
         }
+    }
+
+    pub(super) fn restored(&self, bucket: &str, outcome: Result<Option<Outcome>, String>) -> Option<Restored> {
+        let outcome = outcome.unwrap_or_else(|why| Some(Outcome::Failed(why)))?;
+        Some((name_of(bucket, &self.key.0), self.size(), outcome))
     }
 }
 
-/// The elements of a set, or the fields of a map. Other keys have none.
-fn entry_names(values: &[Stored], target: Target) -> BTreeSet<String> {
-    let is_collection = matches!(target.conflicts, Conflicts::Set | Conflicts::Map);
-    match values.first().filter(|_| is_collection).map(Stored::parsed) {
-        Some(Ok(Json::Array(elements))) => elements.iter().map(Json::to_string).collect(),
-        Some(Ok(Json::Object(fields))) => fields.into_iter().map(|(field, _)| field).collect(),
-        _ => BTreeSet::new(),
-    }
+/// Whether a key gets no outcome, because it has no value.
+pub(super) fn is_left_out(live: &Entry, wanted: &Entry, mode: Mode) -> bool {
+    live.values.is_empty() && (wanted.values.is_empty() || mode == Mode::FindExisting)
+}
+
+/// Whether it is a counter, a set or a map that has a value.
+fn has_contents(entry: &Entry, target: Target) -> bool {
+    !matches!(target.conflicts, Conflicts::Siblings | Conflicts::Lww) && !entry.values.is_empty()
 }
 
 fn stored(values: &[Value]) -> Vec<Stored> {
@@ -292,7 +221,7 @@ fn stored(values: &[Value]) -> Vec<Stored> {
 }
 
 /// Whether both have the same values in any order, as far as `what` shows them.
-fn are_equal<'a, T: Ord>(one: &'a [Stored], other: &'a [Stored], what: impl Fn(&'a Stored) -> T) -> bool {
+pub(super) fn are_equal<'a, T: Ord>(one: &'a [Stored], other: &'a [Stored], what: impl Fn(&'a Stored) -> T) -> bool {
     let [one, other] = [one, other].map(|values| {
         let mut shown: Vec<T> = values.iter().map(&what).collect();
         shown.sort_unstable();
@@ -301,7 +230,7 @@ fn are_equal<'a, T: Ord>(one: &'a [Stored], other: &'a [Stored], what: impl Fn(&
     one == other
 }
 
-fn is_same(live: &Entry, wanted: &Entry, target: Target) -> bool {
+pub(super) fn is_same(live: &Entry, wanted: &Entry, target: Target) -> bool {
     let whole = |value: &Stored| {
         (
             value.value.clone(),

@@ -8,7 +8,6 @@ use annulus_client::{Answer, Client, Conflicts, Error, Options, Problem, Put, Qu
 
 use super::{
     Contents, Entry, Selection, Stored,
-    compare::WriteIf,
     pipeline::{Batch, Job, Mode, Pipeline, Restored},
     plan::{Inventory, NOTHING, Plan, Target},
     reader::{Checked, Source},
@@ -71,7 +70,7 @@ impl Load {
             let target = named.as_ref().or(only).map(|name| selection.target_of(name));
             if let Some(target) = target.filter(|_| selection.keys.has(&entry.key.0)) {
                 let job = match selection.changed {
-                    Some(span) => Job::Compare(entry, WriteIf::ChangedIn(span)),
+                    Some(span) => Job::Compare(entry, Some(span)),
                     None => Job::Write(entry),
                 };
                 pipeline.add(target, job).await?;
@@ -115,14 +114,18 @@ impl Load {
     }
 
     pub(super) async fn restore(&self, Batch { bucket, jobs, .. }: Batch, target: Target, mode: Mode) -> Vec<Restored> {
-        let (mut entries, mut compared) = (Vec::new(), Vec::new());
+        let (mut entries, mut compared, mut restored) = (Vec::new(), Vec::new(), Vec::new());
         for job in jobs {
             match job {
                 Job::Write(entry) => entries.push(entry),
-                Job::Compare(entry, write_if) => compared.push((entry, write_if)),
+                Job::Compare(entry, span) => compared.push((entry, span)),
+                Job::Undo(entry, found) => {
+                    let outcome = self.undo(&bucket, &entry, &found, target, mode).await;
+                    restored.extend(entry.restored(&bucket, outcome));
+                }
             }
         }
-        let mut restored = self.compare(&bucket, compared, target, mode).await;
+        restored.extend(self.compare(&bucket, compared, target, mode).await);
         match mode {
             Mode::Write => restored.extend(self.write(&bucket, entries, target).await),
             Mode::Dry => restored.extend(entries.iter().map(|entry| written(&bucket, entry, Ok(())))),

@@ -4,6 +4,7 @@
 //! and a checksum of all earlier lines. So a file that was cut short or altered is recognised before anything is restored.
 
 mod compare;
+mod dated;
 mod difference;
 mod disks;
 mod load;
@@ -15,6 +16,7 @@ mod point;
 mod reader;
 mod save;
 mod selection;
+mod undo;
 mod writer;
 
 use std::{

@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Entry, Load, Stored, compare::WriteIf, plan::Target};
+use annulus_backup::Span;
+
+use super::{Entry, Load, Stored, plan::Target, undo::Found};
 use crate::client::{each::Pool, failure::Failure, report::Outcome};
 
 /// A batch ends when it has so many keys, or so many bytes.
@@ -28,8 +30,10 @@ pub(super) enum Mode {
 pub(super) enum Job {
     /// Whatever it is now.
     Write(Entry),
-    /// Only if it is selected, and differs.
-    Compare(Entry, WriteIf),
+    /// Only if it differs. With a span, its values in the cluster must also say that it has last changed then.
+    Compare(Entry, Option<Span>),
+    /// Only if it differs, and is still as it was found.
+    Undo(Entry, Found),
 }
 
 /// Keys of one bucket that are restored together.
@@ -118,7 +122,7 @@ impl Growing {
         batch.bytes += bytes;
         self.bytes += bytes;
         // The undo reads and writes each key separately, so a batch would only make the others wait.
-        let is_single = matches!(job, Job::Compare(_, WriteIf::Unchanged { .. }));
+        let is_single = matches!(job, Job::Undo(..));
         batch.jobs.push(job);
         let full = if is_single || batch.jobs.len() >= KEYS || batch.bytes >= BYTES {
             self.batches.remove(bucket)
@@ -135,7 +139,7 @@ impl Growing {
 /// About how many bytes of memory a key takes. Its values may be the smallest part.
 fn memory_of(job: &Job) -> usize {
     let (entry, found) = match job {
-        Job::Compare(entry, WriteIf::Unchanged { found, .. }) => (entry, &found[..]),
+        Job::Undo(entry, found) => (entry, &found.values[..]),
         Job::Write(entry) | Job::Compare(entry, _) => (entry, &[][..]),
     };
     let of_value = |value: &Stored| {

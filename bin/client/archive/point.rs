@@ -8,13 +8,13 @@ use annulus_client::{Bucket, Context, Page, Value};
 
 use super::{
     Contents, Entry, Load, Stored,
-    compare::WriteIf,
     disks::conflicts,
     has_ordinary_value,
     load::name_of,
     needs::Needs,
     pipeline::{Job, Mode, Pipeline, Restored},
     plan::{Inventory, NOTHING, Plan, Target},
+    undo::Found,
 };
 use crate::client::{
     backup::live::LiveChanges,
@@ -176,7 +176,7 @@ impl Load {
             if has_ordinary_value(target.conflicts, &entry.values) {
                 pipeline.report((name_of(name, &entry.key.0), 0, Outcome::Misfit));
             } else if is_listed {
-                pipeline.add(name, Job::Compare(entry, WriteIf::Different)).await?;
+                pipeline.add(name, Job::Compare(entry, None)).await?;
             } else if !entry.values.is_empty() {
                 pipeline.add(name, Job::Write(entry)).await?;
             }
@@ -205,9 +205,7 @@ impl Load {
                 Verdict::Undo => match self.entry(&stored.key, &stored.object, kind) {
                     entry if has_ordinary_value(target.conflicts, &entry.values) => Outcome::Misfit,
                     entry => {
-                        pipeline
-                            .add(name, Job::Compare(entry, self.condition(backup, &stored, kind)))
-                            .await?;
+                        pipeline.add(name, self.job(backup, entry, &stored, kind)).await?;
                         continue;
                     }
                 },
@@ -217,14 +215,15 @@ impl Load {
         Ok(())
     }
 
-    fn condition(&self, backup: &FromBackup, stored: &StoredKey, kind: Kind) -> WriteIf {
-        match &backup.in_place {
-            Some((_, changes)) => WriteIf::Unchanged {
-                found: self.entry(b"", &stored.newest, kind).values,
-                changes: Arc::clone(changes),
-            },
-            None => WriteIf::Different,
-        }
+    fn job(&self, backup: &FromBackup, entry: Entry, stored: &StoredKey, kind: Kind) -> Job {
+        let Some((_, changes)) = &backup.in_place else {
+            return Job::Compare(entry, None);
+        };
+        let found = Found {
+            values: self.entry(b"", &stored.newest, kind).values,
+            changes: Arc::clone(changes),
+        };
+        Job::Undo(entry, found)
     }
 }
 

@@ -23,6 +23,10 @@ pub(crate) struct SelectionArgs {
     /// Only keys whose last change was at this time or earlier. So later writes stay
     #[arg(long, value_name = "TIME", help_heading = HEADING)]
     changed_until: Option<When>,
+    /// Take an overwritten key as last changed by its newest value, even if nothing shows when its old value went. A sibling that a client
+    /// deleted after the span may then come back
+    #[arg(long, requires = "changed_until", help_heading = HEADING)]
+    trust_values: bool,
     /// Write the keys to this other bucket
     #[arg(long, value_name = "BUCKET", help_heading = HEADING)]
     into: Option<String>,
@@ -58,6 +62,7 @@ impl SelectionArgs {
             from_ms: from.unwrap_or(0),
             until_ms: until.unwrap_or(u64::MAX),
             has_late_deletes: false,
+            trusts_values: self.trust_values,
         });
         if changed.is_some_and(|span| span.from_ms > span.until_ms) {
             return Err(Failure::Usage("--changed-from is after --changed-until".to_owned()));

@@ -28,10 +28,15 @@ pub struct Present {
     /// The cluster's time at its first answer.
     begun_ms: Option<u64>,
     waits_for_links: bool,
-    /// The buckets that have what their links' sources had then: since when that is known, and [`LinkTimes::latest_ms`].
-    ///
-    /// [`LinkTimes::latest_ms`]: annulus_coordinator::LinkTimes::latest_ms
-    linked: BTreeMap<String, (u64, u64)>,
+    /// The buckets that have what their links' sources had then.
+    linked: BTreeMap<String, Linked>,
+}
+
+struct Linked {
+    /// When the cluster first said that the links have caught up.
+    known_ms: u64,
+    /// [`LinkTimes::latest_ms`](annulus_coordinator::LinkTimes::latest_ms) at that time.
+    latest_ms: u64,
 }
 
 impl<P: Place> Backup<P> {
@@ -93,8 +98,11 @@ impl Present {
             // What a link has brought may not be in this page yet.
             let mut needed_ms = begun_ms;
             if answer.links.latest_ms > 0 {
-                let known = (answer.wall_ms, answer.links.latest_ms);
-                needed_ms = self.linked.entry(bucket.clone()).or_insert(known).0;
+                let known = Linked {
+                    known_ms: answer.wall_ms,
+                    latest_ms: answer.links.latest_ms,
+                };
+                needed_ms = self.linked.entry(bucket.clone()).or_insert(known).known_ms;
             }
             let reached = self.writer.add_page(bucket, which, &answer);
             let (file, body) = (self.writer.header.number + 1, self.writer.take_body());
@@ -140,7 +148,7 @@ impl Present {
             } else if self
                 .linked
                 .get(bucket)
-                .is_some_and(|(_, latest_ms)| *latest_ms > span.until_ms)
+                .is_some_and(|linked| linked.latest_ms > span.until_ms)
             {
                 "its links do not pass on the delete of a key that has no value"
             } else {

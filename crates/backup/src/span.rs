@@ -19,6 +19,8 @@ pub struct Span {
     pub until_ms: u64,
     /// Whether it also has the removals that a node logged within it, and that only a later point shows.
     pub has_late_deletes: bool,
+    /// Whether a write within it counts as having replaced the older values, if nothing shows when they went.
+    pub trusts_values: bool,
 }
 
 /// What the undo of a span does with a key.
@@ -45,6 +47,8 @@ pub enum Kept {
     ChangedMeanwhile,
     /// It lacks something that an archive has, and nothing says since when.
     Undated,
+    /// It was written in the span, but nothing shows that its old value went then. The two may have been siblings until a later delete.
+    MaybeDeleted,
 }
 
 impl fmt::Display for Kept {
@@ -64,6 +68,10 @@ impl fmt::Display for Kept {
             Kept::Undated => write!(
                 f,
                 "it has lost a value or an entry, and an archive cannot tell whether that was in the span"
+            ),
+            Kept::MaybeDeleted => write!(
+                f,
+                "its old value may have been a sibling that a client deleted after the span; if none was, add --trust-values"
             ),
             Kept::ChangedMeanwhile => write!(f, "it has changed since the restore began"),
         }
@@ -99,8 +107,11 @@ impl Span {
     pub(crate) fn judge_in_doubt(self, stored: &StoredKey, kind: Kind, now_ms: u64) -> Verdict {
         let is_gone = stored.newest.shown(now_ms, kind.conflicts).is_empty();
         let may_come_back = stored.object.has_values() && (is_gone || kind.conflicts.has_entries());
+        // A strong key has one value, so only a write can have replaced it.
+        let is_replaced_late = stored.object.has_values() && stored.lost_ms > Some(self.until_ms) && !kind.is_strong;
         match self.judge(stored) {
             Verdict::Undo if may_come_back => Verdict::Unknown,
+            Verdict::Undo if is_replaced_late && !self.trusts_values => Verdict::Kept(Kept::MaybeDeleted),
             verdict => verdict,
         }
     }

@@ -61,7 +61,11 @@ impl World {
             },
             state.log.len() as u64,
         );
-        let version = value.map(|value| Version::new(vec![value].into(), None, Vec::new(), Timestamp::default(), None));
+        let modified = Timestamp {
+            millis: now_ms,
+            logical: 0,
+        };
+        let version = value.map(|value| Version::new(vec![value].into(), None, Vec::new(), modified, None));
         let known = state.objects.remove(&key).unwrap_or_default().fill(&state.clock);
         state.clock.insert(dot);
         state
@@ -214,8 +218,28 @@ impl Test {
             from_ms,
             until_ms,
             has_late_deletes: true,
+            trusts_values: false,
         }
         .judge(&stored)
+    }
+
+    /// What the undo of a span does with the only key, in place.
+    fn judge_in_place(&self, span: Span) -> Verdict {
+        let (backup, all) = (
+            self.backup(),
+            Selection {
+                bucket: None,
+                keys: Wanted::ALL,
+            },
+        );
+        let read = async {
+            let point = backup.point(Moment::Point(Some(span.from_ms))).await?;
+            let mut present = backup.present(&point, &all, &|_, _| {}).await?;
+            assert_eq!(present.catch_up(&self.world).await?, None);
+            present.finish(span, self.world.time_ms(0))
+        };
+        let (keys, undo, _) = read.now_or_never().unwrap().unwrap();
+        undo.judge("b", &keys.of_bucket("b", b"").unwrap().next().unwrap().unwrap())
     }
 
     /// The values at a time, in the order of their keys.
@@ -436,4 +460,33 @@ fn a_delete_that_no_log_has_named_is_no_late_one() {
     test.world.0.borrow_mut().trimmed = 5;
     test.round().point.unwrap();
     assert_eq!(test.judge(1, from_ms, until_ms), Verdict::Outside);
+}
+
+#[test]
+fn after_a_gap_in_the_log_a_value_comes_back_only_if_it_was_gone_by_the_end_of_the_span() {
+    for (is_stored, trusts_values, expected) in [
+        (true, false, Verdict::Undo),
+        (false, false, Verdict::Kept(Kept::MaybeDeleted)),
+        (false, true, Verdict::Undo),
+    ] {
+        let mut test = Test::new();
+        let from_ms = test.write(1, Some(1));
+        test.round();
+        test.world.write(1, Some(2));
+        let until_ms = if is_stored {
+            test.round().point.unwrap().time_ms
+        } else {
+            test.world.time_ms(0)
+        };
+        test.world.0.borrow_mut().trimmed = 3;
+        test.world.0.borrow_mut().log.push(1);
+        test.round().point.unwrap();
+        let span = Span {
+            from_ms,
+            until_ms,
+            has_late_deletes: false,
+            trusts_values,
+        };
+        assert_eq!(test.judge_in_place(span), expected);
+    }
 }

@@ -45,6 +45,8 @@ pub(super) async fn run(
             from_ms,
             until_ms,
             has_late_deletes: rng.random(),
+            // The oracle must hold for the widest selection.
+            trusts_values: true,
         },
         wall_ms(begun),
     )?;
