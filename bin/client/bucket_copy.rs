@@ -48,6 +48,7 @@ impl BucketCopy {
         let exported = until_interrupted(self.export(&client)).await;
         let source = exported.map_err(|failure| failure.and(NOTHING))?;
         let load = Load {
+            dating: None,
             client,
             selection: archive::Selection::of(self.to.clone()),
             concurrency: self.transfer.concurrency.into(),

@@ -40,6 +40,8 @@ const LOOKS: u32 = 1;
 const PAUSE: Duration = Duration::from_millis(100);
 const REPEAT: &str =
     "After the cause is gone, run the same command again. It restores all keys, also those that have changed since.";
+const REPEAT_SPAN: &str =
+    "After the cause is gone, run the command again. Give it absolute times, because \"10m ago\" is then a later one.";
 
 /// Store a directory tree, one key per file, or restore an archive
 ///
@@ -69,6 +71,9 @@ pub(crate) struct Import {
     bucket: Option<String>,
     #[command(flatten)]
     selection: archive::SelectionArgs,
+    /// With a span, also bring back deleted keys and removed entries. An archive cannot tell whether they went in the span
+    #[arg(long, help_heading = "Selection")]
+    undated_deletes: bool,
     #[command(flatten)]
     transfer: TransferOptions,
     #[command(flatten)]
@@ -110,9 +115,14 @@ impl Import {
             // Before this command handles signals: they still end it while it waits for stdin.
             let source = archive::Source::open(&self.path).map_err(|failure| failure.and(archive::NOTHING))?;
             let now_ms = now_ms();
+            let selection = self.selection.resolve(self.bucket, now_ms)?;
             let load = archive::Load {
                 client,
-                selection: self.selection.resolve(self.bucket, now_ms)?,
+                dating: selection.changed.map(|span| archive::Dating {
+                    span,
+                    has_undated_deletes: self.undated_deletes,
+                }),
+                selection,
                 concurrency: self.transfer.concurrency.into(),
                 now_ms,
                 options: self.options.options(),
@@ -120,7 +130,7 @@ impl Import {
             };
             return until_interrupted(async {
                 let mut report = Report::new("import", "stored", None);
-                report.advise(REPEAT);
+                report.advise(if load.dating.is_some() { REPEAT_SPAN } else { REPEAT });
                 if load.selection.is_dry {
                     report.only_pretend("would store");
                 }
@@ -129,7 +139,7 @@ impl Import {
             })
             .await;
         }
-        if self.selection.is_given() {
+        if self.selection.is_given() || self.undated_deletes {
             return Err(Failure::Usage(
                 "a selection, --into and --dry-run are only for archives, and this is no file".to_owned(),
             ));

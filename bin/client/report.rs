@@ -47,7 +47,7 @@ pub(crate) struct Report {
     is_dry: bool,
     /// The first names that a dry run would change, and how. Outcomes arrive in any order, so they are printed at the end.
     #[serde(skip)]
-    changes: BTreeMap<String, &'static str>,
+    first_changes: BTreeMap<String, &'static str>,
     /// What to do after a failure.
     #[serde(skip)]
     advice: &'static str,
@@ -119,7 +119,7 @@ impl Report {
             bar,
             on_stderr: false,
             is_dry: false,
-            changes: BTreeMap::new(),
+            first_changes: BTreeMap::new(),
             advice: "After the cause is gone, run the same command again to continue; finished files are skipped.",
             done: 0,
             bytes: 0,
@@ -195,9 +195,9 @@ impl Report {
             Outcome::Deleted => "delete",
             _ => return,
         };
-        self.changes.insert(name.to_owned(), verb);
-        if self.changes.len() as u64 > SHOWN_CHANGES {
-            self.changes.pop_last();
+        self.first_changes.insert(name.to_owned(), verb);
+        if self.first_changes.len() as u64 > SHOWN_CHANGES {
+            self.first_changes.pop_last();
         }
     }
 
@@ -267,7 +267,7 @@ impl Report {
     /// Like [`Report::finish`], with another summary.
     pub(crate) fn finish_with(self, summary: &str) -> Result<(), Failure> {
         self.bar.finish_and_clear();
-        for (name, verb) in &self.changes {
+        for (name, verb) in &self.first_changes {
             eprintln!("would {verb} {name}");
         }
         if self.is_dry && self.done + self.deleted > SHOWN_CHANGES {
@@ -338,7 +338,12 @@ mod tests {
         for index in (10..50).rev() {
             report.add(index.to_string(), 1, Outcome::Done);
         }
-        assert!(report.changes.into_keys().eq((10..30).map(|index| index.to_string())));
+        assert!(
+            report
+                .first_changes
+                .into_keys()
+                .eq((10..30).map(|index| index.to_string()))
+        );
     }
 
     #[test]

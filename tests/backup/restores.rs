@@ -259,5 +259,9 @@ fn an_import_has_the_same_selection() {
     send(&cluster, "DELETE kv/c/x", &[], "");
     let ended = format!("--bucket c --changed-from {from} --changed-until {}", now());
     assert_eq!(import(&ended), "stored 0 (0 B), 1 kept\n");
+    // The delete may be before this span.
+    let open = format!("--bucket c --changed-from {}", now());
+    assert_eq!(import(&open), "stored 0 (0 B), 1 kept\n");
     assert_eq!(value(&cluster, "c/x"), None);
+    assert_eq!(import(&format!("{open} --undated-deletes")), "stored 1 (3 B)\n");
 }

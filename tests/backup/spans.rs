@@ -555,3 +555,29 @@ fn an_import_brings_back_no_sibling_that_was_deleted_after_the_span() {
     place.succeeds(&format!("{import} --trust-values"));
     assert_eq!(values(), ["old", "old"]);
 }
+
+#[test]
+fn an_import_tells_siblings_with_the_same_bytes_apart() {
+    let (cluster, place) = (Cluster::start(1), Place::new());
+    let (context, url) = (|| cluster.get(0, "/v1/kv/b/k").token(), cluster.urls());
+    let of_nothing = context();
+    let add = |who| {
+        send(
+            &cluster,
+            "PUT kv/b/k",
+            &[("annulus-context", &of_nothing), ("annulus-meta-who", who)],
+            "",
+        )
+    };
+    add("first");
+    let of_first = context();
+    place.succeeds(&format!("export PLACE --archive --url {url}"));
+    let from = pause();
+    add("second");
+    let import = format!(
+        "import PLACE --changed-from {from} --changed-until {} --url {url}",
+        pause()
+    );
+    send(&cluster, "DELETE kv/b/k", &[("annulus-context", &of_first)], "");
+    assert_eq!(place.succeeds(&import), "stored 0 (0 B), 1 kept\n");
+}

@@ -6,12 +6,13 @@
 //! is conditional. So a restore that is killed leaves no key half written, which would count as changed after the span. Siblings go in one
 //! batch, unless they are too large for it.
 
-use annulus_backup::Span;
+use std::ops::ControlFlow::{self, Break, Continue};
+
+use annulus_backup::Verdict;
 use annulus_client::{Answer, Condition, Conflicts, Error, Exact, Operation, Options, Put, Value};
 
 use super::{
     Entry, Load, Stored,
-    dated::select,
     load::{name_of, puts},
     merged::contents,
     pipeline::{BYTES, KEYS, Mode, Restored},
@@ -23,30 +24,25 @@ use crate::client::{report::Outcome, when::now_ms};
 const FIRST_READS: usize = 8;
 /// How often a key is tried that clients keep changing.
 pub(super) const ATTEMPTS: usize = 5;
+pub(super) const HALF_WRITTEN: &str =
+    "it may have only some of its siblings; look at it, and then restore it with --key, without a span";
 pub(super) const BUSY: &str = "clients keep changing it";
 /// The content type that a batch shows for a value without one.
-const NO_TYPE: &str = "application/octet-stream";
+pub(super) const NO_TYPE: &str = "application/octet-stream";
 
 impl Load {
-    /// A key that comes with a span is selected by its values in the cluster.
-    pub(super) async fn compare(
-        &self,
-        bucket: &str,
-        jobs: Vec<(Entry, Option<Span>)>,
-        target: Target,
-        mode: Mode,
-    ) -> Vec<Restored> {
-        let (mut restored, mut rest, mut count) = (Vec::new(), &jobs[..], FIRST_READS);
-        while let Some(jobs) = rest.split_off(..count.min(rest.len())).filter(|jobs| !jobs.is_empty()) {
-            let get = |(entry, _): &(Entry, _)| Operation::Get {
+    pub(super) async fn compare(&self, bucket: &str, entries: Vec<Entry>, target: Target, mode: Mode) -> Vec<Restored> {
+        let (mut restored, mut rest, mut count) = (Vec::new(), &entries[..], FIRST_READS);
+        while let Some(entries) = rest.split_off(..count.min(rest.len())).filter(|next| !next.is_empty()) {
+            let get = |entry: &Entry| Operation::Get {
                 bucket: bucket.to_owned(),
                 key: entry.key.0.clone(),
             };
-            let answers = match jobs {
+            let answers = match entries {
                 // For one key, a batch saves no request.
                 [_] => Vec::new(),
                 _ => {
-                    let gets: Vec<Operation> = jobs.iter().map(get).collect();
+                    let gets: Vec<Operation> = entries.iter().map(get).collect();
                     self.client
                         .batch(&gets, &self.options(target))
                         .await
@@ -55,7 +51,7 @@ impl Load {
             };
             let mut answers = answers.into_iter();
             let mut bytes = 1;
-            for (entry, span) in jobs {
+            for entry in entries {
                 let seen = match answers.next() {
                     Some(Answer::Read(read)) => Some(stored(read.values())),
                     _ => None,
@@ -63,32 +59,37 @@ impl Load {
                 bytes += seen.iter().flatten().map(|value| value.value.len()).sum::<usize>();
                 let outcome = match seen {
                     Some(live) if live.is_empty() && entry.values.is_empty() => Ok(None),
-                    Some(live) if let Err(outcome) = select(*span, &live, entry, target, now_ms()) => Ok(outcome),
+                    Some(live) if let Break(outcome) = self.select(&live, entry, target) => Ok(outcome),
                     Some(live) if is_surely_same(&live, entry) => Ok(Some(Outcome::Unchanged)),
-                    _ => self.settle(bucket, entry, *span, target, mode).await,
+                    _ => self.settle(bucket, entry, target, mode).await,
                 };
-                restored.extend(entry.restored(bucket, outcome));
+                restored.extend(entry.reported(bucket, outcome));
             }
-            count = (BYTES * jobs.len() / bytes).clamp(1, KEYS);
+            count = (BYTES * entries.len() / bytes).clamp(1, KEYS);
         }
         restored
     }
 
+    /// Breaks if the span of an import leaves the key out, with an outcome if the user should hear of it.
+    fn select(&self, live: &[Stored], entry: &Entry, target: Target) -> ControlFlow<Option<Outcome>> {
+        match self
+            .dating
+            .map(|dating| dating.judge(live, &entry.values, target, now_ms()))
+        {
+            None | Some(Verdict::Undo) => Continue(()),
+            Some(Verdict::Kept(why)) => Break(Some(Outcome::Kept(why))),
+            Some(Verdict::Outside | Verdict::Unknown) => Break(None),
+        }
+    }
+
     /// `None` if the key is not selected, or has no value on either side.
-    async fn settle(
-        &self,
-        bucket: &str,
-        entry: &Entry,
-        span: Option<Span>,
-        target: Target,
-        mode: Mode,
-    ) -> Result<Option<Outcome>, String> {
+    async fn settle(&self, bucket: &str, entry: &Entry, target: Target, mode: Mode) -> Result<Option<Outcome>, String> {
         for _ in 0..ATTEMPTS {
             let (seen, live) = self.read(bucket, entry, target).await?;
             if is_left_out(&live, entry, mode) {
                 return Ok(None);
             }
-            if let Err(outcome) = select(span, &live.values, entry, target, now_ms()) {
+            if let Break(outcome) = self.select(&live.values, entry, target) {
                 return Ok(outcome);
             }
             if is_same(&live, entry, target) {
@@ -100,12 +101,28 @@ impl Load {
             if has_contents(entry, target) && self.selection.changed.is_none() {
                 return self.merge(bucket, entry, target).await.map(|()| Some(Outcome::Done));
             }
-            match self.write_once(bucket, entry, &seen, target, None).await? {
+            match self.write_seen(bucket, entry, &seen, target, None).await? {
                 Err(error) if error.status() == Some(412) => {}
-                written => return self.learn(written).map(|()| Some(entry.outcome())),
+                written => return self.conclude(written, entry, target),
             }
         }
         Err(BUSY.to_owned())
+    }
+
+    /// The outcome of a key's last write.
+    pub(super) fn conclude(
+        &self,
+        written: Result<(), Error>,
+        entry: &Entry,
+        target: Target,
+    ) -> Result<Option<Outcome>, String> {
+        match self.learn(written) {
+            // The siblings that were written date the key after the span, so to repeat the command would not help.
+            Err(why) if self.selection.changed.is_some() && has_siblings(entry, target) => {
+                Err(format!("{why}; {HALF_WRITTEN}"))
+            }
+            written => written.map(|()| Some(entry.outcome())),
+        }
     }
 
     /// What the cluster has of a key: the answer, and the same as an entry.
@@ -115,8 +132,10 @@ impl Load {
         Ok((seen, live))
     }
 
-    /// Replaces or deletes what a read has seen, without another read. `attempts` limits those of each request. The inner error is the cluster's.
-    pub(super) async fn write_once(
+    /// Replaces or deletes what a read has seen, without another read. `attempts` limits those of each request.
+    ///
+    /// The outer error is about the entry, and the inner one is the cluster's.
+    pub(super) async fn write_seen(
         &self,
         bucket: &str,
         entry: &Entry,
@@ -200,7 +219,8 @@ impl Entry {
         }
     }
 
-    pub(super) fn restored(&self, bucket: &str, outcome: Result<Option<Outcome>, String>) -> Option<Restored> {
+    /// Its line in the report, if it has one.
+    pub(super) fn reported(&self, bucket: &str, outcome: Result<Option<Outcome>, String>) -> Option<Restored> {
         let outcome = outcome.unwrap_or_else(|why| Some(Outcome::Failed(why)))?;
         Some((name_of(bucket, &self.key.0), self.size(), outcome))
     }
@@ -209,6 +229,10 @@ impl Entry {
 /// Whether a key gets no outcome, because it has no value.
 pub(super) fn is_left_out(live: &Entry, wanted: &Entry, mode: Mode) -> bool {
     live.values.is_empty() && (wanted.values.is_empty() || mode == Mode::FindExisting)
+}
+
+pub(super) fn has_siblings(entry: &Entry, target: Target) -> bool {
+    target.conflicts == Conflicts::Siblings && puts(entry, target).count() > 1
 }
 
 /// Whether it is a counter, a set or a map that has a value.

@@ -1,42 +1,43 @@
 //! Selects the keys of a span for an import. An archive knows nothing of later changes, so only the values in the cluster can date them.
 //!
-//! A removal leaves no time there. So once the span has ended, nothing comes back that a client may have removed after it.
+//! A removal leaves no time there. So nothing comes back that a client may have removed outside of the span, unless the user says so.
 
 use std::collections::BTreeMap;
 
-use annulus_backup::{Kept, Span};
+use annulus_backup::{Kept, Span, Verdict};
 use annulus_client::Conflicts;
 use serde_json::Value as Json;
 
-use super::{Entry, Stored, plan::Target};
-use crate::client::{report::Outcome, when::When};
+use super::{Stored, compare::NO_TYPE, plan::Target};
+use crate::client::when::When;
 
-/// Fails unless there is no span, or the key has last changed in it. The error has an outcome if the user should hear of it.
-pub(super) fn select(
-    span: Option<Span>,
-    live: &[Stored],
-    wanted: &Entry,
-    target: Target,
-    now_ms: u64,
-) -> Result<(), Option<Outcome>> {
-    let Some(span) = span else {
-        return Ok(());
-    };
-    let modified = |value: &Stored| Some(value.modified.as_deref()?.parse::<When>().ok()?.millis(0));
-    let written_ms = live.iter().filter_map(modified).max();
-    let is_written = written_ms.is_some_and(|written_ms| span.contains(written_ms));
-    // What is missing may have been removed only just.
-    let has_ended = !span.contains(now_ms + 1);
-    let kept = |why| Err(Some(Outcome::Kept(why)));
-    match loss(live, &wanted.values, target.conflicts) {
-        Loss::Removed if !has_ended => Ok(()),
-        Loss::Removed if written_ms <= Some(span.until_ms) => kept(Kept::Undated),
+/// The span of an import.
+#[derive(Clone, Copy)]
+pub(crate) struct Dating {
+    pub(crate) span: Span,
+    /// Whether removals count as changes in the span.
+    pub(crate) has_undated_deletes: bool,
+}
+
+impl Dating {
+    /// Judges a key by its values in the cluster, which were read before `now_ms`.
+    pub(super) fn judge(self, live: &[Stored], archived: &[Stored], target: Target, now_ms: u64) -> Verdict {
+        let Dating {
+            span,
+            has_undated_deletes,
+        } = self;
+        let modified = |value: &Stored| Some(value.modified.as_deref()?.parse::<When>().ok()?.millis(0));
+        let written_ms = live.iter().filter_map(modified).max();
         // A strong key has one value, so only a write can have replaced it.
-        Loss::Replaced if is_written && has_ended && !target.is_strong && !span.trusts_values => {
-            kept(Kept::MaybeDeleted)
+        let is_replacement_dated = now_ms < span.until_ms || target.is_strong || span.trusts_values;
+        match loss(live, archived, target.conflicts) {
+            _ if written_ms > Some(span.until_ms) => Verdict::Outside,
+            Loss::Removed if has_undated_deletes => Verdict::Undo,
+            Loss::Removed => Verdict::Kept(Kept::UndatedDelete),
+            _ if written_ms < Some(span.from_ms) => Verdict::Outside,
+            Loss::Replaced if !is_replacement_dated => Verdict::Kept(Kept::UndatedOverwrite),
+            Loss::Replaced | Loss::None => Verdict::Undo,
         }
-        _ if is_written => Ok(()),
-        _ => Err(None),
     }
 }
 
@@ -49,22 +50,29 @@ enum Loss {
     Removed,
 }
 
-fn loss(live: &[Stored], wanted: &[Stored], conflicts: Conflicts) -> Loss {
-    if live.is_empty() && !wanted.is_empty() {
+fn loss(live: &[Stored], archived: &[Stored], conflicts: Conflicts) -> Loss {
+    if live.is_empty() && !archived.is_empty() {
         return Loss::Removed;
     }
     let is_replaced = if matches!(conflicts, Conflicts::Set | Conflicts::Map) {
-        let (live, wanted) = (entries(live), entries(wanted));
-        if wanted.keys().any(|name| !live.contains_key(name)) {
+        let (live, archived) = (entries(live), entries(archived));
+        if archived.keys().any(|name| !live.contains_key(name)) {
             return Loss::Removed;
         }
-        wanted.iter().any(|(name, value)| live[name] != *value)
+        archived.iter().any(|(name, value)| live[name] != *value)
     } else {
-        wanted
-            .iter()
-            .any(|old| live.iter().all(|value| value.value != old.value))
+        let count = |values: &[Stored], one: &Stored| values.iter().filter(|other| are_alike(one, other)).count();
+        archived.iter().any(|old| count(live, old) < count(archived, old))
     };
     if is_replaced { Loss::Replaced } else { Loss::None }
+}
+
+fn are_alike(one: &Stored, other: &Stored) -> bool {
+    let [one, other] = [one, other].map(|value| {
+        let content_type = value.content_type.as_deref().unwrap_or(NO_TYPE);
+        (&value.value, content_type, &value.meta, &value.expires)
+    });
+    one == other
 }
 
 /// The fields of a map with their values, or the elements of a set.

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use annulus_client::{Answer, Client, Conflicts, Error, Options, Problem, Put, Quorum};
 
 use super::{
-    Contents, Entry, Selection, Stored,
+    Contents, Dating, Entry, Selection, Stored,
     pipeline::{Batch, Job, Mode, Pipeline, Restored},
     plan::{Inventory, NOTHING, Plan, Target},
     reader::{Checked, Source},
@@ -23,6 +23,8 @@ use crate::client::{
 pub(crate) struct Load {
     pub(crate) client: Client,
     pub(crate) selection: Selection,
+    /// Only for an import with a span. A restore knows from its backup when keys have changed.
+    pub(crate) dating: Option<Dating>,
     pub(crate) options: Options,
     pub(crate) patience: Patience,
     /// The number of batches at a time.
@@ -69,8 +71,8 @@ impl Load {
             let named = named.filter(|name| selection.bucket.as_ref().is_none_or(|wanted| wanted == name));
             let target = named.as_ref().or(only).map(|name| selection.target_of(name));
             if let Some(target) = target.filter(|_| selection.keys.has(&entry.key.0)) {
-                let job = match selection.changed {
-                    Some(span) => Job::Compare(entry, Some(span)),
+                let job = match load.dating {
+                    Some(_) => Job::Compare(entry),
                     None => Job::Write(entry),
                 };
                 pipeline.add(target, job).await?;
@@ -118,10 +120,10 @@ impl Load {
         for job in jobs {
             match job {
                 Job::Write(entry) => entries.push(entry),
-                Job::Compare(entry, span) => compared.push((entry, span)),
+                Job::Compare(entry) => compared.push(entry),
                 Job::Undo(entry, found) => {
                     let outcome = self.undo(&bucket, &entry, &found, target, mode).await;
-                    restored.extend(entry.restored(&bucket, outcome));
+                    restored.extend(entry.reported(&bucket, outcome));
                 }
             }
         }

@@ -31,6 +31,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::bucket::is_strong;
+pub(crate) use dated::Dating;
 pub(crate) use disks::Disks;
 pub(crate) use load::Load;
 pub(crate) use plan::{NOTHING, has_keys};

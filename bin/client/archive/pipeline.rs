@@ -2,8 +2,6 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use annulus_backup::Span;
-
 use super::{Entry, Load, Stored, plan::Target, undo::Found};
 use crate::client::{each::Pool, failure::Failure, report::Outcome};
 
@@ -30,8 +28,8 @@ pub(super) enum Mode {
 pub(super) enum Job {
     /// Whatever it is now.
     Write(Entry),
-    /// Only if it differs. With a span, its values in the cluster must also say that it has last changed then.
-    Compare(Entry, Option<Span>),
+    /// Only if it is selected, and differs.
+    Compare(Entry),
     /// Only if it differs, and is still as it was found.
     Undo(Entry, Found),
 }
@@ -140,7 +138,7 @@ impl Growing {
 fn memory_of(job: &Job) -> usize {
     let (entry, found) = match job {
         Job::Undo(entry, found) => (entry, &found.values[..]),
-        Job::Write(entry) | Job::Compare(entry, _) => (entry, &[][..]),
+        Job::Write(entry) | Job::Compare(entry) => (entry, &[][..]),
     };
     let of_value = |value: &Stored| {
         let meta = value

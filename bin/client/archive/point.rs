@@ -176,7 +176,7 @@ impl Load {
             if has_ordinary_value(target.conflicts, &entry.values) {
                 pipeline.report((name_of(name, &entry.key.0), 0, Outcome::Misfit));
             } else if is_listed {
-                pipeline.add(name, Job::Compare(entry, None)).await?;
+                pipeline.add(name, Job::Compare(entry)).await?;
             } else if !entry.values.is_empty() {
                 pipeline.add(name, Job::Write(entry)).await?;
             }
@@ -217,7 +217,7 @@ impl Load {
 
     fn job(&self, backup: &FromBackup, entry: Entry, stored: &StoredKey, kind: Kind) -> Job {
         let Some((_, changes)) = &backup.in_place else {
-            return Job::Compare(entry, None);
+            return Job::Compare(entry);
         };
         let found = Found {
             values: self.entry(b"", &stored.newest, kind).values,

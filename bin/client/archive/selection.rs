@@ -23,8 +23,7 @@ pub(crate) struct SelectionArgs {
     /// Only keys whose last change was at this time or earlier. So later writes stay
     #[arg(long, value_name = "TIME", help_heading = HEADING)]
     changed_until: Option<When>,
-    /// Take an overwritten key as last changed by its newest value, even if nothing shows when its old value went. A sibling that a client
-    /// deleted after the span may then come back
+    /// Also undo overwritten keys whose old value a client may have deleted after the span. That value then comes back
     #[arg(long, requires = "changed_until", help_heading = HEADING)]
     trust_values: bool,
     /// Write the keys to this other bucket

@@ -9,12 +9,10 @@ use std::{
 };
 
 use annulus_backup::Kept;
-use annulus_client::Conflicts;
 
 use super::{
     Entry, Load, Stored,
-    compare::{ATTEMPTS, BUSY, are_equal, is_left_out, is_same},
-    load::puts,
+    compare::{ATTEMPTS, BUSY, HALF_WRITTEN, are_equal, has_siblings, is_left_out, is_same},
     pipeline::Mode,
     plan::Target,
 };
@@ -22,8 +20,6 @@ use crate::client::{backup::live::LiveChanges, report::Outcome};
 
 /// The pause after a write has failed.
 const RETRY: Duration = Duration::from_millis(200);
-const HALF_WRITTEN: &str =
-    "it may have only some of its siblings; look at it, and then restore it with --key, without a span";
 
 /// What a key was when the restore began, and where its later changes are named.
 pub(super) struct Found {
@@ -61,7 +57,6 @@ impl Load {
         mode: Mode,
     ) -> Result<Option<Outcome>, String> {
         let (end, mut conflicts, mut may_have_written) = (self.patience.end(), 0, false);
-        let has_siblings = target.conflicts == Conflicts::Siblings && puts(entry, target).count() > 1;
         while conflicts < ATTEMPTS {
             let (seen, live) = self.read(bucket, entry, target).await?;
             if may_have_written && is_same(&live, entry, target) {
@@ -76,7 +71,7 @@ impl Load {
             if found.has_changed(bucket, &entry.key.0, &live.values, mode).await? {
                 // Its own siblings cannot be told from equal ones of a client.
                 let is_wanted = |value: &Stored| entry.values.iter().any(|wanted| wanted.value == value.value);
-                if may_have_written && has_siblings && live.values.iter().any(is_wanted) {
+                if may_have_written && has_siblings(entry, target) && live.values.iter().any(is_wanted) {
                     return Err(format!(
                         "a write has failed, and the key has changed since; {HALF_WRITTEN}"
                     ));
@@ -86,16 +81,13 @@ impl Load {
             if mode != Mode::Write {
                 return Ok(Some(entry.outcome()));
             }
-            match self.write_once(bucket, entry, &seen, target, Some(1)).await? {
+            match self.write_seen(bucket, entry, &seen, target, Some(1)).await? {
                 Err(error) if error.status() == Some(412) => conflicts += 1,
                 Err(error) if error.is_transient() && Instant::now() + RETRY < end => {
                     may_have_written = true;
                     tokio::time::sleep(RETRY).await;
                 }
-                Err(error) if has_siblings => {
-                    return self.learn(Err(error)).map_err(|why| format!("{why}; {HALF_WRITTEN}"));
-                }
-                written => return self.learn(written).map(|()| Some(entry.outcome())),
+                written => return self.conclude(written, entry, target),
             }
         }
         Err(BUSY.to_owned())

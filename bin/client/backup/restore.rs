@@ -123,6 +123,7 @@ impl Restore {
                 .target
                 .client_with(Client::builder().attempts(u32::MAX).deadline(self.transfer.deadline))?,
             selection,
+            dating: None,
             // One replica that is behind must not hide a difference, and a hint is no restored key.
             options: Options {
                 r: Some(Quorum::LocalQuorum),

@@ -46,9 +46,10 @@ pub enum Kept {
     /// It has changed since the undo began.
     ChangedMeanwhile,
     /// It lacks something that an archive has, and nothing says since when.
-    Undated,
-    /// It was written in the span, but nothing shows that its old value went then. The two may have been siblings until a later delete.
-    MaybeDeleted,
+    UndatedDelete,
+    /// It was written in the span, but nothing shows that its old value went then. If the two were concurrent, a later delete may have
+    /// removed only the old one.
+    UndatedOverwrite,
 }
 
 impl fmt::Display for Kept {
@@ -65,13 +66,13 @@ impl fmt::Display for Kept {
                 f,
                 "the backup had not stored its delete by the end of the span; --late-deletes undoes it"
             ),
-            Kept::Undated => write!(
+            Kept::UndatedDelete => write!(
                 f,
-                "it has lost a value or an entry, and an archive cannot tell whether that was in the span"
+                "it has lost a value or an entry, and an archive cannot tell when; --undated-deletes undoes it anyway"
             ),
-            Kept::MaybeDeleted => write!(
+            Kept::UndatedOverwrite => write!(
                 f,
-                "its old value may have been a sibling that a client deleted after the span; if none was, add --trust-values"
+                "a client may have deleted its old value after the span; --trust-values undoes it anyway"
             ),
             Kept::ChangedMeanwhile => write!(f, "it has changed since the restore began"),
         }
@@ -108,10 +109,11 @@ impl Span {
         let is_gone = stored.newest.shown(now_ms, kind.conflicts).is_empty();
         let may_come_back = stored.object.has_values() && (is_gone || kind.conflicts.has_entries());
         // A strong key has one value, so only a write can have replaced it.
-        let is_replaced_late = stored.object.has_values() && stored.lost_ms > Some(self.until_ms) && !kind.is_strong;
+        let is_replaced_late =
+            stored.object.has_values() && stored.version_gone_ms > Some(self.until_ms) && !kind.is_strong;
         match self.judge(stored) {
             Verdict::Undo if may_come_back => Verdict::Unknown,
-            Verdict::Undo if is_replaced_late && !self.trusts_values => Verdict::Kept(Kept::MaybeDeleted),
+            Verdict::Undo if is_replaced_late && !self.trusts_values => Verdict::Kept(Kept::UndatedOverwrite),
             verdict => verdict,
         }
     }

@@ -34,7 +34,7 @@ pub struct StoredKey {
     /// The time of the last point that shows a removal. Expiry is none.
     pub(crate) removed_ms: Option<u64>,
     /// The time of the last point that lacks a version of the point before, be it removed or replaced. Expiry does not count.
-    pub(crate) lost_ms: Option<u64>,
+    pub(crate) version_gone_ms: Option<u64>,
     /// The time of its last [hidden change](HiddenChanges) after the point that was asked for.
     pub(crate) hidden_ms: Option<u64>,
 }
@@ -186,15 +186,15 @@ impl<F: FnMut(Change<'_>)> Replay<'_, F> {
         if !before.dots().eq(object.dots()) {
             let written_ms = only_in(object, &before).map(|version| version.modified.millis).max();
             let gone = || only_in(&before, object).filter(|version| !version.is_expired(time_ms));
-            let has_lost = gone().next().is_some();
+            let is_any_gone = gone().next().is_some();
             // A write replaces a value or a total. But in a set or a map, it says nothing about when another entry was removed.
             let is_removed = match kind.conflicts {
                 ConflictPolicy::Set => has_others(gone(), object, |version| &version.value),
                 ConflictPolicy::Map => has_others(gone(), object, |version| &version.meta),
-                _ => written_ms.is_none() && has_lost,
+                _ => written_ms.is_none() && is_any_gone,
             };
             self.stored.written_ms = self.stored.written_ms.max(written_ms);
-            self.stored.lost_ms = self.stored.lost_ms.max(has_lost.then_some(time_ms));
+            self.stored.version_gone_ms = self.stored.version_gone_ms.max(is_any_gone.then_some(time_ms));
             self.stored.removed_ms = self.stored.removed_ms.max(is_removed.then_some(time_ms));
             if is_removed && hidden.is_none() {
                 // No log has named it, as after a break in the feed. It may have happened at any time until this point.

@@ -466,7 +466,7 @@ fn a_delete_that_no_log_has_named_is_no_late_one() {
 fn after_a_gap_in_the_log_a_value_comes_back_only_if_it_was_gone_by_the_end_of_the_span() {
     for (is_stored, trusts_values, expected) in [
         (true, false, Verdict::Undo),
-        (false, false, Verdict::Kept(Kept::MaybeDeleted)),
+        (false, false, Verdict::Kept(Kept::UndatedOverwrite)),
         (false, true, Verdict::Undo),
     ] {
         let mut test = Test::new();
