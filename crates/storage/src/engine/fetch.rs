@@ -89,7 +89,7 @@ pub(crate) fn up_to(max_bytes: usize, fetches: impl Iterator<Item = Fetch>) -> V
     taken
 }
 
-/// Finds out whether reads wait for the disk, from the time that they take. Clones share their knowledge.
+/// Finds out whether reads wait for the disk, from the time that they take and from whether their thread sleeps. Clones share their knowledge.
 ///
 /// Scans need one of their own. They find the records that nobody asks for on the disk, while clients find theirs in the system's cache.
 #[derive(Clone, Debug)]
@@ -104,8 +104,28 @@ struct Times {
     last_slow: AtomicU64,
 }
 
+/// A read that has begun.
+pub(super) struct Begun {
+    at: Instant,
+    /// The [`sleeps`] before it. They cost a system call, so they are counted only after a slow read.
+    sleeps: Option<i64>,
+}
+
+/// How often this thread has waited for something. It does not count if the thread has only lost the processor. `None` if the system does not say.
+fn sleeps() -> Option<i64> {
+    #[cfg(target_os = "linux")]
+    {
+        use nix::sys::resource::{UsageWho, getrusage};
+        let sleeps = getrusage(UsageWho::RUSAGE_THREAD).ok()?.voluntary_context_switches();
+        // Some sandboxes always say 0.
+        (sleeps > 0).then_some(sleeps as i64)
+    }
+    #[cfg(not(target_os = "linux"))]
+    None
+}
+
 impl ReadTimes {
-    /// A read that takes longer than `slow` has waited for the disk.
+    /// A read that sleeps, and takes longer than `slow`, has waited for the disk.
     pub(super) fn new(slow: Duration) -> ReadTimes {
         ReadTimes(Arc::new(Times {
             slow,
@@ -117,17 +137,34 @@ impl ReadTimes {
 
     /// `bytes` is the size of the record, or 0 if that is unknown. Copying takes about a nanosecond for two of them.
     pub(super) fn measure<T>(&self, bytes: usize, read: impl FnOnce() -> T) -> T {
-        let began = Instant::now();
+        let begun = self.begin();
         let result = read();
-        self.note(began.elapsed().saturating_sub(Duration::from_nanos(bytes as u64 / 2)));
+        self.end(&begun, bytes);
         result
     }
 
+    pub(super) fn begin(&self) -> Begun {
+        let is_suspicious = self.0.score.load(Ordering::Relaxed) > 0;
+        Begun {
+            sleeps: is_suspicious.then(sleeps).flatten(),
+            at: Instant::now(),
+        }
+    }
+
+    /// On a busy machine, many reads from memory take long. To hand them to other threads would only make it busier.
+    pub(super) fn end(&self, begun: &Begun, bytes: usize) {
+        let took = begun
+            .at
+            .elapsed()
+            .saturating_sub(Duration::from_nanos(bytes as u64 / 2));
+        self.note(took > self.0.slow && begun.sleeps.is_none_or(|before| sleeps() > Some(before)));
+    }
+
     /// If two threads do this at once, one of their reads is not counted.
-    pub(super) fn note(&self, took: Duration) {
+    pub(super) fn note(&self, is_slow: bool) {
         let times = &*self.0;
         let score = times.score.load(Ordering::Relaxed);
-        if took > times.slow {
+        if is_slow {
             times.score.store(MEMORY.min(score + SLOW_WEIGHT), Ordering::Relaxed);
             times
                 .last_slow
@@ -154,7 +191,7 @@ mod tests {
         let times = ReadTimes::new(SLOW_READ);
         let is_read_here = |number: &u32| {
             let is_here = !times.are_slow();
-            times.note(SLOW_READ * 10 * u32::from(number.is_multiple_of(period)));
+            times.note(number.is_multiple_of(period));
             is_here
         };
         (1..=100_000).filter(is_read_here).count() as f64 / 100_000.0
@@ -167,11 +204,26 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
+    fn reads_that_take_long_without_sleeping_have_not_waited_for_the_disk() {
+        let (times, long) = (ReadTimes::new(SLOW_READ), SLOW_READ * 10);
+        let work = || {
+            let began = Instant::now();
+            while began.elapsed() < long {}
+        };
+        std::thread::sleep(long);
+        (0..8).for_each(|_| times.measure(0, work));
+        assert!(!times.are_slow());
+        (0..2).for_each(|_| times.measure(0, || std::thread::sleep(long)));
+        assert!(times.are_slow());
+    }
+
+    #[test]
     fn reads_come_back_when_the_disk_is_fast_again() {
         let times = ReadTimes::new(SLOW_READ);
-        (0..100_000).for_each(|_| times.note(Duration::from_secs(1)));
+        (0..100_000).for_each(|_| times.note(true));
         assert!(times.are_slow());
-        (0..MEMORY).for_each(|_| times.note(Duration::ZERO));
+        (0..MEMORY).for_each(|_| times.note(false));
         assert!(!times.are_slow());
     }
 }

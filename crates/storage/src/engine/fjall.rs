@@ -37,7 +37,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use fjall::compaction::Leveled;
@@ -412,11 +412,11 @@ fn scan(
         until.as_deref().map_or(Bound::Unbounded, Bound::Excluded),
     );
     // Only the first record is timed. The system reads the others ahead.
-    let mut began = Some(Instant::now());
+    let mut begun = Some(times.begin());
     for record in keyspace.range::<&[u8], _>(range) {
         let (key, value) = record.into_inner().map_err(|error| classify("scanning", &error))?;
-        if let Some(began) = began.take() {
-            times.note(began.elapsed());
+        if let Some(begun) = begun.take() {
+            times.end(&begun, 0);
         }
         if visit(original_key(&key), &value).is_break() {
             break;
