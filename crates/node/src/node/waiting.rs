@@ -28,6 +28,9 @@ const MESSAGES_PER_REQUEST: usize = 4;
 impl Node {
     /// Returns the input if it can be handled now.
     pub(super) fn queue_unless_ready(&mut self, mut input: Input) -> Option<Input> {
+        if self.lanes.is_empty() && !self.store.replica().reads_wait() {
+            return Some(input);
+        }
         if let Some(peer) = self.outdates_clocks_of(&input) {
             self.lanes.clear(Lane::CatchUp(peer));
         }
