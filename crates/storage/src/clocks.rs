@@ -1,12 +1,10 @@
 //! The clocks of all partitions, stored as a checkpoint plus the log since then. Also allocates dots, and none of them twice.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 
 use annulus_causality::{Actor, CausalContext, DecodeError, Dot, Reader, put_varint};
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::{PartitionId, Partitions};
+use annulus_ring::{PartitionId, PartitionMap, Partitions};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::log::LogBatch;
@@ -21,9 +19,9 @@ static EMPTY: CausalContext = CausalContext::new();
 
 #[derive(Debug, Default)]
 pub(crate) struct Clocks {
-    clocks: BTreeMap<PartitionId, Clock>,
+    clocks: PartitionMap<Clock>,
     /// The last counter allocated in each partition, and its actor. Not stored, because the node has a new actor after each start.
-    allocated: BTreeMap<PartitionId, (Actor, u64)>,
+    allocated: PartitionMap<(Actor, u64)>,
     entries_since_checkpoint: u64,
 }
 
@@ -59,7 +57,7 @@ impl Clock {
 
 impl Clocks {
     pub(crate) fn get(&self, partition: PartitionId) -> &CausalContext {
-        self.clocks.get(&partition).map_or(&EMPTY, |clock| &clock.dots)
+        self.clocks.get(partition).map_or(&EMPTY, |clock| &clock.dots)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -67,19 +65,19 @@ impl Clocks {
     }
 
     pub(crate) fn add(&mut self, partition: PartitionId, dots: &CausalContext) {
-        self.clocks.entry(partition).or_default().dots_mut().union(dots);
+        self.clocks.get_or_default(partition).dots_mut().union(dots);
     }
 
     /// Adds the dots of writes that have arrived.
     pub(crate) fn receive(&mut self, partition: PartitionId, dots: &CausalContext, volume: Volume) {
-        let clock = self.clocks.entry(partition).or_default();
+        let clock = self.clocks.get_or_default(partition);
         clock.dots_mut().union(dots);
         clock.received.add(volume);
     }
 
     pub(crate) fn received(&self, partition: PartitionId) -> Volume {
         self.clocks
-            .get(&partition)
+            .get(partition)
             .map(|clock| clock.received)
             .unwrap_or_default()
     }
@@ -92,22 +90,15 @@ impl Clocks {
     /// Removes a partition's clock. Returns whether it had one. The caller must write a checkpoint to make this durable. Allocated dots
     /// stay used.
     pub(crate) fn forget(&mut self, partition: PartitionId) -> bool {
-        self.clocks.remove(&partition).is_some()
+        self.clocks.remove(partition).is_some()
     }
 
     pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionId> + '_ {
-        self.clocks.keys().copied()
+        self.clocks.iter().map(|(partition, _)| partition)
     }
 
     pub(crate) fn hash(&self, partition: PartitionId) -> u64 {
-        self.clocks.get(&partition).map_or(0, Clock::hash)
-    }
-
-    /// The hashes of the clocks of these partitions, in order. Partitions without a clock are left out.
-    pub(crate) fn hashes(&self, range: RangeInclusive<PartitionId>) -> impl Iterator<Item = (PartitionId, u64)> + '_ {
-        self.clocks
-            .range(range)
-            .map(|(partition, clock)| (*partition, clock.hash()))
+        self.clocks.get(partition).map_or(0, Clock::hash)
     }
 
     /// Allocates a dot that was never used. It stays allocated even if its write is never stored. `sharing` are the partitions that take
@@ -128,12 +119,12 @@ impl Clocks {
 
     /// Gives each part of a halved partition the clock and the last counter of the whole one.
     pub(crate) fn halve(&mut self, partitions: Partitions) {
-        for (whole, clock) in std::mem::take(&mut self.clocks) {
+        for (whole, clock) in self.clocks.take_all() {
             for part in partitions.overlapping(whole) {
                 self.clocks.insert(part, Clock::of(clock.dots.clone()));
             }
         }
-        for (whole, last) in std::mem::take(&mut self.allocated) {
+        for (whole, last) in self.allocated.take_all() {
             let parts = partitions.overlapping(whole).map(|part| (part, last));
             if !planted(Mutant::CountersLostInHalves) {
                 self.allocated.extend(parts);
@@ -144,7 +135,7 @@ impl Clocks {
     /// The counter of the actor's last dot, stored or allocated; 0 if there is none.
     pub(crate) fn last_counter(&self, partition: PartitionId, actor: Actor) -> u64 {
         let stored = self.get(partition).max_counter(actor);
-        match self.allocated.get(&partition) {
+        match self.allocated.get(partition) {
             Some((holder, counter)) if *holder == actor => stored.max(*counter),
             _ => stored,
         }
@@ -164,8 +155,8 @@ impl Clocks {
         self.entries_since_checkpoint = 0;
         put_varint(out, number);
         put_varint(out, self.clocks.len() as u64);
-        for (partition, clock) in &self.clocks {
-            put_partition(out, *partition);
+        for (partition, clock) in self.clocks.iter() {
+            put_partition(out, partition);
             clock.dots.encode(out);
         }
     }
@@ -182,7 +173,7 @@ impl Clocks {
     }
 
     pub(crate) fn reset(&mut self) {
-        self.clocks.clear();
+        self.clocks = PartitionMap::default();
         self.entries_since_checkpoint = 0;
     }
 
@@ -190,12 +181,12 @@ impl Clocks {
         self.entries_since_checkpoint += (batch.entries.len() + batch.joined.len()) as u64;
         for entry in &batch.entries {
             for partition in partitions.overlapping(entry.partition) {
-                let clock = self.clocks.entry(partition).or_default().dots_mut();
+                let clock = self.clocks.get_or_default(partition).dots_mut();
                 clock.insert_range(entry.actor, entry.counters.clone());
             }
         }
         for (partition, dots) in &batch.joined {
-            self.clocks.entry(*partition).or_default().dots_mut().union(dots);
+            self.clocks.get_or_default(*partition).dots_mut().union(dots);
         }
     }
 }

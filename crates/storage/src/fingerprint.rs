@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use annulus_causality::{DecodeError, Object, Reader, put_u8, put_varint};
-use annulus_ring::{PartitionId, Partitions, Position};
+use annulus_ring::{PartitionId, PartitionMap, Partitions, Position};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::record::{put_partition, read_partition};
@@ -44,14 +44,14 @@ pub(crate) fn first_position(partition: u32, index: u8, partitions: Partitions) 
 
 #[derive(Debug, Default)]
 pub(crate) struct Fingerprints {
-    sums: BTreeMap<PartitionId, [u64; SUB_RANGES]>,
+    sums: PartitionMap<[u64; SUB_RANGES]>,
     /// By how much each fingerprint has changed since the last commit.
     changes: BTreeMap<SubRange, u64>,
 }
 
 impl Fingerprints {
     pub(crate) fn get(&self, partition: PartitionId) -> [u64; SUB_RANGES] {
-        self.sums.get(&partition).copied().unwrap_or_default()
+        self.sums.get(partition).copied().unwrap_or_default()
     }
 
     /// An object has changed: replaces what it has added `before` by what it adds `after`.
@@ -65,7 +65,7 @@ impl Fingerprints {
     }
 
     fn add(&mut self, (partition, index): SubRange, by: u64) {
-        let sum = &mut self.sums.entry(partition).or_default()[usize::from(index)];
+        let sum = &mut self.sums.get_or_default(partition)[usize::from(index)];
         *sum = sum.wrapping_add(by);
     }
 
@@ -78,14 +78,14 @@ impl Fingerprints {
 
     /// Removes a partition's fingerprints. The caller must write a checkpoint to make this durable.
     pub(crate) fn forget(&mut self, partition: PartitionId) {
-        self.sums.remove(&partition);
+        self.sums.remove(partition);
         self.changes.retain(|(of, _), _| *of != partition);
     }
 
     /// Gives each part of a halved partition the fingerprints of its own sub-ranges.
     pub(crate) fn halve(&mut self, partitions: Partitions) {
         let per_part = sub_ranges(partitions);
-        for (whole, sums) in std::mem::take(&mut self.sums) {
+        for (whole, sums) in self.sums.take_all() {
             for (part, own) in partitions.overlapping(whole).zip(sums.chunks(per_part)) {
                 let mut sums = [0; SUB_RANGES];
                 sums[..per_part].copy_from_slice(own);
@@ -126,8 +126,8 @@ impl Fingerprints {
 
     pub(crate) fn checkpoint(&self, out: &mut Vec<u8>) {
         put_varint(out, self.sums.len() as u64);
-        for (partition, sums) in &self.sums {
-            put_partition(out, *partition);
+        for (partition, sums) in self.sums.iter() {
+            put_partition(out, partition);
             for sum in sums {
                 out.extend_from_slice(&sum.to_le_bytes());
             }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use annulus_causality::{Actor, CausalContext};
-use annulus_ring::{PartitionId, Partitions};
+use annulus_ring::{PartitionId, PartitionMap, Partitions};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::batch_set::BatchSet;
@@ -33,7 +33,7 @@ type Places = BTreeMap<(Actor, u64), Place>;
 
 #[derive(Debug, Default)]
 pub(crate) struct LogIndex {
-    partitions: BTreeMap<PartitionId, Places>,
+    partitions: PartitionMap<Places>,
     /// Number of needed entries in each batch.
     needed: BTreeMap<u64, usize>,
     /// Batches without needed entries. The next checkpoint makes their records superfluous.
@@ -53,7 +53,7 @@ impl LogIndex {
         // Count the new entry before releasing the former one. If both belong to this batch, the batch must not become free in between.
         *self.needed.entry(batch).or_default() += 1;
         self.entries += 1;
-        let places = self.partitions.entry(partition).or_default();
+        let places = self.partitions.get_or_default(partition);
         if let Some(former) = places.insert((entry.actor, *entry.counters.start()), place) {
             self.release_entry(former.batch);
         }
@@ -69,7 +69,7 @@ impl LogIndex {
     /// Drops the entries whose dots all owners have. `everywhere` contains these dots. It does not visit the other entries,
     /// of which there are many while an owner is away.
     pub(crate) fn release(&mut self, partition: PartitionId, everywhere: &CausalContext) {
-        let Some(mut places) = self.partitions.remove(&partition) else {
+        let Some(mut places) = self.partitions.get_mut(partition).map(std::mem::take) else {
             return;
         };
         for span in everywhere.spans() {
@@ -79,7 +79,9 @@ impl LogIndex {
                 self.release_entry(place.batch);
             }
         }
-        if !places.is_empty() {
+        if places.is_empty() {
+            self.partitions.remove(partition);
+        } else {
             self.partitions.insert(partition, places);
         }
     }
@@ -87,7 +89,7 @@ impl LogIndex {
     /// Gives each part of a halved partition all entries of the whole one. The clock of each part contains all these dots, so its owners
     /// may lack any of them.
     pub(crate) fn halve(&mut self, partitions: Partitions) {
-        for (whole, places) in std::mem::take(&mut self.partitions) {
+        for (whole, places) in self.partitions.take_all() {
             let parts: Vec<PartitionId> = partitions.overlapping(whole).collect();
             for place in places.values() {
                 *self.needed.entry(place.batch).or_default() += parts.len() - 1;
@@ -99,19 +101,19 @@ impl LogIndex {
     }
 
     pub(crate) fn forget(&mut self, partition: PartitionId) {
-        for place in self.partitions.remove(&partition).unwrap_or_default().into_values() {
+        for place in self.partitions.remove(partition).unwrap_or_default().into_values() {
             self.release_entry(place.batch);
         }
     }
 
     pub(crate) fn forget_entry(&mut self, partition: PartitionId, actor: Actor, start: u64, batch: u64) {
-        let Some(places) = self.partitions.get_mut(&partition) else {
+        let Some(places) = self.partitions.get_mut(partition) else {
             return;
         };
         if places.get(&(actor, start)).is_some_and(|place| place.batch == batch) {
             places.remove(&(actor, start));
             if places.is_empty() {
-                self.partitions.remove(&partition);
+                self.partitions.remove(partition);
             }
             self.release_entry(batch);
         }
@@ -132,7 +134,7 @@ impl LogIndex {
     pub(crate) fn find(&self, partition: PartitionId, missing: &CausalContext) -> Option<Vec<(u64, KeyHash)>> {
         let mut named = Vec::new();
         for span in missing.spans() {
-            let places = self.partitions.get(&partition).filter(|_| !span.is_closed())?;
+            let places = self.partitions.get(partition).filter(|_| !span.is_closed())?;
             let actor = span.dots().start().actor;
             let (start, end) = span.counters.into_inner();
             let before = places.range(..(actor, start)).next_back();
@@ -159,7 +161,7 @@ impl LogIndex {
         partition: PartitionId,
         ranges: impl Iterator<Item = (Actor, RangeInclusive<u64>)>,
     ) -> Option<u64> {
-        let places = self.partitions.get(&partition)?;
+        let places = self.partitions.get(partition)?;
         let batches = ranges.map(|(actor, counters)| {
             let start = *counters.start();
             let ((of, _), place) = places.range(..=(actor, start)).next_back()?;
@@ -171,14 +173,14 @@ impl LogIndex {
     /// All dots that the log names for a partition.
     pub(crate) fn dots(&self, partition: PartitionId) -> CausalContext {
         let mut dots = CausalContext::new();
-        for ((actor, start), place) in self.partitions.get(&partition).into_iter().flatten() {
+        for ((actor, start), place) in self.partitions.get(partition).into_iter().flatten() {
             dots.insert_range(*actor, *start..=place.end);
         }
         dots
     }
 
     pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionId> + '_ {
-        self.partitions.keys().copied()
+        self.partitions.iter().map(|(partition, _)| partition)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -190,7 +192,7 @@ impl LogIndex {
     }
 
     pub(crate) fn length(&self, partition: PartitionId) -> usize {
-        self.partitions.get(&partition).map_or(0, BTreeMap::len)
+        self.partitions.get(partition).map_or(0, BTreeMap::len)
     }
 
     /// The number of batches up to `trimmed_to` whose records can be deleted, and of those that need a checkpoint first.

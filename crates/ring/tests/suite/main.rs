@@ -5,6 +5,7 @@ mod common;
 mod golden;
 mod least_movement;
 mod parse;
+mod partition_map;
 mod planner;
 mod regions;
 mod ring;

@@ -5,7 +5,7 @@
 //! asks again.
 
 use std::collections::BTreeMap;
-use std::ops::{ControlFlow, RangeInclusive};
+use std::ops::ControlFlow;
 
 use annulus_causality::{CausalContext, Object};
 use annulus_ring::{Address, PartitionId};
@@ -123,12 +123,6 @@ impl<E: Engine> Replica<E> {
     /// their way, and if a write ran at two coordinators that replaced different versions.
     pub fn contents_hash(&self, partition: PartitionId) -> u64 {
         self.fingerprints(partition).into_iter().fold(0, u64::wrapping_add)
-    }
-
-    /// The [`crate::clock_hash`] and the [`Replica::contents_hash`] of these partitions, in order. Partitions without data are left out.
-    pub fn states(&self, range: RangeInclusive<PartitionId>) -> impl Iterator<Item = (PartitionId, u64, u64)> + '_ {
-        let hashes = self.clocks.hashes(range);
-        hashes.map(|(partition, hash)| (partition, hash, self.contents_hash(partition)))
     }
 
     /// The fingerprints of a partition's sub-ranges.

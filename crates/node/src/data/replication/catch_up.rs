@@ -19,7 +19,7 @@ use annulus_causality::{CausalContext, Instant};
 use annulus_coordinator::Place;
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{ClockRange, Message, PartitionClock, SUB_RANGES, Want};
-use annulus_ring::{NodeId, PartitionId, Partitions, Placement};
+use annulus_ring::{NodeId, PartitionId, PartitionMap, Partitions, Placement};
 use annulus_storage::clock_hash;
 
 use self::covers::Covers;
@@ -143,7 +143,7 @@ pub(crate) struct CatchUp {
     next_request: u64,
     /// The hash of this node's clock, and what was left of the log, when the log of each partition was last released. Missing if a peer's
     /// clock has changed since then.
-    released: BTreeMap<PartitionId, (u64, usize)>,
+    released: PartitionMap<(u64, usize)>,
     /// Since when some owner may need the log of a partition.
     needed_since: BTreeMap<PartitionId, Instant>,
     /// How many writes this node had stored at the last round.
@@ -190,7 +190,7 @@ impl CatchUp {
             not_before: now.monotonic,
             answers: Pace::starting(now.monotonic),
             next_request: random & FIRST_NUMBER_MASK,
-            released: BTreeMap::new(),
+            released: PartitionMap::default(),
             needed_since: BTreeMap::new(),
             stored_writes: 0,
             rounds: 0,
@@ -320,7 +320,7 @@ impl CatchUp {
             held,
         };
         let before = std::mem::replace(&mut self.shared, shared);
-        self.released.clear();
+        self.released = PartitionMap::default();
         self.streams
             .retain(|partition, _| partition.is_one_of(self.shared.partitions));
         self.begun_from
@@ -361,22 +361,12 @@ impl CatchUp {
     }
 
     fn clock_range(&self, store: &Store, peer: NodeId, first: PartitionId, count: u32) -> ClockRange {
-        let mut shared = self.shared.range(peer, first, count);
-        let mut sum = 0_u64;
-        // Partitions without data add nothing.
-        if let (Some(&first), Some(&last)) = (shared.first(), shared.last()) {
-            for (partition, clock, contents) in store.replica.states(first..=last) {
-                let skipped = shared.iter().take_while(|&&shared| shared < partition).count();
-                shared = &shared[skipped..];
-                if shared.first() == Some(&partition) {
-                    sum = sum.wrapping_add(hash_in_range(partition.index, state_hash(clock, contents)));
-                }
-            }
-        }
+        let shared = self.shared.range(peer, first, count).iter();
+        let hashes = shared.map(|partition| hash_in_range(partition.index, state_of(store, *partition)));
         ClockRange {
             first,
             count,
-            hash: sum,
+            hash: hashes.fold(0, u64::wrapping_add),
         }
     }
 
@@ -500,7 +490,7 @@ impl CatchUp {
                 let co_owner = self.peers.entry(peer).or_default();
                 if store.heard.get(peer, partition) != Some(clock) {
                     store.heard.replace(peer, partition, clock.clone());
-                    self.released.remove(&partition);
+                    self.released.remove(partition);
                 }
                 co_owner
                     .contents
@@ -614,7 +604,7 @@ impl CatchUp {
         if !is_behind || planted(Mutant::CoverAssumed) {
             covers.cover(store, partition);
         }
-        self.released.remove(&partition);
+        self.released.remove(partition);
         let epoch = cluster
             .membership()
             .advertised_by(peer)
@@ -634,7 +624,7 @@ impl CatchUp {
             return;
         }
         let state = store.replica.clock_hash(partition);
-        if self.released.get(&partition) == Some(&(state, log)) {
+        if self.released.get(partition) == Some(&(state, log)) {
             return;
         }
         let clock = store.replica.clock(partition);
