@@ -6,7 +6,7 @@ use std::path::Path;
 use walkdir::WalkDir;
 
 /// The allowed dependencies of each crate within this workspace.
-const MAY_USE: [(&str, &[&str]); 19] = [
+const MAY_USE: [(&str, &[&str]); 20] = [
     ("api", &[]),
     ("consensus", &["mutants"]),
     ("mutants", &[]),
@@ -60,7 +60,8 @@ const MAY_USE: [(&str, &[&str]); 19] = [
             "mutants",
         ],
     ),
-    ("harness", &["client", "checker"]),
+    ("workload", &[]),
+    ("harness", &["client", "checker", "workload"]),
 ];
 /// Deterministic crates. Their `clippy.toml` forbids clocks, sockets, files, threads and random iteration order.
 const PURE: [&str; 7] = [

@@ -6,14 +6,13 @@ use std::sync::{
 };
 
 use annulus_client::{Answer, Cause, Client, Error, Options, Page, Problem, Put, Read};
+use annulus_workload::{Keys, LONGEST_SCAN, Mix, Operation, name};
 use bytes::Bytes;
 use rand::{Rng, RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
-    keys::{Keys, name},
     plan::Plan,
     tally::{Kind, Tally},
-    workload::{Mix, Operation},
 };
 
 pub(super) struct Load {
@@ -32,9 +31,6 @@ pub(super) struct Values {
 }
 
 const WINDOWS: usize = 4096;
-
-/// The most keys in a scan.
-const LONGEST_SCAN: usize = 100;
 
 impl Values {
     pub(super) fn new(size: usize, seed: u64) -> Self {
@@ -74,7 +70,6 @@ impl Load {
                 self.keys.end_insert(index);
                 result.map(|()| Kind::Put)
             }
-            // As in YCSB, the write has no condition.
             Operation::ReadAndWrite => match client.get(bucket, &key, options).await {
                 Ok(_) => self
                     .put(key, self.values.next(random))

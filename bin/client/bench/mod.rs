@@ -3,11 +3,9 @@
 //! In an open loop, latencies count from when a request was due, not from when it was sent. So they include the time that requests
 //! wait while the cluster stalls.
 
-mod keys;
 mod load;
 mod plan;
 mod tally;
-mod workload;
 
 use std::{
     sync::{
@@ -18,16 +16,15 @@ use std::{
 };
 
 use annulus_client::{Client, Put};
+use annulus_workload::{Distribution, Keys, Mix, Workload};
 use indicatif::ProgressBar;
 use rand::{SeedableRng, rngs::StdRng};
 use tokio::task::JoinSet;
 
 use self::{
-    keys::{Distribution, Keys},
     load::Load,
     plan::Plan,
     tally::{Summary, Tally},
-    workload::{Mix, Workload},
 };
 use super::{
     each::each,
@@ -167,7 +164,12 @@ impl Bench {
             let (client, load, value) = (client.clone(), Arc::clone(load), load.values.next(&mut random));
             async move {
                 client
-                    .put(&load.bucket, keys::name(index), Put::new(value), &load.options)
+                    .put(
+                        &load.bucket,
+                        annulus_workload::name(index),
+                        Put::new(value),
+                        &load.options,
+                    )
                     .await
             }
         };

@@ -2,8 +2,12 @@
 
 use rand::{Rng, RngExt};
 
+/// The most keys in a scan.
+pub const LONGEST_SCAN: usize = 100;
+
+/// One of YCSB's core workloads.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Workload {
+pub enum Workload {
     /// 50 % reads, 50 % overwrites
     A,
     /// 95 % reads, 5 % overwrites
@@ -18,18 +22,24 @@ pub(super) enum Workload {
     F,
 }
 
+/// What a client does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Operation {
+pub enum Operation {
+    /// Reads a key.
     Get,
+    /// Reads some keys in order, with their values.
     Scan,
+    /// Overwrites a key.
     Put,
+    /// Writes a new key.
     Insert,
+    /// Reads a key, and then overwrites it. As in YCSB, the write has no condition.
     ReadAndWrite,
 }
 
 /// One operation that reads, and one that writes.
 #[derive(Clone, Copy)]
-pub(super) struct Mix {
+pub struct Mix {
     read: Operation,
     write: Operation,
     /// Percentage of writes.
@@ -37,12 +47,14 @@ pub(super) struct Mix {
 }
 
 impl Mix {
-    pub(super) fn with_puts(writes: u8) -> Mix {
+    /// Overwrites in this percentage of operations, and otherwise reads.
+    pub fn with_puts(writes: u8) -> Mix {
         let (read, write) = (Operation::Get, Operation::Put);
         Mix { read, write, writes }
     }
 
-    pub(super) fn of(workload: Workload) -> Mix {
+    /// That of a workload.
+    pub fn of(workload: Workload) -> Mix {
         let (read, write, writes) = match workload {
             Workload::A => (Operation::Get, Operation::Put, 50),
             Workload::B => (Operation::Get, Operation::Put, 5),
@@ -54,11 +66,13 @@ impl Mix {
         Mix { read, write, writes }
     }
 
-    pub(super) fn has_reads(self) -> bool {
+    /// Whether any operation reads.
+    pub fn has_reads(self) -> bool {
         self.writes < 100
     }
 
-    pub(super) fn next(self, random: &mut impl Rng) -> Operation {
+    /// Draws an operation.
+    pub fn next(self, random: &mut impl Rng) -> Operation {
         if random.random_range(0..100) < self.writes {
             self.write
         } else {

@@ -5,13 +5,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rand::{Rng, RngExt};
 
-use super::workload::Workload;
+use crate::mix::Workload;
 
 /// A large prime. Multiples of it spread the frequent keys over all names.
 const SCATTER: u128 = 18_446_744_073_709_551_557;
 
+/// How often each key is chosen.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Distribution {
+pub enum Distribution {
     /// Every key is equally likely.
     Uniform,
     /// The k-th key is chosen in proportion to 1/k^S.
@@ -27,7 +28,8 @@ enum Choice {
     Latest(Zipf),
 }
 
-pub(super) struct Keys {
+/// The keys of a benchmark. All its clients share them.
+pub struct Keys {
     choice: Choice,
     /// The number of keys at the start.
     count: u64,
@@ -42,14 +44,16 @@ struct Inserts {
 }
 
 impl Keys {
-    pub(super) fn new(distribution: Distribution, count: u64, skew: f64) -> Self {
+    /// `skew` is the exponent of a zipf distribution.
+    pub fn new(distribution: Distribution, count: u64, skew: f64) -> Self {
         match distribution {
             Distribution::Uniform => Self::with(Choice::Uniform, count),
             Distribution::Zipf => Self::with(Choice::Zipf(Zipf::new(count, skew)), count),
         }
     }
 
-    pub(super) fn of(workload: Workload, count: u64, skew: f64) -> Self {
+    /// Keys that are chosen as in this workload.
+    pub fn of(workload: Workload, count: u64, skew: f64) -> Self {
         match workload {
             Workload::D => Self::with(Choice::Latest(Zipf::new(count, skew)), count),
             _ => Self::with(Choice::Scattered(Zipf::new(count, skew)), count),
@@ -62,7 +66,7 @@ impl Keys {
     }
 
     /// The index of the next key, from 0.
-    pub(super) fn next(&self, random: &mut impl Rng) -> u64 {
+    pub fn next(&self, random: &mut impl Rng) -> u64 {
         match &self.choice {
             Choice::Uniform => random.random_range(0..self.count),
             Choice::Zipf(zipf) => zipf.next(random) - 1,
@@ -76,7 +80,7 @@ impl Keys {
     }
 
     /// The index of a new key. [`Keys::next`] chooses neither it nor later ones before [`Keys::end_insert`].
-    pub(super) fn begin_insert(&self) -> u64 {
+    pub fn begin_insert(&self) -> u64 {
         let mut inserts = self.inserts();
         let index = self.count + inserts.begun;
         inserts.begun += 1;
@@ -84,8 +88,14 @@ impl Keys {
         index
     }
 
-    pub(super) fn end_insert(&self, index: u64) {
+    /// The write of this new key has ended.
+    pub fn end_insert(&self, index: u64) {
         self.inserts().open.remove(&index);
+    }
+
+    /// The number of keys, with all that were inserted or are being inserted.
+    pub fn count(&self) -> u64 {
+        self.count + self.inserts().begun
     }
 
     fn inserts(&self) -> MutexGuard<'_, Inserts> {
@@ -94,7 +104,7 @@ impl Keys {
 }
 
 /// The name of a key. The ring hashes names, so frequent keys do not end up in the same partition.
-pub(super) fn name(index: u64) -> String {
+pub fn name(index: u64) -> String {
     format!("key-{index:010}")
 }
 
@@ -102,7 +112,7 @@ pub(super) fn name(index: u64) -> String {
 ///
 /// W. Hörmann, G. Derflinger, "Rejection-inversion to generate variates from monotone discrete distributions",
 /// ACM TOMACS 6 (1996).
-pub(super) struct Zipf {
+struct Zipf {
     count: f64,
     skew: f64,
     /// The integral of the density at the left and right end, and the width within which no test is needed.
@@ -112,7 +122,7 @@ pub(super) struct Zipf {
 }
 
 impl Zipf {
-    pub(super) fn new(count: u64, skew: f64) -> Self {
+    fn new(count: u64, skew: f64) -> Self {
         let mut zipf = Self {
             count: count as f64,
             skew,
@@ -127,7 +137,7 @@ impl Zipf {
     }
 
     /// A number from 1 to `count`.
-    pub(super) fn next(&self, random: &mut impl Rng) -> u64 {
+    fn next(&self, random: &mut impl Rng) -> u64 {
         loop {
             let area = self.right + random.random::<f64>() * (self.left - self.right);
             let point = self.inverse(area);
