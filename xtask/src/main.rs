@@ -275,6 +275,14 @@ fn compare() -> Result<(), String> {
         "1000",
     ];
     programs::run_with(&root(), Command::new("scripts/bench").args(arguments))?;
+    let arguments = [
+        "compare",
+        "--workload=d,e,f",
+        "--seconds=1",
+        "--keys=300",
+        "--clients=1",
+    ];
+    programs::run_with(&root(), Command::new("scripts/bench").args(arguments))?;
     let arguments = ["compare", "--increments", "--seconds", "1", "--clients", "8"];
     programs::run_with(&root(), Command::new("scripts/bench").args(arguments))
 }

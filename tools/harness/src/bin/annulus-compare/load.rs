@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use annulus_harness::{Driver, Latencies, Pace, for_each};
+pub(crate) use annulus_workload::name;
 use rand::RngExt;
 use tokio::time::{Instant, sleep_until};
 
@@ -74,23 +75,36 @@ impl Load {
     /// Writes every key once.
     pub(crate) async fn fill(&self, target: &Target) -> Result<()> {
         let write = async |connection: &mut Connection, key| connection.write(&name(key), self.value()).await;
-        for_each(0..self.keys, target.connect(self.clients).await?, write).await
+        for_each(0..self.keys as u64, target.connect(self.clients).await?, write).await
     }
 
-    /// Sends requests for random keys. Measures after a warm-up that takes a quarter of the time.
+    /// Sends requests for random keys.
     pub(crate) async fn measure(&self, operation: Operation, target: &Target) -> Result<Measured> {
-        let connections = target.connect(self.clients).await?;
+        let operate = async |connection: &mut Connection| {
+            let key = name(rand::rng().random_range(0..self.keys as u64));
+            match operation {
+                Operation::Write => connection.write(&key, self.value()).await,
+                Operation::Read => connection.read(&key).await,
+            }
+        };
+        self.measure_with(self.clients, target, operate).await
+    }
+
+    /// Measures after a warm-up that takes a quarter of the time.
+    pub(crate) async fn measure_with(
+        &self,
+        clients: usize,
+        target: &Target,
+        operate: impl AsyncFn(&mut Connection) -> Result<()>,
+    ) -> Result<Measured> {
+        let connections = target.connect(clients).await?;
         let duration = Duration::from_secs(self.seconds.into());
         let begin = Instant::now() + duration / 4;
         let end = begin + duration;
         let (driver, latencies) = (Driver::default(), RefCell::new(Latencies::default()));
         let request = async |connection: &mut Connection, _| {
-            let key = name(rand::rng().random_range(0..self.keys));
             let sent = Instant::now();
-            match operation {
-                Operation::Write => connection.write(&key, self.value()).await?,
-                Operation::Read => connection.read(&key).await?,
-            }
+            operate(connection).await?;
             let answered = Instant::now();
             if (begin..end).contains(&answered) {
                 latencies.borrow_mut().record(answered - sent);
@@ -122,14 +136,14 @@ impl Load {
     }
 
     /// A value that cannot be compressed.
-    fn value(&self) -> &[u8] {
+    pub(crate) fn value(&self) -> &[u8] {
         let start = rand::rng().random_range(0..NOISE_BYTES - VALUE_BYTES);
         &self.noise[start..start + VALUE_BYTES]
     }
 }
 
 impl Target {
-    async fn connect(&self, clients: usize) -> Result<Vec<Connection>> {
+    pub(crate) async fn connect(&self, clients: usize) -> Result<Vec<Connection>> {
         let mut connections = Vec::new();
         for address in self.addresses.iter().cycle().take(clients) {
             connections.push(Connection::open(self.protocol, *address).await?);
@@ -152,8 +166,4 @@ impl Snapshot {
             machine_cpu_seconds: machine_cpu_seconds()?,
         })
     }
-}
-
-fn name(key: usize) -> String {
-    format!("key-{key:010}")
 }

@@ -3,6 +3,7 @@
 //! `scripts/bench compare` builds and runs it.
 
 mod connection;
+mod counts;
 mod error;
 mod increments;
 mod load;
@@ -11,11 +12,13 @@ mod report;
 mod servers;
 mod systems;
 mod usage;
+mod workloads;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use annulus_harness::Interrupts;
+use annulus_workload::Workload;
 use clap::Parser;
 use clap::builder::{PossibleValuesParser, RangedU64ValueParser, TypedValueParser as _};
 use rustix::fs::statfs;
@@ -23,9 +26,9 @@ use rustix::fs::statfs;
 use error::{Error, Result};
 use load::{Load, Operation, Target};
 use program::{Found, Installed};
-use report::{Report, Row};
+use report::{Forms, Report, Row};
 use servers::Servers;
-use systems::System;
+use systems::{Promise, System};
 
 /// The exit status after an interrupt, as in shells.
 const INTERRUPTED: u8 = 130;
@@ -52,15 +55,21 @@ struct Arguments {
     /// Also write the results to this file as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Also write a bar chart to this file as SVG
+    /// Also write a chart to this file as SVG
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
-    /// Replace the figures in docs/benchmarks.md; needs all systems
+    /// Replace the figures in docs/benchmarks.md, or with --workload in docs/workloads.md; needs all systems
     #[arg(long, conflicts_with = "systems")]
     write_docs: bool,
     /// Instead, let all clients increment one key by compare-and-set, in etcd and in a strong bucket
     #[arg(long, conflicts_with_all = ["systems", "keys", "json", "plot", "write_docs"])]
     increments: bool,
+    /// Instead, run these workloads of YCSB, such as a,b,c,d,e,f. Each runs with 1, 4, 16 and more clients, up to --clients
+    #[arg(long, value_delimiter = ',', ignore_case = true, conflicts_with = "increments")]
+    workload: Vec<Workload>,
+    /// Instead, count what annulus does for a request, and compare that with a budget; needs valgrind
+    #[arg(long, conflicts_with_all = ["systems", "seconds", "clients", "keys", "json", "plot", "write_docs", "increments", "workload"])]
+    count: bool,
     /// The annulus binary
     #[arg(
         long,
@@ -106,30 +115,89 @@ fn main() -> ExitCode {
 async fn run(arguments: &Arguments) -> Result<()> {
     check_is_disk(&arguments.dir)?;
     let load = Load::new(arguments.clients, arguments.keys, arguments.seconds);
-    if arguments.increments {
+    if arguments.count {
+        let system = systems::find("annulus").expect("annulus is one of the systems");
+        let program = arguments
+            .annulus
+            .canonicalize()
+            .map_err(|error| Error::file(&arguments.annulus, error))?;
+        counts::check(system, &program, &arguments.dir).await
+    } else if arguments.increments {
         compare_increments(arguments, &load).await
+    } else if arguments.workload.is_empty() {
+        let report = compare(arguments, &load).await?;
+        let (markdown, json, plot) = (report.markdown(), report::json(&report), report.plot());
+        publish(
+            &Forms { markdown, json, plot },
+            "benchmarks",
+            "CPU seconds per 10,000 requests",
+            arguments,
+        )
     } else {
-        publish(&compare(arguments, &load).await?, arguments)
+        let report = compare_workloads(arguments, &load).await?;
+        let (markdown, json, plot) = (report.markdown(), report::json(&report), report.plot());
+        publish(
+            &Forms { markdown, json, plot },
+            "workloads",
+            "p99 latency over throughput",
+            arguments,
+        )
     }
+}
+
+async fn compare_workloads(arguments: &Arguments, load: &Load) -> Result<workloads::Report> {
+    let mut chosen = arguments.systems.clone();
+    if chosen.is_empty() {
+        chosen.extend(
+            systems::ALL
+                .iter()
+                .filter(|system| system.is_store() && system.write == Promise::OnDisk),
+        );
+    }
+    if let Some(system) = chosen.iter().find(|system| !system.is_store()) {
+        return Err(Error::Failed(format!(
+            "{} stores nothing, so it cannot run a workload",
+            system.name
+        )));
+    }
+    let mut curves = Vec::new();
+    for system in chosen {
+        let Some((mut servers, title)) = start(system, arguments).await? else {
+            continue;
+        };
+        eprintln!("measuring {}", system.name);
+        let measured = workloads::measure(load, &servers.target(), &title, &arguments.workload).await;
+        servers.check()?;
+        curves.extend(measured.map_err(|error| Error::Failed(format!("{}: {error}", system.name)))?);
+    }
+    if curves.is_empty() {
+        return Err(Error::Failed("nothing was measured".to_owned()));
+    }
+    Ok(workloads::Report::new(load, curves))
+}
+
+/// The servers of a system, and its title. `None` if it is not installed.
+async fn start(system: &'static System, arguments: &Arguments) -> Result<Option<(Servers, String)>> {
+    let installed = match system.program.find(&arguments.annulus)? {
+        Found::Installed(installed) => installed,
+        Found::Missing { package } => {
+            println!("{}: skipped; install {package}", system.name);
+            return Ok(None);
+        }
+    };
+    let mut servers = Servers::start(system, &installed.path, &arguments.dir)?;
+    servers.ready().await?;
+    Ok(Some((servers, format!("{}{}", installed.title, system.setup))))
 }
 
 async fn compare_increments(arguments: &Arguments, load: &Load) -> Result<()> {
     for system in systems::ALL.iter().filter(|system| system.is_linearizable()) {
-        let installed = match system.program.find(&arguments.annulus)? {
-            Found::Installed(installed) => installed,
-            Found::Missing { package } => {
-                println!("{}: skipped; install {package}", system.name);
-                continue;
-            }
+        let Some((mut servers, title)) = start(system, arguments).await? else {
+            continue;
         };
-        let mut servers = Servers::start(system, &installed.path, &arguments.dir)?;
-        servers.ready().await?;
         let rate = increments::measure(load, &servers.target()).await;
         servers.check()?;
-        println!(
-            "{}{}: {:.0} increments per second, each counted once",
-            installed.title, system.setup, rate?
-        );
+        println!("{title}: {:.0} increments per second, each counted once", rate?);
     }
     Ok(())
 }
@@ -193,16 +261,17 @@ fn check_is_disk(directory: &Path) -> Result<()> {
     }
 }
 
-fn publish(report: &Report, arguments: &Arguments) -> Result<()> {
-    print!("{}", report.markdown());
+/// `page` is the name of its page in the documentation, and `caption` describes the plot there.
+fn publish(forms: &Forms, page: &str, caption: &str, arguments: &Arguments) -> Result<()> {
+    print!("{}", forms.markdown);
     if let Some(path) = &arguments.json {
-        report::write(path, &report.json())?;
+        report::write(path, &forms.json)?;
     }
     if let Some(path) = &arguments.plot {
-        report::write(path, &report.plot())?;
+        report::write(path, &forms.plot)?;
     }
     if arguments.write_docs {
-        report.write_docs(Path::new("docs"))?;
+        report::write_docs(page, caption, forms)?;
     }
     Ok(())
 }

@@ -41,6 +41,20 @@ pub(crate) struct Servers {
 
 impl Servers {
     pub(crate) fn start(system: &'static System, program: &Path, directory: &Path) -> Result<Servers> {
+        let command = |arguments| {
+            let mut command = Command::new(program);
+            command.args(arguments);
+            command
+        };
+        Servers::start_with(system, command, directory)
+    }
+
+    /// `command` gets the arguments of each server.
+    pub(crate) fn start_with(
+        system: &'static System,
+        command: impl Fn(Vec<String>) -> Command,
+        directory: &Path,
+    ) -> Result<Servers> {
         let home = TempDir::with_prefix_in("annulus-compare-", directory);
         let home = home.map_err(|error| Error::file(directory, error))?;
         let mut servers = Servers {
@@ -50,14 +64,12 @@ impl Servers {
             _home: home,
         };
         for node in &servers.nodes {
-            let mut command = Command::new(program);
-            command
-                .args((system.arguments)(node, &servers.nodes))
-                .current_dir(&node.home);
+            let mut command = command((system.arguments)(node, &servers.nodes));
+            command.current_dir(&node.home);
             let process = Process::start(&mut command, &node.home.with_extension("log"));
             servers
                 .processes
-                .push(process.map_err(|error| Error::file(program, error))?);
+                .push(process.map_err(|error| Error::file(command.get_program().as_ref(), error))?);
         }
         Ok(servers)
     }
@@ -91,6 +103,11 @@ impl Servers {
             }
         }
         Ok(())
+    }
+
+    /// The working directories.
+    pub(crate) fn homes(&self) -> impl Iterator<Item = PathBuf> {
+        self.nodes.iter().map(|node| node.home.clone())
     }
 
     pub(crate) fn target(&self) -> Target {

@@ -161,6 +161,10 @@ pub(crate) static ALL: [System; 8] = [
 ];
 
 impl System {
+    pub(crate) fn is_store(&self) -> bool {
+        self.program != Program::LowerBound
+    }
+
     pub(crate) fn is_linearizable(&self) -> bool {
         self.note == Some(LINEARIZABLE_NOTE)
     }

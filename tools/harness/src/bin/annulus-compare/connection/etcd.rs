@@ -13,6 +13,9 @@ use crate::error::{Error, Result};
 /// The fields `key` and `value` have these numbers in `Put` and `Range`.
 const KEY: u8 = 1;
 const VALUE: u8 = 2;
+/// The field of a `Range` that says where it ends, and the one of its answer that has a key.
+const RANGE_END: u8 = 2;
+const FOUND: u8 = 2;
 const LENGTH_DELIMITED: u8 = 2;
 /// The flag for compression and the length, which precede each gRPC message.
 const PREFIX_BYTES: usize = 5;
@@ -40,12 +43,25 @@ impl Connection {
 
     /// The read is linearizable, which is the default. A missing key has an empty value.
     pub(crate) async fn read(&mut self, key: &str) -> Result<Bytes> {
-        const FOUND: u8 = 2;
         const FOUND_VALUE: u8 = 5;
         let mut message = BytesMut::new();
         put_field(&mut message, KEY, key.as_bytes());
         let found = field(self.call("Range", &message).await?, FOUND);
         Ok(found.and_then(|found| field(found, FOUND_VALUE)).unwrap_or_default())
+    }
+
+    /// Returns the number of values.
+    ///
+    /// With a limit, etcd would still count all keys up to the end of the range. So the range ends after `length` of the numbered keys.
+    pub(super) async fn scan(&mut self, start: &str, length: usize) -> Result<usize> {
+        let first = start
+            .trim_start_matches(|character: char| !character.is_ascii_digit())
+            .parse::<u64>();
+        let end = annulus_workload::name(first.unwrap_or(0) + length as u64);
+        let mut message = BytesMut::new();
+        put_field(&mut message, KEY, start.as_bytes());
+        put_field(&mut message, RANGE_END, end.as_bytes());
+        Ok(fields(self.call("Range", &message).await?, FOUND).count())
     }
 
     /// Writes the key if it has the value `old`. Returns whether it did.
@@ -102,16 +118,18 @@ fn check(headers: &HeaderMap) -> Result<()> {
     }
 }
 
-/// The first field with this number, in a message that has only numbers and bytes. It is empty for a number.
-fn field(mut message: Bytes, number: u8) -> Option<Bytes> {
-    loop {
+fn field(message: Bytes, number: u8) -> Option<Bytes> {
+    fields(message, number).next()
+}
+
+/// The fields with this number, in a message that has only numbers and bytes. A number gives an empty one.
+fn fields(mut message: Bytes, number: u8) -> impl Iterator<Item = Bytes> {
+    let all = std::iter::from_fn(move || {
         let (tag, value) = (message.try_get_u8().ok()?, varint(&mut message)?);
         let length = if tag & 7 == LENGTH_DELIMITED { value } else { 0 };
-        let bytes = message.split_to(length.min(message.len()));
-        if tag >> 3 == number {
-            return Some(bytes);
-        }
-    }
+        Some((tag >> 3, message.split_to(length.min(message.len()))))
+    });
+    all.filter(move |(found, _)| *found == number).map(|(_, bytes)| bytes)
 }
 
 fn varint(message: &mut Bytes) -> Option<usize> {

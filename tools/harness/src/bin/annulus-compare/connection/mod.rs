@@ -42,7 +42,7 @@ impl Connection {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         Ok(match protocol {
-            Protocol::Annulus { .. } => Connection::Annulus(http::Connection::new(stream)),
+            Protocol::Annulus { .. } => Connection::Annulus(http::Connection::new(stream, address)),
             Protocol::Redis => Connection::Redis(redis::Connection::new(stream)),
             Protocol::Etcd => Connection::Etcd(etcd::Connection::new(stream, address).await?),
         })
@@ -76,6 +76,33 @@ impl Connection {
         } else {
             Err(Error::Answer(format!(
                 "{bytes} bytes, but {key} was written with {VALUE_BYTES}"
+            )))
+        }
+    }
+
+    /// Lets scans find a key. Only Redis needs that.
+    pub(crate) async fn index(&mut self, key: &str) -> Result<()> {
+        match self {
+            Connection::Redis(connection) => in_time(connection.index(key)).await,
+            Connection::Annulus(_) | Connection::Etcd(_) => Ok(()),
+        }
+    }
+
+    /// Reads up to `length` keys with their values, from an existing one on.
+    pub(crate) async fn scan(&mut self, start: &str, length: usize) -> Result<()> {
+        let values = in_time(async {
+            match self {
+                Connection::Annulus(connection) => connection.scan(start, length).await,
+                Connection::Redis(connection) => connection.scan(start, length).await,
+                Connection::Etcd(connection) => connection.scan(start, length).await,
+            }
+        })
+        .await?;
+        if (1..=length).contains(&values) {
+            Ok(())
+        } else {
+            Err(Error::Answer(format!(
+                "{values} values for a scan of {length} keys from {start}"
             )))
         }
     }

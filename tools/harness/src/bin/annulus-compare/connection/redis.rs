@@ -1,4 +1,4 @@
-//! The protocol of Redis (RESP), as far as `SET`, `WAIT` and `GET` need it.
+//! The protocol of Redis (RESP), as far as the measurements need it.
 
 use std::io::Write as _;
 
@@ -6,6 +6,9 @@ use tokio::net::TcpStream;
 
 use super::text::Text;
 use crate::error::{Error, Result};
+
+/// A sorted set of all keys. YCSB scans Redis in the same way.
+const INDEX: &[u8] = b"index";
 
 pub(crate) struct Connection(Text);
 
@@ -29,12 +32,51 @@ impl Connection {
     pub(super) async fn read(&mut self, key: &str) -> Result<usize> {
         self.command(&[b"GET", key.as_bytes()])?;
         self.0.send().await?;
-        let length = self.answer('$').await?;
-        // A missing value has the length -1.
-        let Ok(length) = length.parse() else { return Ok(0) };
-        self.0.body(length).await?;
-        self.0.line().await?;
-        Ok(length)
+        Ok(self.string().await?.len())
+    }
+
+    pub(super) async fn index(&mut self, key: &str) -> Result<()> {
+        self.command(&[b"ZADD", INDEX, b"0", key.as_bytes()])?;
+        self.0.send().await?;
+        self.answer(':').await.map(drop)
+    }
+
+    /// Returns the number of values.
+    pub(super) async fn scan(&mut self, start: &str, length: usize) -> Result<usize> {
+        let (start, length) = (format!("[{start}"), length.to_string());
+        self.command(&[
+            b"ZRANGEBYLEX",
+            INDEX,
+            start.as_bytes(),
+            b"+",
+            b"LIMIT",
+            b"0",
+            length.as_bytes(),
+        ])?;
+        let mut words = vec![b"MGET".to_vec()];
+        self.strings(|key| words.push(key.to_vec())).await?;
+        self.command(&words.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+        let mut values = 0;
+        self.strings(|value| values += usize::from(!value.is_empty())).await?;
+        Ok(values)
+    }
+
+    /// Sends the command, and reads its array of strings.
+    async fn strings(&mut self, mut each: impl FnMut(&[u8])) -> Result<()> {
+        self.0.send().await?;
+        for _ in 0..self.answer('*').await?.parse().unwrap_or(0) {
+            each(self.string().await?);
+        }
+        Ok(())
+    }
+
+    /// Empty if it is missing.
+    async fn string(&mut self) -> Result<&[u8]> {
+        // A missing one has the length -1.
+        let Ok(length) = self.answer('$').await?.parse::<usize>() else {
+            return Ok(&[]);
+        };
+        Ok(&self.0.body(length + "\r\n".len()).await?[..length])
     }
 
     fn command(&mut self, words: &[&[u8]]) -> Result<()> {

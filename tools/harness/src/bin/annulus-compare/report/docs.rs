@@ -3,29 +3,27 @@
 use std::fs;
 use std::path::Path;
 
-use super::Report;
+use super::Forms;
 use crate::error::{Error, Result};
 
 const BEGIN: &str = "<!-- figures: written by scripts/bench compare --write-docs -->\n";
 const END: &str = "<!-- end of figures -->\n";
 
-impl Report {
-    /// Replaces the figures in `benchmarks.md`, and the plot and the JSON document beside it.
-    pub(crate) fn write_docs(&self, folder: &Path) -> Result<()> {
-        let path = folder.join("benchmarks.md");
-        let page = fs::read_to_string(&path).map_err(|error| Error::file(&path, error))?;
-        let figures = format!(
-            "{}\n![CPU seconds per 10,000 requests](benchmarks.svg)\n\n[All figures as JSON](benchmarks.json)\n",
-            self.markdown()
-        );
-        let page = replace_figures(&page, &figures).ok_or_else(|| {
-            let markers = format!("{} has no lines {BEGIN:?} and {END:?}", path.display());
-            Error::Failed(markers)
-        })?;
-        write(&path, &page)?;
-        write(&folder.join("benchmarks.svg"), &self.plot())?;
-        write(&folder.join("benchmarks.json"), &self.json())
-    }
+/// Replaces the figures in the page `docs/NAME.md`, and the plot and the JSON document beside it. `caption` describes the plot.
+pub(crate) fn write_docs(name: &str, caption: &str, forms: &Forms) -> Result<()> {
+    let path = Path::new("docs").join(name).with_extension("md");
+    let page = fs::read_to_string(&path).map_err(|error| Error::file(&path, error))?;
+    let figures = format!(
+        "{}\n![{caption}]({name}.svg)\n\n[All figures as JSON]({name}.json)\n",
+        forms.markdown
+    );
+    let page = replace_figures(&page, &figures).ok_or_else(|| {
+        let markers = format!("{} has no lines {BEGIN:?} and {END:?}", path.display());
+        Error::Failed(markers)
+    })?;
+    write(&path, &page)?;
+    write(&path.with_extension("svg"), &forms.plot)?;
+    write(&path.with_extension("json"), &forms.json)
 }
 
 pub(crate) fn write(path: &Path, text: &str) -> Result<()> {

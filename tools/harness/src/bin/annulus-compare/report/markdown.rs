@@ -8,10 +8,7 @@ use crate::load::Operation;
 
 impl Report {
     pub(crate) fn markdown(&self) -> String {
-        let mut text = format!(
-            "{}: {} clients, {} keys, values of {} bytes, {} s for each row, {} processors for servers and clients together.\n",
-            self.date, self.clients, self.keys, self.value_bytes, self.seconds, self.cores
-        );
+        let mut text = format!("{}\n", self.setup);
         for operation in [Operation::Write, Operation::Read] {
             self.table(operation, &mut text);
         }

@@ -4,7 +4,9 @@ mod docs;
 mod markdown;
 mod plot;
 
-pub(crate) use docs::write;
+pub(crate) use docs::{write, write_docs};
+
+use std::fmt;
 
 use serde::Serialize;
 
@@ -14,10 +16,11 @@ use crate::program::Program;
 use crate::systems::{Promise, System};
 
 /// Above this many processors, other processes have disturbed a measurement.
-const DISTURBING_CORES: f64 = 0.3;
+pub(crate) const DISTURBING_CORES: f64 = 0.3;
 
+/// When and how something was measured.
 #[derive(Serialize)]
-pub(crate) struct Report {
+pub(crate) struct Setup {
     /// In UTC.
     date: String,
     cores: usize,
@@ -25,6 +28,12 @@ pub(crate) struct Report {
     keys: usize,
     value_bytes: usize,
     seconds: u32,
+}
+
+#[derive(Serialize)]
+pub(crate) struct Report {
+    #[serde(flatten)]
+    setup: Setup,
     rows: Vec<Row>,
     skipped: Vec<Skipped>,
 }
@@ -68,16 +77,45 @@ struct Skipped {
     package: &'static str,
 }
 
-impl Report {
-    pub(crate) fn new(load: &Load) -> Report {
+impl Setup {
+    pub(crate) fn of(load: &Load) -> Setup {
         let now = humantime::format_rfc3339_seconds(std::time::SystemTime::now()).to_string();
-        Report {
+        Setup {
             date: now.chars().take_while(|&character| character != 'T').collect(),
             cores: std::thread::available_parallelism().map_or(1, usize::from),
             clients: load.clients,
             keys: load.keys,
             value_bytes: VALUE_BYTES,
             seconds: load.seconds,
+        }
+    }
+}
+
+impl fmt::Display for Setup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{}: {} clients, {} keys, values of {} bytes, {} s for each row, {} processors for servers and clients together.",
+            self.date, self.clients, self.keys, self.value_bytes, self.seconds, self.cores
+        )
+    }
+}
+
+/// A report in all its forms.
+pub(crate) struct Forms {
+    pub(crate) markdown: String,
+    pub(crate) json: String,
+    pub(crate) plot: String,
+}
+
+pub(crate) fn json(report: &impl Serialize) -> String {
+    serde_json::to_string_pretty(report).expect("a report has only text keys") + "\n"
+}
+
+impl Report {
+    pub(crate) fn new(load: &Load) -> Report {
+        Report {
+            setup: Setup::of(load),
             rows: Vec::new(),
             skipped: Vec::new(),
         }
@@ -98,11 +136,6 @@ impl Report {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.rows.is_empty()
-    }
-
-    pub(crate) fn json(&self) -> String {
-        let json = serde_json::to_string_pretty(self).expect("the report has only text keys");
-        json + "\n"
     }
 
     /// The rows of one operation. Those with the same promise follow each other.
@@ -202,7 +235,7 @@ mod tests {
     #[test]
     fn table_json_and_plot_show_the_same_figures() {
         let report = report(&["annulus", "etcd"]);
-        let json: serde_json::Value = serde_json::from_str(&report.json()).expect("the document is valid");
+        let json: serde_json::Value = serde_json::from_str(&json(&report)).expect("the document is valid");
         for (row, cpu) in [(0, 1.0), (1, 2.0)] {
             let row = &json["rows"][row];
             assert_eq!(row["cpu_seconds_per_10000_requests"], cpu);
