@@ -1,6 +1,6 @@
 //! Selects the keys of a span for an import. An archive knows nothing of later changes, so only the values in the cluster can date them.
 //!
-//! A removal leaves no time there. So nothing comes back that a client may have removed outside of the span, unless the user says so.
+//! A removal leaves no time there. So a key whose last change may be a removal outside of the span is kept, unless the user says otherwise.
 
 use std::collections::BTreeMap;
 
