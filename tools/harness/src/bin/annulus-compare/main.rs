@@ -160,6 +160,12 @@ async fn compare_workloads(arguments: &Arguments, load: &Load) -> Result<workloa
             system.name
         )));
     }
+    let has_all_workloads = workloads::ORDER
+        .iter()
+        .all(|workload| arguments.workload.contains(workload));
+    if arguments.write_docs && !has_all_workloads {
+        return Err(Error::Failed("--write-docs needs all six workloads".to_owned()));
+    }
     let mut curves = Vec::new();
     for system in chosen {
         let Some((mut servers, title)) = start(system, arguments).await? else {
@@ -180,6 +186,11 @@ async fn compare_workloads(arguments: &Arguments, load: &Load) -> Result<workloa
 async fn start(system: &'static System, arguments: &Arguments) -> Result<Option<(Servers, String)>> {
     let installed = match system.program.find(&arguments.annulus)? {
         Found::Installed(installed) => installed,
+        Found::Missing { package } if arguments.write_docs => {
+            return Err(Error::Failed(format!(
+                "--write-docs needs all systems; install {package}"
+            )));
+        }
         Found::Missing { package } => {
             println!("{}: skipped; install {package}", system.name);
             return Ok(None);

@@ -19,6 +19,7 @@ const FOUND: u8 = 2;
 const LENGTH_DELIMITED: u8 = 2;
 /// The flag for compression and the length, which precede each gRPC message.
 const PREFIX_BYTES: usize = 5;
+const WINDOW_BYTES: u32 = 1 << 20;
 
 pub(crate) struct Connection {
     requests: SendRequest<Bytes>,
@@ -27,7 +28,12 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(super) async fn new(stream: TcpStream, address: SocketAddr) -> Result<Connection> {
-        let (requests, connection) = h2::client::handshake(stream).await?;
+        // With the default of 64 KiB, a scan would wait for this client.
+        let mut builder = h2::client::Builder::new();
+        builder
+            .initial_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES);
+        let (requests, connection) = builder.handshake(stream).await?;
         // If the connection fails, so does the request that waits for it.
         tokio::spawn(connection);
         Ok(Connection { requests, address })

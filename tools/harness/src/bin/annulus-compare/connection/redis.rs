@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 use super::text::Text;
 use crate::error::{Error, Result};
 
-/// A sorted set of all keys. YCSB scans Redis in the same way.
+/// A sorted set of all keys, because Redis has no order of its own.
 const INDEX: &[u8] = b"index";
 
 pub(crate) struct Connection(Text);

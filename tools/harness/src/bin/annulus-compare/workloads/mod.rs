@@ -15,14 +15,14 @@ use crate::load::{Load, Target, name};
 /// The exponent of YCSB's zipf distribution.
 const SKEW: f64 = 0.99;
 
-/// Those that add keys come last, so that the others have the keys that were asked for.
-const ORDER: [Workload; 6] = [
+/// Those that add keys come last, because a faster system adds more. D adds most, and hardly reads the others.
+pub(crate) const ORDER: [Workload; 6] = [
     Workload::A,
     Workload::B,
     Workload::C,
     Workload::F,
-    Workload::D,
     Workload::E,
+    Workload::D,
 ];
 
 /// Measures these workloads on a system without keys.
