@@ -40,7 +40,7 @@ const LOOKS: u32 = 1;
 const PAUSE: Duration = Duration::from_millis(100);
 const REPEAT: &str =
     "After the cause is gone, run the same command again. It restores all keys, also those that have changed since.";
-const REPEAT_SPAN: &str = "After the cause is gone, run the command again, with absolute times. It skips keys that have got only some of their siblings.";
+const REPEAT_SPAN: &str = "After the cause is gone, run the command again, with absolute times. It skips keys that got only some of their siblings.";
 
 /// Store a directory tree, one key per file, or restore an archive
 ///

@@ -117,7 +117,7 @@ impl Load {
         target: Target,
     ) -> Result<Option<Outcome>, String> {
         match self.learn(written) {
-            // The siblings that were written date the key after the span, so to repeat the command would not help.
+            // If some siblings were written, the key has changed after the span. A second run would skip it.
             Err(why) if self.selection.changed.is_some() && has_siblings(entry, target) => {
                 Err(format!("{why}; {HALF_WRITTEN}"))
             }
@@ -146,14 +146,18 @@ impl Load {
         if !has_contents(entry, target) {
             return Ok(self.write_over(bucket, entry, seen, target, attempts).await);
         }
-        let options = Options {
-            attempts,
-            ..self.options(target)
-        };
+        let options = self.options_with(target, attempts);
         let replaced = self
             .client
             .replace_contents(bucket, &entry.key.0, contents(entry, target)?, seen, &options);
         Ok(replaced.await.map(drop))
+    }
+
+    fn options_with(&self, target: Target, attempts: Option<u32>) -> Options {
+        Options {
+            attempts,
+            ..self.options(target)
+        }
     }
 
     async fn write_over(
@@ -164,10 +168,7 @@ impl Load {
         target: Target,
         attempts: Option<u32>,
     ) -> Result<(), Error> {
-        let options = || Options {
-            attempts,
-            ..self.options(target)
-        };
+        let options = || self.options_with(target, attempts);
         let (key, keeps_later_writes) = (&entry.key.0, self.selection.changed.is_some());
         // There, a context is a condition.
         let is_conditional = target.is_strong || target.conflicts == Conflicts::Counter;

@@ -1,6 +1,6 @@
 //! Selects the keys of a span for an import. An archive knows nothing of later changes, so only the values in the cluster can date them.
 //!
-//! A removal leaves no time there. So a key whose last change may be a removal outside of the span is kept, unless the user says otherwise.
+//! A removal leaves no time there. It may have happened outside of the span, so such a key is kept unless the user says otherwise.
 
 use std::collections::BTreeMap;
 
