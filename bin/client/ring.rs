@@ -30,7 +30,7 @@ enum Command {
     Remove(ring_change::Remove),
     /// Move the data of a node to a new one
     Replace(ring_change::Replace),
-    /// Change a node's capacity, zone or region, or rename a region
+    /// Change a node's capacity, machine, zone or region, or rename a region
     Set(ring_change::Set),
     /// Keep the buckets without regions of their own in these regions
     Pin(ring_change::Pin),

@@ -37,7 +37,7 @@ pub(crate) struct Options {
 
 #[derive(clap::Args)]
 pub(crate) struct Add {
-    /// Nodes that have joined the cluster and store no data yet
+    /// Nodes that have joined the cluster and store no data yet; machine:NAME stands for all such nodes of a machine
     #[arg(required = true)]
     nodes: Vec<String>,
     /// Keep the buckets without regions in these regions, such as eu or eu,us; see `annulus ring pin`
@@ -64,7 +64,7 @@ pub(crate) struct Unpin {
 
 #[derive(clap::Args)]
 pub(crate) struct Remove {
-    /// Nodes that own data
+    /// Nodes that own data; machine:NAME stands for all nodes of a machine
     #[arg(required = true)]
     nodes: Vec<String>,
     /// The nodes are down and will not return; writes that only they have are lost
@@ -76,9 +76,9 @@ pub(crate) struct Remove {
 
 #[derive(clap::Args)]
 pub(crate) struct Replace {
-    /// The node to remove; if it is down, it counts as lost, and writes that only it has are lost
+    /// The node to remove, or machine:NAME; if it is down, it counts as lost, and writes that only it has are lost
     old: String,
-    /// The node that takes its place; it must have joined the cluster
+    /// The node that takes its place, or a machine with as many nodes; it must have joined the cluster
     new: String,
     #[command(flatten)]
     options: Options,
@@ -86,12 +86,15 @@ pub(crate) struct Replace {
 
 #[derive(clap::Args)]
 pub(crate) struct Set {
-    /// The nodes
+    /// The nodes; machine:NAME stands for all nodes of a machine
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
     /// Their share of the data, relative to other nodes: 0.01 to 1000
-    #[arg(long, required_unless_present_any = ["zone", "region"])]
+    #[arg(long, required_unless_present_any = ["machine", "zone", "region"])]
     capacity: Option<f64>,
+    /// The machine that they share, or '' for none; the copies of a key are spread over machines
+    #[arg(long)]
+    machine: Option<String>,
     /// Their zone; the copies of a key are spread over zones
     #[arg(long)]
     zone: Option<String>,
@@ -113,7 +116,7 @@ pub(crate) struct Grow {
 
 #[derive(clap::Args)]
 pub(crate) struct Recover {
-    /// The nodes that are down and will not return; writes that only they have are lost
+    /// The nodes that are down and will not return, or machine:NAME; writes that only they have are lost
     #[arg(required_unless_present = "accept_loss")]
     lost: Vec<String>,
     /// Open the keys of strong buckets that have lost most of their copies, with what the other copies have; acknowledged writes may be lost
@@ -193,6 +196,7 @@ impl Set {
         let settings = MemberSettings {
             capacity: self.capacity,
             zone: self.zone,
+            machine: self.machine,
             region: self.region,
         };
         let change = RingChange {
@@ -232,7 +236,8 @@ impl Recover {
 impl Options {
     pub(super) async fn make(self, mut change: RingChange) -> Result<(), Failure> {
         let client = self.target.client()?;
-        let leaving: Vec<&String> = change.lost.iter().chain(change.replace.keys()).collect();
+        let by_nodes = with_node_names(&client, &change).await?;
+        let leaving: Vec<&String> = by_nodes.lost.iter().chain(by_nodes.replace.keys()).collect();
         if !leaving.is_empty() {
             await_verdict(&client, &leaving).await?;
         }
@@ -260,7 +265,7 @@ impl Options {
 
         if self.wait {
             let status = show_until_settled(&client, id, self.target.json, !change.lost.is_empty()).await?;
-            check_members(&client, &change).await?;
+            check_members(&client, &by_nodes).await?;
             return if self.target.json {
                 output::json(&status)
             } else {
@@ -293,6 +298,16 @@ impl Options {
         }
         output::line("\nthe loss is accepted, and the keys serve again within seconds")
     }
+}
+
+/// The change with the nodes of the machines that it names. If they are unknown, the node that plans it says why.
+async fn with_node_names(client: &Client, change: &RingChange) -> Result<RingChange, Failure> {
+    if change.with_node_names(&[], |_| false).is_ok() {
+        return Ok(change.clone());
+    }
+    let (cluster, ring) = (client.cluster().await?, client.ring().await?);
+    let by_nodes = change.with_node_names(&cluster.nodes, |name| ring.has(name));
+    Ok(by_nodes.unwrap_or_else(|_| change.clone()))
 }
 
 /// Waits until each of these nodes is either alive or down. A node that has just died is suspect for some seconds.

@@ -86,6 +86,7 @@ impl Fake {
             name: self.name.clone(),
             region: self.region.to_owned(),
             zone: "z".to_owned(),
+            machine: None,
             capacity: Capacity::default(),
         };
         let (http, peer, version) = ("h:1".to_owned(), "p:1".to_owned(), "0".to_owned());
@@ -100,6 +101,7 @@ impl Fake {
                 version,
                 incarnation: self.incarnation,
             },
+            machine: None,
             seen: None,
             witnessed: None,
             clock: annulus_causality::Instant::ZERO,

@@ -19,6 +19,7 @@ fn greet(connection: &mut Connection, name: &str) -> io::Result<Opening> {
         name: NodeName::parse(name).unwrap(),
         region: "default".to_owned(),
         zone: "default".to_owned(),
+        machine: None,
         capacity: Capacity::default(),
     };
     // Nothing listens on port 1 of this machine.
@@ -38,6 +39,7 @@ fn greet(connection: &mut Connection, name: &str) -> io::Result<Opening> {
         witnessed: None,
         clock: Instant::ZERO,
         wall: None,
+        machine: None,
         to: None,
     };
     let mut bytes = Vec::new();

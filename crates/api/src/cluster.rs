@@ -38,6 +38,9 @@ pub struct Member {
     /// Its zone.
     #[serde(default)]
     pub zone: String,
+    /// The machine that it shares with other nodes, if it names one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
     /// Its share of the data, relative to the other members.
     #[serde(default)]
     pub capacity: f64,

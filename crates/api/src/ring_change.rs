@@ -1,10 +1,14 @@
 //! Changes of the ring: adding, removing, replacing and resizing nodes, and halving partitions.
 
+mod machines;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// A change of the ring. It names nodes by their names.
+pub use self::machines::MachineFlaw;
+
+/// A change of the ring. It names nodes by their names. `machine:NAME` stands for the nodes of that machine.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
@@ -63,6 +67,9 @@ pub struct MemberSettings {
     /// The node's zone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
+    /// The machine that the node shares with others. The empty text means none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
     /// The node's region. If all nodes of a region get the same new one, the region is renamed, also in buckets and in the pin.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,

@@ -139,6 +139,7 @@ mod tests {
             peer: String::new(),
             region: String::new(),
             zone: String::new(),
+            machine: None,
             capacity: 1.0,
             votes: true,
             version: String::new(),

@@ -7,7 +7,7 @@
 //! Safety depends only on the votes. A vote is stored before it is announced and never changes, so two sets that share a
 //! founder cannot both collect all their votes. Proposals only prevent wasted votes: a vote cannot be taken back.
 
-use annulus_ring::{Member, NodeName, Partitions};
+use annulus_ring::{Member, NodeName, Partitions, check_machines};
 
 use crate::gossip::{Candidate, ShownVote};
 use crate::vote::{Digest, Founder, Vote};
@@ -16,6 +16,7 @@ use crate::vote::{Digest, Founder, Vote};
 pub(crate) struct Sighting<'a> {
     pub(crate) member: &'a Member,
     pub(crate) candidate: &'a Candidate,
+    pub(crate) knows_machines: bool,
     /// Whether it is alive and has no cluster yet. Its vote counts even when it is not in sight.
     pub(crate) in_sight: bool,
 }
@@ -166,6 +167,15 @@ impl Founding {
             })
             .chain([self.me.clone()])
             .collect::<Vec<_>>();
+        let members = || founders.iter().map(|founder| &founder.member);
+        check_machines(members()).map_err(|split| Obstacle::Problem(split.to_string()))?;
+        let has_machines = members().any(|member| member.machine.is_some());
+        if let Some(older) = seen.iter().find(|sighting| has_machines && !sighting.knows_machines) {
+            let name = &older.member.name;
+            return Err(Obstacle::Problem(format!(
+                "--machine needs this version on all founders: upgrade {name}"
+            )));
+        }
         let vote = Vote::new(founders, self.replicas, self.partitions);
         let (count, expect) = (vote.founders().len(), self.expect);
         let names = names(vote.founders().iter().map(|founder| &founder.member.name));

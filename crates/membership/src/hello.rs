@@ -11,9 +11,9 @@
 //!   [`Membership::check_call`](crate::Membership::check_call).
 
 use annulus_causality::{DecodeError, Instant, Reader, Timestamp, put_bytes, put_u8, put_varint};
-use annulus_ring::NodeName;
+use annulus_ring::{MachineName, NodeName};
 
-use crate::record::{ClusterId, MemberRecord, decode_name};
+use crate::record::{ClusterId, MemberRecord, decode_machine, decode_name};
 use crate::secret::array;
 
 const NOBODY: u8 = 0;
@@ -81,6 +81,8 @@ pub struct Hello {
     /// Whom the hello is for. `None` in a call to an address of `--join`, and from nodes of protocol 9. Only sent with [`Hello::wall`],
     /// because fields can only be appended.
     pub to: Option<Addressee>,
+    /// The sender's machine, if it names one. Only sent with [`Hello::wall`], too.
+    pub machine: Option<MachineName>,
 }
 
 /// Why a connection is refused.
@@ -212,6 +214,9 @@ impl Hello {
             put_varint(out, wall.millis);
             wall.last_stamp.encode(out);
             encode_addressee(self.to.as_ref(), out);
+            if let Some(machine) = &self.machine {
+                put_bytes(out, machine.as_str().as_bytes());
+            }
         }
     }
 
@@ -243,9 +248,13 @@ impl Hello {
                 })
             },
             to: None,
+            machine: None,
         };
         if !reader.is_empty() {
             hello.to = decode_addressee(reader)?;
+        }
+        if !reader.is_empty() {
+            hello.machine = decode_machine(reader)?;
         }
         Ok(hello)
     }

@@ -29,7 +29,8 @@ pub use gossip::{Advertised, Candidate, Formation, Gossip, ShownVote};
 pub use hello::{Addressee, Contact, Hello, HelloError, WallClock, Witnessed};
 pub use membership::{Known, MemberState, Membership, Settings};
 pub use record::{
-    ClusterId, ClusterIdError, MAX_ADDRESS_BYTES, MAX_MEMBERS, MAX_VERSION_BYTES, MemberRecord, next_incarnation,
+    ClusterId, ClusterIdError, MACHINES_SINCE, MAX_ADDRESS_BYTES, MAX_MEMBERS, MAX_VERSION_BYTES, MemberRecord,
+    next_incarnation,
 };
 pub use secret::Secret;
 pub use vote::{Digest, Founder, MAX_FOUNDERS, Vote};

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_ring::{NodeId, Partitions};
+use annulus_ring::{MachineName, Member, NodeId, Partitions};
 
 use crate::action::Action;
 use crate::detector::{Liveness, Timing};
@@ -31,6 +31,8 @@ const MAX_REPORTED: usize = 256;
 pub struct Settings {
     /// The node's own record.
     pub me: MemberRecord,
+    /// The machine that it shares with other nodes.
+    pub machine: Option<MachineName>,
     /// Peer addresses to contact first. The node's own address may be included.
     pub join: Vec<String>,
     /// `--bootstrap-expect`: how many founders form the cluster, including this node. `None` for a node that only joins.
@@ -64,6 +66,8 @@ pub struct Known {
 pub struct MemberState<'a> {
     /// The member's own record.
     pub record: &'a MemberRecord,
+    /// How it describes itself. Its machine is known once it has been connected.
+    pub member: &'a Member,
     /// Its liveness. This node itself is always alive.
     pub liveness: Liveness,
     /// Why the two nodes do not reach each other, as a message for the operator. `None` if they do.
@@ -82,6 +86,7 @@ pub struct MemberState<'a> {
 ///     name: NodeName::parse("n1")?,
 ///     region: String::new(),
 ///     zone: String::new(),
+///     machine: None,
 ///     capacity: Default::default(),
 /// };
 /// let settings = Settings {
@@ -92,6 +97,7 @@ pub struct MemberState<'a> {
 ///         version: "0.1.0".into(),
 ///         incarnation: next_incarnation(0, 0, 7),
 ///     },
+///     machine: None,
 ///     join: Vec::new(),
 ///     bootstrap_expect: Some(1),
 ///     cluster: None,
@@ -113,6 +119,8 @@ pub struct MemberState<'a> {
 #[derive(Debug)]
 pub struct Membership {
     me: MemberRecord,
+    /// That of `me`, with its machine.
+    member: Member,
     join: Vec<String>,
     timing: Timing,
     protocol: (u16, u16),
@@ -187,6 +195,10 @@ impl Membership {
                 .cloned()
                 .collect(),
             me: settings.me.clone(),
+            member: Member {
+                machine: settings.machine.clone(),
+                ..settings.me.member.clone()
+            },
         };
         match known {
             Some(known) => membership.restore_members(known.members),
@@ -414,11 +426,13 @@ impl Membership {
             .table()
             .map(|peer| MemberState {
                 record: peer.record(),
+                member: peer.member(),
                 liveness: peer.liveness(),
                 problem: self.problem_with(peer),
             })
             .chain([MemberState {
                 record: &self.me,
+                member: &self.member,
                 liveness: Liveness::Alive,
                 problem: None,
             }])

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_ring::NodeId;
+use annulus_ring::{MachineName, Member, NodeId};
 
 use crate::detector::{Detector, Liveness, Timing};
 use crate::formation::Sighting;
 use crate::gossip::{Advertised, Candidate};
 use crate::hello::Contact;
-use crate::record::{ClusterId, MemberRecord};
+use crate::record::{ClusterId, MACHINES_SINCE, MemberRecord};
 
 /// The connection on which this node sends to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +38,8 @@ struct ClockReading {
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     record: MemberRecord,
+    /// That of the record, with the machine that the peer has named in its last hello.
+    member: Member,
     fingerprint: u64,
     pub(crate) standing: Standing,
     liveness: Liveness,
@@ -70,6 +72,7 @@ impl Peer {
     pub(crate) fn new(record: MemberRecord, standing: Standing, timing: Timing, now: Instant) -> Self {
         Self {
             fingerprint: record.fingerprint(),
+            member: record.member.clone(),
             record,
             standing,
             liveness: Liveness::Suspect,
@@ -92,6 +95,14 @@ impl Peer {
 
     pub(crate) fn record(&self) -> &MemberRecord {
         &self.record
+    }
+
+    pub(crate) fn member(&self) -> &Member {
+        &self.member
+    }
+
+    pub(crate) fn set_machine(&mut self, machine: Option<MachineName>) {
+        self.member.machine = machine;
     }
 
     /// Where the peer should answer, according to itself.
@@ -123,7 +134,8 @@ impl Peer {
     pub(crate) fn sighting(&self) -> Option<Sighting<'_>> {
         let in_sight = self.liveness == Liveness::Alive && self.cluster.is_none();
         Some(Sighting {
-            member: &self.record.member,
+            member: &self.member,
+            knows_machines: self.protocol.is_none_or(|protocol| protocol >= MACHINES_SINCE),
             candidate: self.candidate.as_ref()?,
             in_sight,
         })
@@ -142,6 +154,10 @@ impl Peer {
             self.candidate = None;
         }
         self.fingerprint = record.fingerprint();
+        self.member = Member {
+            machine: self.member.machine.take(),
+            ..record.member.clone()
+        };
         self.record = record;
     }
 

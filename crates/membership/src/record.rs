@@ -3,7 +3,7 @@
 use std::fmt;
 
 use annulus_causality::{DecodeError, Reader, put_bytes, put_varint};
-use annulus_ring::{Capacity, MAX_NAME_BYTES, Member, NodeId, NodeName};
+use annulus_ring::{Capacity, MAX_NAME_BYTES, MachineName, Member, NodeId, NodeName};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Maximum length of an address (`host:port`). A host name has at most 253 bytes.
@@ -13,6 +13,9 @@ pub const MAX_VERSION_BYTES: usize = 64;
 /// Maximum number of members of a cluster. Every node sends heartbeats to every other, so the number of messages grows with
 /// the square of the members.
 pub const MAX_MEMBERS: usize = 4096;
+
+/// The first protocol version whose nodes know machines.
+pub const MACHINES_SINCE: u16 = 11;
 
 const ENTROPY_BITS: u32 = 20;
 /// 2025-01-01, in seconds since the Unix epoch. Incarnations count from here because small numbers have shorter encodings.
@@ -81,7 +84,8 @@ pub fn next_incarnation(last: u64, wall_millis: u64, random: u64) -> u64 {
 /// A node's published description of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberRecord {
-    /// Name, region, zone and capacity.
+    /// Name, region, zone and capacity, but no machine. Nodes of all versions pass records on, so their encoding is fixed. A node names its machine
+    /// in its [`Hello`](crate::Hello).
     pub member: Member,
     /// The address for clients, `host:port`.
     pub http: String,
@@ -156,12 +160,19 @@ pub(crate) fn decode_member(reader: &mut Reader) -> Result<Member, DecodeError> 
         name,
         region,
         zone,
+        machine: None,
         capacity,
     })
 }
 
 pub(crate) fn decode_name(reader: &mut Reader) -> Result<NodeName, DecodeError> {
     NodeName::parse(&reader.string("node name")?).map_err(|_| reader.malformed("node name"))
+}
+
+/// `None` is the empty text.
+pub(crate) fn decode_machine(reader: &mut Reader) -> Result<Option<MachineName>, DecodeError> {
+    let name = Some(reader.string("machine")?).filter(|name| !name.is_empty());
+    (name.map(MachineName::try_from).transpose()).map_err(|_| reader.malformed("machine"))
 }
 
 fn text(reader: &mut Reader, most: usize, what: &'static str) -> Result<String, DecodeError> {
@@ -184,6 +195,7 @@ mod tests {
             name,
             region: String::new(),
             zone: String::new(),
+            machine: None,
             capacity: Capacity::default(),
         };
         MemberRecord {

@@ -1,21 +1,23 @@
 //! A founder's vote: the exact set of founders and their options. The cluster's id and key are derived from it.
 
-use annulus_causality::{DecodeError, Reader, put_u8, put_varint};
+use annulus_causality::{DecodeError, Reader, put_bytes, put_u8, put_varint};
 use annulus_ring::{Member, Partitions};
 
-use crate::record::{ClusterId, decode_member, encode_member};
+use crate::record::{ClusterId, decode_machine, decode_member, encode_member};
 use crate::secret::Secret;
 
 /// Maximum number of founders. To start a larger cluster, form it with a few nodes and let the others join.
 pub const MAX_FOUNDERS: usize = 256;
 
 const FORMAT: u8 = 1;
+/// The same, with the machine after each founder. Used only if a founder names one.
+const FORMAT_WITH_MACHINES: u8 = 2;
 
 /// A founder, identified by its name and the secret in its data directory. A node that lost its directory is a different
 /// founder, even under the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Founder {
-    /// Name, region, zone and capacity. The first ring is planned from them.
+    /// Name, region, zone, machine and capacity. The first ring is planned from them.
     pub member: Member,
     /// Its secret. The cluster's id and key are derived from the secrets of all founders.
     pub secret: Secret,
@@ -90,21 +92,27 @@ impl Vote {
 
     /// Appends the encoding. It contains the founders' secrets.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        put_u8(out, FORMAT);
+        let has_machines = self.founders.iter().any(|founder| founder.member.machine.is_some());
+        put_u8(out, if has_machines { FORMAT_WITH_MACHINES } else { FORMAT });
         put_u8(out, self.replicas);
         put_varint(out, u64::from(self.partitions.count()));
         put_varint(out, self.founders.len() as u64);
         for founder in &self.founders {
             encode_member(&founder.member, out);
             founder.secret.encode(out);
+            if has_machines {
+                put_bytes(out, founder.member.machine_name().as_bytes());
+            }
         }
     }
 
     /// Decodes the output of [`Vote::encode`].
     pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        if reader.u8("vote")? != FORMAT {
-            return Err(reader.malformed("vote's format"));
-        }
+        let has_machines = match reader.u8("vote")? {
+            FORMAT => false,
+            FORMAT_WITH_MACHINES => true,
+            _ => return Err(reader.malformed("vote's format")),
+        };
         let replicas = reader.u8("replicas")?;
         let partitions = decode_partitions(reader)?;
         let count = reader.count(37, "founders")?;
@@ -113,10 +121,11 @@ impl Vote {
         }
         let founders = (0..count)
             .map(|_| {
-                Ok(Founder {
-                    member: decode_member(reader)?,
-                    secret: Secret::decode(reader)?,
-                })
+                let (mut member, secret) = (decode_member(reader)?, Secret::decode(reader)?);
+                if has_machines {
+                    member.machine = decode_machine(reader)?;
+                }
+                Ok(Founder { member, secret })
             })
             .collect::<Result<Vec<_>, _>>()?;
         if !founders.is_sorted_by(|a, b| a.member.name < b.member.name) {

@@ -211,6 +211,8 @@ mutants! {
     IncompleteLeaderServes,
     /// Any number of requests may wait for the disk.
     UnboundedLanes,
+    /// A fallback may be on the machine of another copy.
+    FallbackOnSameMachine,
 }
 
 impl Mutant {

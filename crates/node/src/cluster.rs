@@ -191,6 +191,7 @@ fn membership_settings(
         // Nodes treat a peer by the region that it announces, so that must be the one in the ring.
         region: in_ring.map_or(&settings.region, |member| &member.region).clone(),
         zone: settings.zone.clone(),
+        machine: None,
         capacity: settings.capacity,
     };
     annulus_membership::Settings {
@@ -201,6 +202,7 @@ fn membership_settings(
             version: settings.version.clone(),
             incarnation,
         },
+        machine: settings.machine.clone(),
         join: settings.join.clone(),
         bootstrap_expect: settings.bootstrap_expect,
         cluster: settings.cluster,

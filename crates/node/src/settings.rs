@@ -6,7 +6,7 @@ use annulus_causality::{Instant, MAX_SKEW};
 use annulus_coordinator::MAX_SESSION_BYTES;
 use annulus_membership::ClusterId;
 use annulus_protocol::PROTOCOL_MAX;
-use annulus_ring::{Capacity, NodeName, Partitions};
+use annulus_ring::{Capacity, MachineName, NodeName, Partitions};
 use annulus_storage::{DEFAULT_HINT_LIMIT_BYTES, DEFAULT_HISTORY_BYTES, DEFAULT_LOG_LIMIT};
 
 /// The current time. The runtime reads it once per round.
@@ -41,6 +41,8 @@ pub struct Settings {
     pub region: String,
     /// The node's zone. The owners of a key are spread over zones.
     pub zone: String,
+    /// The machine that the node shares with others. The owners of a key are spread over machines.
+    pub machine: Option<MachineName>,
     /// The node's share of the data, relative to other nodes.
     pub capacity: Capacity,
     /// The version of the program.
@@ -108,6 +110,7 @@ impl Settings {
             is_restored: false,
             region: "default".into(),
             zone: "default".into(),
+            machine: None,
             capacity: Capacity::default(),
             version: env!("CARGO_PKG_VERSION").into(),
             newest_protocol: PROTOCOL_MAX,

@@ -18,6 +18,7 @@ fn members(count: usize) -> Vec<Member> {
         name: NodeName::parse(&format!("n{index:04}")).expect("a short name"),
         region: "r".to_owned(),
         zone: "z".to_owned(),
+        machine: None,
         capacity: Capacity::default(),
     };
     (0..count).map(member).collect()

@@ -4,7 +4,8 @@
 //!
 //! 1. Header: format `u8`, version `u64`, replicas `u8`, number of partitions at first `u32` and now `u32`, number
 //!    of members `u16`.
-//! 2. For each member: name, region and zone (each a length `u8` and UTF-8 text), and capacity in hundredths `u32`.
+//! 2. For each member: name, region and zone (each a length `u8` and UTF-8 text), and capacity in hundredths `u32`. If the format has the bit
+//!    [`WITH_MACHINES`], its machine follows (text, may be empty).
 //! 3. Only in the format with a pin: the number of its regions `u16`, their names, and a flag `u8` that says whether the next part follows.
 //! 4. Only if there are placements in regions: the number of placements `u8`, and for each its number `u8`, the bucket for which it is
 //!    reserved (text, only if the number has the bit [`RESERVED`]), its home (text, may be empty), the
@@ -19,7 +20,7 @@ use crate::topology::{Founder, Founding};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::key::Bucket;
-use crate::member::{Capacity, Member, NodeId, NodeName};
+use crate::member::{Capacity, MachineName, Member, NodeId, NodeName};
 use crate::pin::{NO_PIN, Pin};
 use crate::placement::Placement;
 use crate::position::{Partitions, PartitionsError};
@@ -34,6 +35,8 @@ pub(crate) const FORMAT: u8 = 3;
 const FORMAT_WITH_REGIONS: u8 = 4;
 /// The same, with a pin. Used once [`Ring::was_pinned_or_renamed`].
 const FORMAT_WITH_PIN: u8 = 5;
+/// Set in the format of a ring if it [has machines](Ring::has_machines).
+const WITH_MACHINES: u8 = 0x80;
 const TOPOLOGY_FORMAT: u8 = 4;
 /// The same, and at the end [`RingChange::cancelled`]. Used only if it contains rings, so that earlier versions can read all others.
 const FORMAT_WITH_CANCELLED: u8 = 5;
@@ -44,13 +47,14 @@ const FORMAT_WITH_GROUPS: u8 = 6;
 const MIN_MEMBER_BYTES: usize = 3 + 4;
 
 pub(crate) fn encode(ring: &Ring, out: &mut Vec<u8>) {
-    out.push(if ring.was_pinned_or_renamed() {
+    let format = if ring.was_pinned_or_renamed() {
         FORMAT_WITH_PIN
     } else if ring.regional().is_empty() {
         FORMAT
     } else {
         FORMAT_WITH_REGIONS
-    });
+    };
+    out.push(format | if ring.has_machines() { WITH_MACHINES } else { 0 });
     out.extend(ring.version().to_le_bytes());
     out.push(ring.replicas());
     put_partitions(ring.partitions(), out);
@@ -60,6 +64,9 @@ pub(crate) fn encode(ring: &Ring, out: &mut Vec<u8>) {
             put_text(text, out);
         }
         out.extend(member.capacity.hundredths().to_le_bytes());
+        if ring.has_machines() {
+            put_text(member.machine_name(), out);
+        }
     }
     if ring.was_pinned_or_renamed() {
         out.extend((ring.pin().regions().count() as u16).to_le_bytes());
@@ -104,9 +111,9 @@ fn put_regional(regional: &Regional, out: &mut Vec<u8>) {
 
 pub(crate) fn decode(bytes: &[u8]) -> Result<Parts, RingError> {
     let mut reader = Reader { rest: bytes };
-    let format = match reader.array()? {
-        [format @ (FORMAT | FORMAT_WITH_REGIONS | FORMAT_WITH_PIN)] => format,
-        [format] => return Err(RingError::Format { got: format }),
+    let [got] = reader.array()?;
+    let format @ (FORMAT | FORMAT_WITH_REGIONS | FORMAT_WITH_PIN) = got & !WITH_MACHINES else {
+        return Err(RingError::Format { got });
     };
     let version = u64::from_le_bytes(reader.array()?);
     let [replicas] = reader.array()?;
@@ -114,9 +121,12 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Parts, RingError> {
     let count = usize::from(u16::from_le_bytes(reader.array()?));
     reader.require(count * MIN_MEMBER_BYTES)?;
     let members = (0..count)
-        .map(|index| reader.member(index))
+        .map(|index| reader.member(index, got))
         .collect::<Result<Vec<_>, _>>()?;
     check_members(replicas, &members)?;
+    if got != format && members.iter().all(|member| member.machine.is_none()) {
+        return Err(RingError::Format { got });
+    }
     let pin = (format == FORMAT_WITH_PIN).then(|| reader.pin()).transpose()?;
     let regional = if format == FORMAT_WITH_REGIONS || (pin.is_some() && reader.flag()?) {
         reader.regional(&members, partitions)?
@@ -439,7 +449,7 @@ impl<'a> Reader<'a> {
         for _ in 0..count {
             let region = text(self)?.to_owned();
             // Only the outer ring may have regions. Otherwise rings could be nested without limit.
-            let ring = match self.peek_ring_format()? {
+            let ring = match self.peek_ring_format()? & !WITH_MACHINES {
                 FORMAT => self.ring()?,
                 _ => return Err(RingError::Regions),
             };
@@ -457,17 +467,23 @@ impl<'a> Reader<'a> {
         Ok(self.rest[4])
     }
 
-    fn member(&mut self, index: usize) -> Result<Member, RingError> {
+    fn member(&mut self, index: usize, format: u8) -> Result<Member, RingError> {
         let flawed = |field| RingError::Member { index, field };
         let name = NodeName::parse(self.text(index, "name")?).map_err(|_| flawed("name"))?;
         let region = self.text(index, "region")?.to_owned();
         let zone = self.text(index, "zone")?.to_owned();
         let hundredths = u32::from_le_bytes(self.array()?);
         let capacity = Capacity::from_hundredths(hundredths).ok_or_else(|| flawed("capacity"))?;
+        let machine = (format & WITH_MACHINES != 0).then(|| self.text(index, "machine"));
+        let machine = machine
+            .transpose()?
+            .filter(|name| !name.is_empty())
+            .map(MachineName::parse);
         Ok(Member {
             name,
             region,
             zone,
+            machine: machine.transpose().map_err(|_| flawed("machine"))?,
             capacity,
         })
     }

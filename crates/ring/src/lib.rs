@@ -15,6 +15,7 @@
 //!     name: NodeName::parse(name).expect("a short plain name"),
 //!     region: "eu".into(),
 //!     zone: zone.into(),
+//!     machine: None,
 //!     capacity: Capacity::default(),
 //! };
 //! let mut members = vec![member("n1", "a"), member("n2", "b"), member("n3", "c")];
@@ -33,6 +34,7 @@
 
 mod address;
 mod codec;
+mod domains;
 mod group;
 mod key;
 mod member;
@@ -47,12 +49,13 @@ mod regional;
 mod regions;
 mod ring;
 mod topology;
-mod zones;
 
 pub use address::{Address, scope};
 pub use group::Group;
 pub use key::{Bucket, BucketError, Key, KeyError, MAX_KEY_BYTES};
-pub use member::{Capacity, CapacityError, Member, NodeId, NodeName, NodeNameError};
+pub use member::{
+    Capacity, CapacityError, MachineName, Member, NodeId, NodeName, NodeNameError, SplitMachine, check_machines,
+};
 pub use name::{MAX_NAME_BYTES, NameFlaw};
 pub use partition_map::PartitionMap;
 pub use pin::Pin;

@@ -1,5 +1,6 @@
-//! A member is a node that may own data. It has a name, a region, a zone and a capacity.
+//! A member is a node that may own data. It has a name, a region, a zone, a capacity, and perhaps a machine.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -47,6 +48,37 @@ impl fmt::Display for NodeName {
 impl fmt::Debug for NodeName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "NodeName({})", self.0)
+    }
+}
+
+/// The name of a machine that runs several nodes. The rules are those of a [`NodeName`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub struct MachineName(Arc<str>);
+
+impl MachineName {
+    /// Validates the name's length and characters.
+    pub fn parse(text: &str) -> Result<MachineName, NameFlaw> {
+        name::check(text)?;
+        Ok(MachineName(text.into()))
+    }
+
+    /// The name as text.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl TryFrom<String> for MachineName {
+    type Error = NameFlaw;
+    fn try_from(text: String) -> Result<MachineName, NameFlaw> {
+        MachineName::parse(&text)
+    }
+}
+
+impl fmt::Display for MachineName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
     }
 }
 
@@ -141,6 +173,9 @@ pub struct Member {
     /// The rack or availability zone within the region, at most 64 bytes. The nodes of a zone may fail together, so the
     /// planner spreads a partition's owners over zones.
     pub zone: String,
+    /// The machine that the node shares with others of its zone. The planner spreads a partition's owners over machines too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<MachineName>,
     /// The node's weight relative to other nodes.
     pub capacity: Capacity,
 }
@@ -150,4 +185,40 @@ impl Member {
     pub fn id(&self) -> NodeId {
         NodeId::of(&self.name)
     }
+
+    /// The name of its machine, or the empty text.
+    pub fn machine_name(&self) -> &str {
+        self.machine.as_ref().map_or("", MachineName::as_str)
+    }
+
+    /// Whether the planner treats both nodes in the same way.
+    pub(crate) fn is_like(&self, other: &Member) -> bool {
+        (&self.region, &self.zone, &self.machine, self.capacity)
+            == (&other.region, &other.zone, &other.machine, other.capacity)
+    }
+}
+
+/// Two nodes name the same machine, but different zones or regions.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{} and {} are both on machine {machine}, but not in the same region and zone; give them the same ones, or give their machines different names",
+    .nodes[0], .nodes[1]
+)]
+pub struct SplitMachine {
+    machine: MachineName,
+    nodes: [NodeName; 2],
+}
+
+/// Checks that every machine is in one zone.
+pub fn check_machines<'a>(members: impl IntoIterator<Item = &'a Member>) -> Result<(), SplitMachine> {
+    let mut firsts = BTreeMap::new();
+    for member in members {
+        let Some(machine) = &member.machine else { continue };
+        let first: &Member = firsts.entry(machine).or_insert(member);
+        if (&first.region, &first.zone) != (&member.region, &member.zone) {
+            let (machine, nodes) = (machine.clone(), [first.name.clone(), member.name.clone()]);
+            return Err(SplitMachine { machine, nodes });
+        }
+    }
+    Ok(())
 }

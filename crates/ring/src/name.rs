@@ -1,4 +1,4 @@
-//! The rules for names of buckets and nodes: 1 to 64 characters from `a-z A-Z 0-9 . _ -`.
+//! The rules for names of buckets, nodes and machines: 1 to 64 characters from `a-z A-Z 0-9 . _ -`.
 
 /// The longest name of a bucket, node, region or zone, in bytes.
 pub const MAX_NAME_BYTES: usize = 64;

@@ -15,12 +15,12 @@ mod paths;
 mod queue;
 mod targets;
 
+use crate::domains::Domains;
 use crate::member::{Member, NodeId};
 use crate::pin::{NO_PIN, Pin};
 use crate::position::Partitions;
 use crate::regional::Regional;
 use crate::ring::{Parts, Ring, RingError, check_members, copies};
-use crate::zones::Zones;
 use draft::{Draft, Slots};
 
 /// Why planning failed.
@@ -37,7 +37,7 @@ pub enum PlanError {
 /// Plans the ring that follows `previous`, or the first ring.
 ///
 /// - Every partition gets N distinct owners, or all members if there are fewer than N.
-/// - The owners of a partition are spread over as many zones as possible. This has priority over balance.
+/// - The owners of a partition are spread over as many zones and machines as possible. This has priority over balance.
 /// - Every member owns partitions in proportion to its capacity, rounded up or down.
 /// - A replica moves only if its node left, or owns more than its new share.
 /// - The copies of buckets with regions stay in these regions, where the same rules hold.
@@ -108,16 +108,23 @@ pub fn plan_with_pin(
     })?)
 }
 
+/// The table of owners for the same members, once these have their shares and are spread again.
+pub(crate) fn rebalanced(ring: &Ring) -> Vec<u16> {
+    let (allowed, indexes) = (ring.pin().select(ring.members()), ring.pin().indexes_in(ring.members()));
+    let table = place(Some(ring), &allowed, ring.partitions(), ring.copies(), ring.version());
+    table.into_iter().map(|owner| indexes[usize::from(owner)]).collect()
+}
+
 fn place(previous: Option<&Ring>, members: &[Member], partitions: Partitions, copies: usize, version: u64) -> Vec<u16> {
     let before = previous.map_or_else(
         || Slots::new(partitions, 0),
         |ring| surviving_owners(ring, members, partitions),
     );
-    let zones = Zones::of(members);
+    let domains = Domains::of(members);
     let held = before.loads(members.len());
     let capacities: Vec<u32> = members.iter().map(|member| member.capacity.hundredths()).collect();
-    let targets = targets::targets(&capacities, &zones, partitions.count(), copies, &held);
-    let mut draft = Draft::adopt(before, zones, targets, copies);
+    let targets = targets::targets(&capacities, &domains, partitions.count(), copies, &held);
+    let mut draft = Draft::adopt(before, domains, targets, copies);
     queue::hand_out(&mut draft, version);
     paths::balance(&mut draft);
     order::ordered_table(&draft)

@@ -1,7 +1,7 @@
 //! A preference list contains a partition's owners and then its fallbacks. No node appears twice.
 
+use crate::domains::Domains;
 use crate::member::NodeId;
-use crate::zones::Zones;
 
 /// The nodes that serve a partition, in order of preference (Dynamo, SOSP'07, section 4.6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -9,7 +9,7 @@ pub struct PreferenceList<'ring> {
     /// The owners. The first one that is alive coordinates.
     pub owners: &'ring [NodeId],
     /// The nodes that replace unavailable owners, in order of preference: nodes in other zones than the owners come first,
-    /// then ring order decides. In clusters of up to `3·N + 2` nodes, all other members are fallbacks.
+    /// then ring order decides. Nodes on the machine of an earlier node come last. In clusters of up to `3·N + 2` nodes, all other members are fallbacks.
     pub fallbacks: &'ring [NodeId],
 }
 
@@ -35,30 +35,31 @@ pub(crate) fn width(members: usize, replicas: u8) -> usize {
 ///
 /// Ring order from partition p is the order in which members first appear among the owners of p, p+1, … around the ring.
 /// The loop walks the partitions backwards and moves the owners of p to the front, so the total work is linear.
-pub(crate) fn lists(zones: &Zones, table: &[u16], copies: usize, width: usize) -> Vec<u16> {
-    let mut order = RingOrder::new(zones.of.len());
-    let mut same_zone = Vec::new();
+pub(crate) fn lists(domains: &Domains, table: &[u16], copies: usize, width: usize) -> Vec<u16> {
+    let Domains { zones, machines } = domains;
+    let mut order = RingOrder::new(zones.nodes());
     for owners in table.chunks_exact(copies).rev() {
         order.bring_forward(owners);
     }
     let mut lists = vec![0; table.len() / copies * width];
+    let (mut apart, mut on_same_machine) = (Vec::new(), Vec::new());
     for (list, owners) in lists.chunks_exact_mut(width).zip(table.chunks_exact(copies)).rev() {
         order.bring_forward(owners);
-        let (head, fallbacks) = list.split_at_mut(copies);
-        head.copy_from_slice(owners);
-        let zone = |node: u16| zones.of[usize::from(node)];
-        let nearest = order.iter().skip(copies).take(fallbacks.len());
-        let mut filled = 0;
-        for node in nearest {
-            if owners.iter().any(|&owner| zone(owner) == zone(node)) {
-                same_zone.push(node);
+        apart.extend_from_slice(owners);
+        for node in order.iter().skip(copies) {
+            let has_all_machines = apart.len() >= machines.count();
+            if apart.len() == width || (has_all_machines && apart.len() + on_same_machine.len() >= width) {
+                break;
+            }
+            if machines.repeats(node, &apart) {
+                on_same_machine.push(node);
             } else {
-                fallbacks[filled] = node;
-                filled += 1;
+                apart.push(node);
             }
         }
-        fallbacks[filled..].copy_from_slice(&same_zone);
-        same_zone.clear();
+        apart[copies..].sort_by_key(|&node| zones.repeats(node, owners));
+        let nodes = apart.drain(..).chain(on_same_machine.drain(..));
+        list.iter_mut().zip(nodes).for_each(|(slot, node)| *slot = node);
     }
     lists
 }

@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::codec;
-use crate::member::{Member, NodeId};
+use crate::domains::{Domains, Level};
+use crate::member::{Member, NodeId, SplitMachine, check_machines};
 use crate::name::MAX_NAME_BYTES;
 use crate::pin::{NO_PIN, Pin};
 use crate::placement::Placement;
-use crate::planner::{PlanError, plan};
+use crate::planner::{PlanError, plan, rebalanced};
 use crate::position::{PartitionId, Partitions, PartitionsError};
 use crate::preference::{self, PreferenceList};
 use crate::regional::Regional;
 use crate::regions::Regions;
-use crate::zones::Zones;
 
 /// The largest replication factor.
 pub const MAX_REPLICAS: u8 = 16;
@@ -39,6 +39,8 @@ pub struct Ring {
     copies: usize,
     /// Each member's ID and index, sorted by ID. Derived.
     by_id: Vec<(NodeId, u16)>,
+    /// The number of each member's machine. Empty if no member names one. Derived.
+    machines: Vec<u16>,
     /// Every partition's preference list, `width` nodes each, owners first. Derived.
     lists: Vec<NodeId>,
     width: usize,
@@ -78,7 +80,7 @@ pub enum RingError {
         /// The number of members found.
         got: usize,
     },
-    /// A member's name, region, zone or capacity is out of range, or not UTF-8.
+    /// A member's name, region, zone, machine or capacity is out of range, or not UTF-8.
     #[error("member {index} has an invalid {field}")]
     Member {
         /// The member's index.
@@ -92,6 +94,9 @@ pub enum RingError {
         /// The index of the later of the two members.
         index: usize,
     },
+    /// A machine is in several zones.
+    #[error(transparent)]
+    Machine(#[from] SplitMachine),
     /// A partition's owners are not distinct members.
     #[error("the owners of partition {partition} are not distinct members of the ring")]
     Owners {
@@ -158,8 +163,13 @@ impl Ring {
         let owners = owners.map_err(|_| RingError::Pin)?;
         let width = preference::width(allowed.len(), replicas);
         let ids: Vec<_> = allowed.iter().map(Member::id).collect();
-        let lists = preference::lists(&Zones::of(&allowed), &owners, copies, width);
+        let lists = preference::lists(&Domains::of(&allowed), &owners, copies, width);
         let lists = lists.into_iter().map(|index| ids[usize::from(index)]).collect();
+        let mut machines = Vec::new();
+        if members.iter().any(|member| member.machine.is_some()) {
+            let level = Level::machines(&members);
+            machines.extend((0..members.len() as u16).map(|node| level.of(node)));
+        }
         let mut ring = Ring {
             version,
             replicas,
@@ -170,6 +180,7 @@ impl Ring {
             pin,
             copies,
             by_id,
+            machines,
             lists,
             width,
             fingerprint: 0,
@@ -249,8 +260,48 @@ impl Ring {
 
     /// The member with this ID.
     pub fn member(&self, node: NodeId) -> Option<&Member> {
+        Some(&self.members[self.index_of(node)?])
+    }
+
+    fn index_of(&self, node: NodeId) -> Option<usize> {
         let at = self.by_id.binary_search_by_key(&node, |&(id, _)| id).ok()?;
-        Some(&self.members[usize::from(self.by_id[at].1)])
+        Some(usize::from(self.by_id[at].1))
+    }
+
+    /// Whether any member names its machine. Nodes of protocol 10 cannot read such a ring.
+    pub fn has_machines(&self) -> bool {
+        !self.machines.is_empty()
+    }
+
+    /// Whether two of these nodes are on one machine.
+    pub fn share_a_machine(&self, nodes: &[NodeId]) -> bool {
+        let repeats = |at: usize| nodes[..at].iter().any(|earlier| self.are_together(*earlier, nodes[at]));
+        self.has_machines() && (1..nodes.len()).any(repeats)
+    }
+
+    fn are_together(&self, node: NodeId, other: NodeId) -> bool {
+        self.machine_of(node)
+            .is_some_and(|machine| self.machine_of(other) == Some(machine))
+    }
+
+    fn machine_of(&self, node: NodeId) -> Option<u16> {
+        self.machines.get(self.index_of(node)?).copied()
+    }
+
+    /// Removes the fallbacks that are on the machine of one of `holders`, or of an earlier fallback. So `w` answers come from `w` machines.
+    ///
+    /// Does nothing if there are too few machines to keep the `owners` apart.
+    pub fn keep_apart(&self, owners: &[NodeId], holders: impl Iterator<Item = NodeId>, fallbacks: &mut Vec<NodeId>) {
+        if !self.has_machines() || self.share_a_machine(owners) {
+            return;
+        }
+        let mut used: Vec<Option<u16>> = holders.map(|holder| self.machine_of(holder)).collect();
+        fallbacks.retain(|fallback| {
+            let machine = self.machine_of(*fallback);
+            let is_free = !used.contains(&machine);
+            used.extend(is_free.then_some(machine));
+            is_free
+        });
     }
 
     /// A partition's owners. The first one coordinates. Empty if the partition does not exist.
@@ -340,8 +391,8 @@ impl Ring {
             == (&other.members, &other.table, &other.regional, &other.pin)
     }
 
-    /// The same ring with other members in the place of some. Each gets exactly the partitions of its predecessor, unless the pin allows only
-    /// one of the two.
+    /// The same ring with other members in the place of some. Each gets the partitions of its predecessor. Other copies move only if its
+    /// region, zone, machine or capacity calls for that.
     ///
     /// # Errors
     /// If a member is in the ring already.
@@ -358,7 +409,7 @@ impl Ring {
         let index_now = |member: &Member| members.partition_point(|other| other.name < member.name) as u16;
         let now: Vec<u16> = replaced.iter().map(index_now).collect();
         let table = self.table.iter().map(|&owner| now[usize::from(owner)]);
-        Ok(Ring::build(Parts {
+        let ring = Ring::build(Parts {
             version: self.version.checked_add(1).ok_or(PlanError::VersionsExhausted)?,
             replicas: self.replicas,
             partitions: self.partitions,
@@ -366,6 +417,18 @@ impl Ring {
             regional: self.regional.with_successors(successors, &members, self.partitions)?,
             pin: self.pin.clone(),
             members,
+        })?;
+        if self.members.iter().zip(&replaced).all(|(old, new)| old.is_like(new)) {
+            return Ok(ring);
+        }
+        Ok(Ring::build(Parts {
+            table: rebalanced(&ring),
+            version: ring.version,
+            replicas: ring.replicas,
+            partitions: ring.partitions,
+            members: ring.members,
+            regional: ring.regional,
+            pin: ring.pin,
         })?)
     }
 
@@ -450,9 +513,8 @@ impl Ring {
 
     /// The number of partitions that a node owns.
     pub fn load(&self, node: NodeId) -> usize {
-        self.by_id.binary_search_by_key(&node, |&(id, _)| id).map_or(0, |at| {
-            self.table.iter().filter(|&&owner| owner == self.by_id[at].1).count()
-        })
+        let owned = |index: usize| self.table.iter().filter(|&&owner| usize::from(owner) == index).count();
+        self.index_of(node).map_or(0, owned)
     }
 
     /// The number of partitions with this placement that a node owns.
@@ -527,6 +589,7 @@ pub(crate) fn check_members(replicas: u8, members: &[Member]) -> Result<(), Ring
             }
         }
     }
+    check_machines(members)?;
     match members.windows(2).position(|pair| pair[0].name >= pair[1].name) {
         Some(earlier) => Err(RingError::MemberOrder { index: earlier + 1 }),
         None => Ok(()),

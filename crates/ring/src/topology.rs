@@ -411,8 +411,19 @@ impl Topology {
 
     /// Whether any of its rings [was pinned or renamed](Ring::was_pinned_or_renamed).
     pub fn was_pinned_or_renamed(&self) -> bool {
-        let next = self.change.as_ref().map(|change| &change.next);
-        self.rings().chain(next).any(Ring::was_pinned_or_renamed)
+        self.stored_rings().any(Ring::was_pinned_or_renamed)
+    }
+
+    /// Whether any of its rings [has machines](Ring::has_machines).
+    pub fn has_machines(&self) -> bool {
+        self.stored_rings().any(Ring::has_machines)
+    }
+
+    /// All rings in its encoding.
+    fn stored_rings(&self) -> impl Iterator<Item = &Ring> {
+        let changes = self.change.iter();
+        let others = changes.flat_map(|change| std::iter::once(&change.next).chain(&change.cancelled));
+        std::iter::once(&self.ring).chain(others)
     }
 
     fn begin_at_once(&self, next: Ring) -> Option<Topology> {

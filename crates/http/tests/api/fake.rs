@@ -557,6 +557,7 @@ fn cluster() -> api::Cluster {
             peer: "127.0.0.1:7101".to_owned(),
             region: "eu".to_owned(),
             zone: "a".to_owned(),
+            machine: None,
             capacity: 1.0,
             votes: true,
             version: "0.1.0".to_owned(),

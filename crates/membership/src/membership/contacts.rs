@@ -63,6 +63,7 @@ impl Membership {
             clock: now,
             wall: None,
             to,
+            machine: self.member.machine.clone(),
         }
     }
 

@@ -31,7 +31,7 @@ impl Membership {
 
     pub(super) fn prepare_to_found(&mut self, settings: &Settings, secret: Secret, vote: Option<Vote>) {
         let me = Founder {
-            member: self.me.member.clone(),
+            member: self.member.clone(),
             secret,
         };
         let may_enter = |vote: &Vote| self.bound_to.is_none_or(|cluster| cluster == vote.cluster());

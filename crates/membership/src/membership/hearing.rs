@@ -36,6 +36,7 @@ impl Membership {
         self.refresh_fingerprint();
         self.update(id, out, |peer| {
             peer.protocol = Some(hello.protocol_max);
+            peer.set_machine(hello.machine.clone());
             // A peer with an outdated incarnation does not count as heard. It will choose a new one.
             if incarnation == peer.record().incarnation {
                 peer.heard(now, hello.clock);

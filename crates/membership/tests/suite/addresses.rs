@@ -169,6 +169,7 @@ fn members_find_each_other_after_all_addresses_have_moved_on() {
 
 fn settings(name: &str, join: &[&str], expect: Option<usize>) -> Settings {
     Settings {
+        machine: None,
         me: record(name, &format!("{name}:1"), 1 << 20),
         join: join.iter().map(|&address| address.to_owned()).collect(),
         bootstrap_expect: expect,

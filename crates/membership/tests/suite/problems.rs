@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_membership::{Action, ClusterId, Contact, Hello, HelloError, Known, Membership, Secret, Settings};
-use annulus_ring::Partitions;
+use annulus_ring::{MachineName, Partitions};
 
 use crate::world::{HEARTBEAT, World, record, start};
 
@@ -34,6 +34,27 @@ fn different_bootstrap_expect_is_reported() {
     world.start_mut(2).expect = Some(3);
     world.boot(2);
     world.run_until(5 * SECOND, World::is_settled);
+}
+
+#[test]
+fn founders_do_not_vote_for_machines_that_the_ring_cannot_have() {
+    for (machine, protocol, says) in [
+        (
+            Some("m"),
+            11,
+            "n1 and n0 are both on machine m, but not in the same region and zone",
+        ),
+        (None, 10, "--machine needs this version on all founders: upgrade n1"),
+    ] {
+        let mut world = World::new(1, (0..2).map(|i| start(i, vec![0, 1], Some(2))).collect());
+        world.start_mut(0).machine = MachineName::parse("m").ok();
+        world.start_mut(1).machine = machine.and_then(|name| MachineName::parse(name).ok());
+        world.start_mut(1).protocol = protocol;
+        (0..2).for_each(|node| world.boot(node));
+        world.run(5 * SECOND);
+        assert!(said_by(&world, 0)[0].starts_with(says), "{:?}", world.problems);
+        assert!(!world.has_voted(0) && !world.has_voted(1));
+    }
 }
 
 #[test]
@@ -135,6 +156,7 @@ fn members_of_different_clusters_refuse_each_other() {
 
 fn settings(name: &str, address: &str) -> Settings {
     Settings {
+        machine: None,
         me: record(name, address, 1 << 20),
         join: vec!["b:1".into()],
         bootstrap_expect: Some(2),

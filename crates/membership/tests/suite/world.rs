@@ -11,7 +11,7 @@ use annulus_membership::{
     Action, ClusterId, Contact, Founder, Gossip, Hello, HelloError, Known, Liveness, MemberRecord, Membership, Secret,
     Settings, Vote, WallClock, next_incarnation,
 };
-use annulus_ring::{Capacity, Member, NodeId, NodeName, Partitions};
+use annulus_ring::{Capacity, MachineName, Member, NodeId, NodeName, Partitions};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -25,6 +25,7 @@ pub(crate) fn member(name: &str) -> Member {
         name: NodeName::parse(name).unwrap(),
         region: "eu".into(),
         zone: format!("zone-{name}"),
+        machine: None,
         capacity: Capacity::default(),
     }
 }
@@ -47,6 +48,8 @@ pub(crate) struct Start {
     pub(crate) expect: Option<usize>,
     pub(crate) replicas: u8,
     pub(crate) partitions: u32,
+    pub(crate) machine: Option<MachineName>,
+    pub(crate) protocol: u16,
 }
 
 /// What survives a crash.
@@ -202,13 +205,14 @@ impl World {
         disk.incarnation = next_incarnation(disk.incarnation, 0, self.rng.random());
         let settings = Settings {
             me: record(&start.name, &start.address, disk.incarnation),
+            machine: start.machine.clone(),
             join,
             bootstrap_expect: start.expect,
             cluster: None,
             heartbeat: HEARTBEAT,
             replicas: start.replicas,
             partitions: Partitions::new(start.partitions).unwrap(),
-            protocol: (1, 1),
+            protocol: (1, start.protocol),
         };
         *process = Some(Process {
             number: self.number,
@@ -647,6 +651,8 @@ pub(crate) fn start(node: usize, join: Vec<usize>, expect: Option<usize>) -> Sta
         expect,
         replicas: 3,
         partitions: 64,
+        machine: None,
+        protocol: 11,
     }
 }
 

@@ -1,4 +1,4 @@
-//! How far away the other members are, by their regions and zones.
+//! How far away the other members are, by their regions, zones and machines.
 
 use std::collections::BTreeMap;
 
@@ -6,15 +6,16 @@ use annulus_ring::{NodeId, Topology};
 
 use crate::cluster::Cluster;
 
-/// How far away a node is, by the regions and zones of the members.
+/// How far away a node is, from this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Distance {
+    SameMachine,
     SameZone,
     SameRegion,
     OtherRegion,
 }
 
-/// The members in other zones than this node. Often there are none, so that looking them up for each read costs nothing.
+/// The members in other zones than this node, and on its machine. Often there are none, so that looking them up for each read costs nothing.
 #[derive(Debug)]
 pub(crate) struct Distances(BTreeMap<NodeId, Distance>);
 
@@ -27,6 +28,8 @@ impl Distances {
                 Distance::OtherRegion
             } else if here.zone != there.zone {
                 Distance::SameRegion
+            } else if here.machine.is_some() && here.machine == there.machine {
+                Distance::SameMachine
             } else {
                 return None;
             };

@@ -49,7 +49,7 @@ impl Cluster {
             let in_ring = self
                 .topology()
                 .and_then(|topology| topology.ring().member(state.record.id()));
-            let member = in_ring.unwrap_or(&state.record.member);
+            let member = in_ring.unwrap_or(state.member);
             (state, member)
         })
     }

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use annulus_coordinator::Failure;
+use annulus_membership::MACHINES_SINCE;
 use annulus_protocol::{BACKUPS_SINCE, CHECKS_SINCE, GROUPS_SINCE, LINKS_SINCE, PINS_SINCE, RANKS_SINCE};
-use annulus_ring::NodeId;
+use annulus_ring::{Member, NodeId, Topology};
 
 use crate::cluster::Cluster;
 
@@ -31,7 +32,7 @@ impl Cluster {
         self.has_members_before(10)
     }
 
-    /// Whether all members can say that a cancelled change would lose nothing. See [`annulus_ring::Topology::gives_back`].
+    /// Whether all members can say that a cancelled change would lose nothing. See [`Topology::gives_back`].
     pub(crate) fn all_members_give_back(&self) -> bool {
         self.settings.newest_protocol >= GIVING_BACK_SINCE && !self.has_members_before(GIVING_BACK_SINCE)
     }
@@ -90,6 +91,40 @@ impl Cluster {
             &self.nodes_before(RANKS_SINCE),
             "a bucket's `n` or `regions` can change only when all nodes run this version, because older ones could lose writes if the change is interrupted",
         )
+    }
+
+    /// Refuses a topology that some node could not read.
+    pub(crate) fn check_all_can_read(&self, present: &Topology, next: &Topology) -> Result<(), Failure> {
+        type IsUsed = fn(&Topology) -> bool;
+        let features: [(IsUsed, u16, &str); 2] = [
+            (Topology::was_pinned_or_renamed, PINS_SINCE, "a pin or a renamed region"),
+            (Topology::has_machines, MACHINES_SINCE, "a ring with machines"),
+        ];
+        let Some(change) = next.change() else { return Ok(()) };
+        for (is_used, since, what) in features.into_iter().filter(|(is_used, ..)| is_used(next)) {
+            let mut nodes = next.members();
+            nodes.extend(change.next.members().iter().map(Member::id));
+            if is_used(present) {
+                nodes.retain(|node| present.member(*node).is_none());
+            } else {
+                // Nodes outside the ring serve clients too.
+                nodes.extend(self.peers_that_speak(0));
+            }
+            let knows = |node: &NodeId| {
+                if *node == self.me {
+                    self.settings.newest_protocol >= since
+                } else {
+                    self.speaks(*node, since)
+                }
+            };
+            nodes.retain(|node| !knows(node));
+            if !nodes.is_empty() {
+                let names = self.names_of(&nodes);
+                let reason = format!("{what} needs this version on all nodes; upgrade or start {names} first");
+                return Err(Failure::NotReady { reason });
+            }
+        }
+        Ok(())
     }
 
     /// The peers, also those outside the ring, that are known to speak an earlier protocol.

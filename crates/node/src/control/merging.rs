@@ -1,9 +1,9 @@
 //! Connects the catalog to the disk and to peers, and reacts to its changes.
 
-use annulus_protocol::GROUPS_SINCE;
 use std::collections::BTreeSet;
 
-use annulus_protocol::{LINKS_SINCE, LinkProgress, Message};
+use annulus_membership::MACHINES_SINCE;
+use annulus_protocol::{GROUPS_SINCE, LINKS_SINCE, LinkProgress, Message};
 use annulus_ring::{NodeId, Topology};
 
 use crate::catalog::{Catalog, Changed, Kind, Record};
@@ -116,10 +116,12 @@ pub(super) fn hear_declarations(cluster: &mut Cluster, catalog: &Catalog) {
 }
 
 /// Nodes of protocol 9 cannot read versions from other clusters, and would let clients write to a standby. Those of protocol 10 know no
-/// strong buckets.
+/// strong buckets and no machines.
 pub(crate) fn refuse_older_peers(cluster: &mut Cluster, catalog: &Catalog) {
     if cluster.has_groups() {
         cluster.membership_mut().require_protocol(GROUPS_SINCE);
+    } else if cluster.topology().is_some_and(Topology::has_machines) {
+        cluster.membership_mut().require_protocol(MACHINES_SINCE);
     } else if catalog.links().has_had_any() {
         cluster.membership_mut().require_protocol(LINKS_SINCE);
     }

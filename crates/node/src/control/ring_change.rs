@@ -5,6 +5,7 @@
 
 mod awaited;
 mod founding;
+mod machines;
 mod pin;
 mod placing;
 pub(crate) mod plan;

@@ -2,7 +2,7 @@
 
 use crate::control::merging::refuse_older_peers;
 use annulus_membership::{Advertised, ClusterId, Secret};
-use annulus_ring::{PlanError, Ring, Stage, Topology};
+use annulus_ring::{MachineName, PlanError, Ring, Stage, Topology};
 
 use crate::cluster::epoch::ConfirmedBy;
 use crate::cluster::{Cluster, records};
@@ -148,7 +148,9 @@ pub(crate) fn note_cluster(control: &mut Control<'_>) {
         cluster: formed.id.to_string(),
         copies: Some(u8::try_from(owners).unwrap_or(u8::MAX)),
         has_had_links: control.catalog.links().has_had_any(),
-        needs_format_6: formed.topology.was_pinned_or_renamed() || control.cluster.has_groups(),
+        needs_format_6: formed.topology.was_pinned_or_renamed()
+            || formed.topology.has_machines()
+            || control.cluster.has_groups(),
     });
 }
 
@@ -168,6 +170,10 @@ pub(crate) fn log_ignored_options(cluster: &Cluster, outbox: &mut Outbox) {
     if let Some(member) = ring.member(cluster.me()) {
         options.push(("--region", settings.region.clone(), member.region.clone()));
         options.push(("--zone", settings.zone.clone(), member.zone.clone()));
+        if let Some(machine) = &settings.machine {
+            let in_ring = member.machine.as_ref().map_or("(none)", MachineName::as_str);
+            options.push(("--machine", machine.to_string(), in_ring.to_owned()));
+        }
         options.push((
             "--capacity",
             f64::from(settings.capacity).to_string(),
@@ -181,6 +187,7 @@ pub(crate) fn log_ignored_options(cluster: &Cluster, outbox: &mut Outbox) {
                 Severity::Warn,
                 " To move the node, use `annulus ring set`, and restart it.",
             ),
+            "--machine" => (Severity::Warn, " To change it, use `annulus ring set`."),
             _ => (Severity::Info, ""),
         };
         let text = format!("{option} {asked} has no effect: the ring keeps the value {holds}.{advice}");

@@ -24,6 +24,7 @@ pub(crate) fn cluster_view(cluster: &Cluster) -> api::Cluster {
         peer: state.record.peer.clone(),
         region: member.region.clone(),
         zone: member.zone.clone(),
+        machine: member.machine.as_ref().map(ToString::to_string),
         capacity: member.capacity.as_f64(),
         votes: voters.contains(&state.record.id()),
         version: state.record.version.clone(),

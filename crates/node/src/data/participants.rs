@@ -3,7 +3,8 @@
 pub(crate) mod regional;
 
 use annulus_coordinator::{FurtherOwners, Mode, Participants};
-use annulus_ring::{Address, NodeId, PartitionId};
+use annulus_mutants::{Mutant, planted};
+use annulus_ring::{Address, NodeId, PartitionId, Ring};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
@@ -106,14 +107,16 @@ fn in_order<K: Ord>(
         reachable: others.iter().map(answers).collect(),
         required: 0,
     });
-    RequestNodes {
+    let mut who = RequestNodes {
         me: cluster.me(),
         owners,
         reachable,
         fallbacks: fallbacks.collect(),
         further: further.into_iter().collect(),
         remote: Vec::new(),
-    }
+    };
+    who.keep_fallbacks_apart(formed.topology.ring());
+    who
 }
 
 pub(super) fn shuffled(rng: &mut StdRng, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
@@ -144,6 +147,18 @@ impl RequestNodes {
             further: Vec::new(),
             remote: Vec::new(),
         }
+    }
+
+    /// Removes the fallbacks whose machines have a copy already.
+    fn keep_fallbacks_apart(&mut self, ring: &Ring) {
+        if !ring.has_machines() || planted(Mutant::FallbackOnSameMachine) {
+            return;
+        }
+        let mut fallbacks = std::mem::take(&mut self.fallbacks);
+        let may_store = self.is_live(self.me) || self.live_owners().next().is_none();
+        let holders = self.live_owners().chain(may_store.then_some(self.me));
+        ring.keep_apart(&self.owners, holders, &mut fallbacks);
+        self.fallbacks = fallbacks;
     }
 
     pub(super) fn n(&self) -> u8 {

@@ -125,6 +125,7 @@ fn peers_notice_a_disk_that_has_lost_only_its_votes() {
     let settings = api::MemberSettings {
         capacity: Some(2.0),
         zone: None,
+        machine: None,
         region: None,
     };
     let spec = api::RingChange {

@@ -101,6 +101,7 @@ fn a_hint_for_a_former_owner_goes_to_the_current_owners() {
         name: NodeName::parse(name).unwrap(),
         region: "default".into(),
         zone: "default".into(),
+        machine: None,
         capacity: Capacity::default(),
     });
     let partitions = Partitions::new(64).unwrap();

@@ -241,6 +241,7 @@ fn a_node_that_is_back_is_not_given_up_by_an_old_proposal() {
             api::MemberSettings {
                 capacity: Some(3.0),
                 zone: None,
+                machine: None,
                 region: None,
             },
         )]

@@ -19,6 +19,7 @@ mod handoff;
 mod identity;
 mod interleavings;
 mod lost_nodes;
+mod machines;
 mod options;
 mod patches;
 mod placed;

@@ -251,6 +251,7 @@ fn a_new_epoch_reaches_all_nodes_within_a_second() {
             api::MemberSettings {
                 capacity: Some(2.0),
                 zone: None,
+                machine: None,
                 region: None,
             },
         )]

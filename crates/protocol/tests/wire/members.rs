@@ -39,6 +39,7 @@ pub(crate) fn hello() -> impl Strategy<Value = Hello> {
                     name: record.member.name,
                     is_in_ring,
                 }),
+                machine: None,
             },
         )
 }
@@ -184,6 +185,7 @@ fn member_record() -> impl Strategy<Value = MemberRecord> {
         name,
         region,
         zone,
+        machine: None,
         capacity,
     });
     (member, text(), text(), text(), number()).prop_map(|(member, http, peer, version, incarnation)| MemberRecord {

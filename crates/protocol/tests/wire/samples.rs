@@ -109,6 +109,7 @@ fn member_record() -> MemberRecord {
             name: NodeName::parse("n1").unwrap(),
             region: "eu".to_owned(),
             zone: "a".to_owned(),
+            machine: None,
             capacity: Capacity::default(),
         },
         http: "127.0.0.1:8101".to_owned(),
@@ -537,6 +538,7 @@ pub(crate) fn hello() -> Hello {
             name: NodeName::parse("n2").unwrap(),
             is_in_ring: true,
         }),
+        machine: None,
     }
 }
 

@@ -1,8 +1,9 @@
-//! A draft is an unfinished table of owners. It always leaves enough free slots to spread each partition over enough zones.
+//! A draft is an unfinished table of owners. It always leaves enough free slots to spread each partition over enough zones and
+//! machines.
 
+use crate::domains::{Domains, Level};
 use crate::position::Partitions;
 use crate::ring::MAX_REPLICAS;
-use crate::zones::Zones;
 
 /// An ordered list of up to `width` distinct nodes for each partition.
 pub(super) struct Slots {
@@ -59,9 +60,7 @@ impl Slots {
 pub(super) struct Draft {
     /// The number of owners that each partition must get.
     pub(super) copies: usize,
-    /// The number of zones that the owners of each partition must cover.
-    spread: usize,
-    pub(super) zones: Zones,
+    pub(super) domains: Domains,
     /// The previous owners that are still members. They already have the data.
     pub(super) before: Slots,
     pub(super) owners: Slots,
@@ -70,25 +69,34 @@ pub(super) struct Draft {
     pub(super) targets: Vec<u32>,
 }
 
-/// A free slot of a partition, and the zones of the other owners.
-pub(super) struct Gap {
-    zones: [u16; MAX_REPLICAS as usize],
+/// A free slot of a partition.
+pub(super) struct Gap<'a> {
+    domains: &'a Domains,
+    /// The other owners.
+    staying: [u16; MAX_REPLICAS as usize],
     length: usize,
-    /// Whether the new owner may be in one of these zones. If not, the slot is needed for another zone.
+    /// Whether the new owner may be in the zone of one of them. If not, the slot is needed for another zone.
     zone_may_repeat: bool,
+    /// The same for machines.
+    machine_may_repeat: bool,
 }
 
-impl Gap {
-    pub(super) fn admits(&self, zone: u16) -> bool {
-        self.zone_may_repeat || !self.zones[..self.length].contains(&zone)
+impl Gap<'_> {
+    pub(super) fn admits(&self, node: u16) -> bool {
+        let Domains { zones, machines } = self.domains;
+        self.admits_zone(zones.of(node))
+            && (self.machine_may_repeat || !machines.repeats(node, &self.staying[..self.length]))
+    }
+
+    pub(super) fn admits_zone(&self, zone: u16) -> bool {
+        self.zone_may_repeat || !self.domains.zones.is_used(zone, &self.staying[..self.length])
     }
 }
 
 impl Draft {
-    /// Starts from the previous owners. Drops an owner if the partition has too many, or too many in one zone.
-    pub(super) fn adopt(before: Slots, zones: Zones, targets: Vec<u32>, copies: usize) -> Draft {
+    /// Starts from the previous owners. Drops an owner if the partition has too many, or too many in one zone or on one machine.
+    pub(super) fn adopt(before: Slots, domains: Domains, targets: Vec<u32>, copies: usize) -> Draft {
         let loads = before.loads(targets.len());
-        let spread = copies.min(zones.members.len());
         let owners = Slots {
             width: copies,
             nodes: vec![0; before.lengths.len() * copies],
@@ -96,8 +104,7 @@ impl Draft {
         };
         let mut draft = Draft {
             copies,
-            spread,
-            zones,
+            domains,
             before,
             owners,
             loads,
@@ -107,8 +114,7 @@ impl Draft {
         for partition in draft.owners.partitions() {
             kept.clear();
             kept.extend_from_slice(draft.before.of(partition));
-            while draft.slack(&kept) < 0 {
-                let at = draft.most_dispensable(&kept);
+            while let Some(at) = draft.most_dispensable(&kept) {
                 let node = kept.remove(at);
                 draft.loads[usize::from(node)] -= 1;
             }
@@ -136,38 +142,34 @@ impl Draft {
     }
 
     /// The partition's free slot after `leaving` is removed. `None` if the partition is full.
-    pub(super) fn gap(&self, partition: u32, leaving: Option<u16>) -> Option<Gap> {
+    pub(super) fn gap(&self, partition: u32, leaving: Option<u16>) -> Option<Gap<'_>> {
         let mut staying = [0; MAX_REPLICAS as usize];
         let mut length = 0;
         for &node in self.owners.of(partition).iter().filter(|&&node| Some(node) != leaving) {
             staying[length] = node;
             length += 1;
         }
-        let zone_may_repeat = self.slack(&staying[..length]) > 0;
-        let zones = staying.map(|node| self.zones.of[usize::from(node)]);
-        (length < self.copies).then_some(Gap {
-            zones,
+        let may_repeat = |level: &Level| level.slack(&staying[..length], self.copies) > 0;
+        (length < self.copies).then(|| Gap {
+            domains: &self.domains,
+            staying,
             length,
-            zone_may_repeat,
+            zone_may_repeat: may_repeat(&self.domains.zones),
+            machine_may_repeat: may_repeat(&self.domains.machines),
         })
     }
 
-    /// The number of free slots, minus those reserved for zones that have no owner yet.
-    fn slack(&self, owners: &[u16]) -> i64 {
-        let zone = |node: u16| self.zones.of[usize::from(node)];
-        let distinct = (0..owners.len())
-            .filter(|&at| owners[..at].iter().all(|&earlier| zone(earlier) != zone(owners[at])))
-            .count();
-        self.copies as i64 - owners.len() as i64 - self.spread.saturating_sub(distinct) as i64
-    }
-
-    /// The index of the owner to drop: the one furthest above its target, among those whose removal increases the slack.
-    fn most_dispensable(&self, owners: &[u16]) -> usize {
-        let slack = self.slack(owners);
+    /// The index of the owner to drop: the one furthest above its target, among those whose removal frees the most needed slots. `None` if all
+    /// can stay.
+    fn most_dispensable(&self, owners: &[u16]) -> Option<usize> {
+        let missing_slots = |owners: &[u16]| -> i64 {
+            let slacks = self.domains.levels().map(|level| level.slack(owners, self.copies));
+            slacks.iter().map(|slack| (-slack).max(0)).sum()
+        };
+        if missing_slots(owners) == 0 {
+            return None;
+        }
         let without = |at: usize| [&owners[..at], &owners[at + 1..]].concat();
-        (0..owners.len())
-            .filter(|&at| self.slack(&without(at)) > slack)
-            .max_by_key(|&at| (self.surplus(owners[at]), at))
-            .expect("if the slack is negative, there are too many owners or two in one zone")
+        (0..owners.len()).max_by_key(|&at| (-missing_slots(&without(at)), self.surplus(owners[at]), at))
     }
 }

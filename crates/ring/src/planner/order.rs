@@ -5,10 +5,9 @@ use std::collections::VecDeque;
 
 use super::draft::Draft;
 
-/// The finished table. After the first owner of a partition come owners in further zones, then the rest.
+/// The finished table. After the first owner of a partition come owners in further zones, then those on further machines, then the rest.
 pub(super) fn ordered_table(draft: &Draft) -> Vec<u16> {
     let first = Firsts::choose(draft);
-    let zone = |node: u16| draft.zones.of[usize::from(node)];
     let mut table: Vec<u16> = Vec::with_capacity(first.of.len() * draft.copies);
     let mut rest = Vec::new();
     for partition in draft.owners.partitions() {
@@ -17,13 +16,11 @@ pub(super) fn ordered_table(draft: &Draft) -> Vec<u16> {
         table.push(head);
         rest.clear();
         rest.extend(draft.owners.of(partition).iter().copied().filter(|&node| node != head));
-        // A bucket with a smaller n uses only the first n owners. They should be in distinct zones too.
+        // A bucket with a smaller n uses only the first n owners. They should be in distinct domains too.
         while !rest.is_empty() {
             let named = &table[start..];
-            let at = rest
-                .iter()
-                .position(|&node| named.iter().all(|&other| zone(other) != zone(node)))
-                .unwrap_or(0);
+            let repeats = |&at: &usize| draft.domains.levels().map(|level| level.repeats(rest[at], named));
+            let at = (0..rest.len()).min_by_key(repeats).unwrap_or(0);
             table.push(rest.remove(at));
         }
     }

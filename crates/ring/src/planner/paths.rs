@@ -116,13 +116,14 @@ struct Step {
 impl<'a> Search<'a> {
     fn run(draft: &'a Draft, holdings: &Holdings, start: Start, copies_allowed: Option<usize>) -> Option<Vec<Hop>> {
         let levels = copies_allowed.map_or(1, |copies| copies + 1);
-        let zones = draft.zones.members.len();
+        let zones = draft.domains.zones.count();
         let mut search = Search {
             draft,
             levels,
             limited: copies_allowed.is_some(),
             reached: vec![None; levels * draft.targets.len()],
             unreached: draft
+                .domains
                 .zones
                 .members
                 .iter()
@@ -170,7 +171,7 @@ impl<'a> Search<'a> {
         let level = from.map_or(0, |(level, _)| level);
 
         for &node in before.iter().filter(|node| !owners.contains(node)) {
-            if gap.admits(draft.zones.of[usize::from(node)]) {
+            if gap.admits(node) {
                 self.reach((level.saturating_sub(usize::from(spared)), node), step);
             }
         }
@@ -180,13 +181,13 @@ impl<'a> Search<'a> {
         }
         let mut zones = std::mem::take(&mut self.open_zones[level]);
         zones.retain(|&zone| {
-            if !gap.admits(zone) {
+            if !gap.admits_zone(zone) {
                 return true;
             }
-            let slot = level * draft.zones.members.len() + usize::from(zone);
+            let slot = level * draft.domains.zones.count() + usize::from(zone);
             let mut nodes = std::mem::take(&mut self.unreached[slot]);
             nodes.retain(|&node| {
-                if owners.contains(&node) || before.contains(&node) {
+                if owners.contains(&node) || before.contains(&node) || !gap.admits(node) {
                     return !self.is_reached((level, node));
                 }
                 self.reach((level, node), step);
@@ -221,7 +222,7 @@ impl<'a> Search<'a> {
     /// The path to the node that was found.
     ///
     /// A path may change one partition twice. Each change was checked on its own, and both together might put too many owners
-    /// in one zone. A limited search rejects such a path. In an unlimited search the two changes never conflict. If they did,
+    /// in one domain. A limited search rejects such a path. In an unlimited search the two changes never conflict. If they did,
     /// the first one could have added the second one's node directly, and the search would have found that shorter path.
     fn path(&self) -> Option<Vec<Hop>> {
         let mut hops: Vec<Hop> = Vec::new();

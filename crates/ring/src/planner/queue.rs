@@ -99,10 +99,10 @@ impl Queue {
         (due, node)
     }
 
-    fn first_fit(&self, draft: &Draft, partition: u32, gap: &Gap) -> Option<u16> {
+    fn first_fit(&self, draft: &Draft, partition: u32, gap: &Gap<'_>) -> Option<u16> {
         let owners = draft.owners.of(partition);
         let mut nodes = self.waiting.iter().map(|&(_, node)| node).take(TRIES);
-        nodes.find(|&node| gap.admits(draft.zones.of[usize::from(node)]) && !owners.contains(&node))
+        nodes.find(|&node| gap.admits(node) && !owners.contains(&node))
     }
 
     /// Schedules the node's next turn. The draft must already include the slot that the node took.

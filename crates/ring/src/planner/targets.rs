@@ -1,83 +1,94 @@
 //! Computes how many replicas each node should own. The targets can always be met.
 
-use crate::zones::Zones;
+use crate::domains::{Domains, Level};
 
 /// Shares are fixed-point numbers with this many fractional bits, so that every machine computes the same result.
 const FRACTION_BITS: u32 = 32;
 
 /// The number of replicas that each node should own. The sum is `partitions · copies`.
 ///
-/// Shares are proportional to capacity, within two limits: a node owns at most one replica per partition, and each zone
-/// stays within its [`ZoneLimits`].
+/// Shares are proportional to capacity, within the limits of each [`Part`]. They are divided among the zones, then among the machines of each
+/// zone, and then among their nodes.
 ///
-/// Shares are then rounded to whole replicas. Nodes that already own the larger number are rounded up first, so that
+/// Each time they are rounded to whole replicas. Parts that already own the larger number are rounded up first, so that
 /// rounding moves no data. The largest remainders come next.
-pub(super) fn targets(capacities: &[u32], zones: &Zones, partitions: u32, copies: usize, held: &[u32]) -> Vec<u32> {
-    let total = partitions * copies as u32;
-    let limits: Vec<ZoneLimits> = zones
-        .members
-        .iter()
-        .map(|m| ZoneLimits::of(m.len(), zones, partitions, copies))
-        .collect();
-    let zone_share = |factor: u64, zone: usize| {
-        let limits = &limits[zone];
-        let sum: u128 = shares(factor, &zones.members[zone], capacities, partitions)
-            .map(u128::from)
-            .sum();
-        sum.clamp(scaled(limits.least), scaled(limits.most))
+pub(super) fn targets(capacities: &[u32], domains: &Domains, partitions: u32, copies: usize, held: &[u32]) -> Vec<u32> {
+    let node = |&node: &u16| Part {
+        least: 0,
+        most: partitions,
+        held: held[usize::from(node)],
+        content: Content::Node {
+            node,
+            capacity: capacities[usize::from(node)],
+        },
     };
-    let all = 0..zones.members.len();
-    let factor = largest_factor(total, partitions, |factor| {
-        all.clone().map(|zone| zone_share(factor, zone)).sum()
-    });
-    let zone_shares: Vec<u64> = all.clone().map(|zone| zone_share(factor, zone) as u64).collect();
-    let zone_most: Vec<u32> = limits.iter().map(|limits| limits.most).collect();
-    let zone_held: Vec<u32> = zones
-        .members
-        .iter()
-        .map(|m| m.iter().map(|&node| held[usize::from(node)]).sum())
-        .collect();
-    let zone_targets = apportion(total, &zone_shares, &zone_most, &zone_held);
-
-    let mut targets = vec![0; capacities.len()];
-    for (members, &total) in zones.members.iter().zip(&zone_targets) {
-        let shares = |factor| shares(factor, members, capacities, partitions);
-        let factor = largest_factor(total, partitions, |factor| shares(factor).map(u128::from).sum());
-        let held: Vec<u32> = members.iter().map(|&node| held[usize::from(node)]).collect();
-        let most = vec![partitions; members.len()];
-        let rounded = apportion(total, &shares(factor).collect::<Vec<_>>(), &most, &held);
-        for (&node, target) in members.iter().zip(rounded) {
-            targets[usize::from(node)] = target;
-        }
+    let domain = |level: &Level, parts: Vec<Part>| Part::domain(parts, level.count(), partitions, copies);
+    let mut in_zone: Vec<Vec<Part>> = domains.zones.members.iter().map(|_| Vec::new()).collect();
+    for nodes in &domains.machines.members {
+        let machine = domain(&domains.machines, nodes.iter().map(node).collect());
+        in_zone[usize::from(domains.zones.of(nodes[0]))].push(machine);
     }
+    let zones = in_zone.into_iter().map(|machines| domain(&domains.zones, machines));
+    let mut targets = vec![0; capacities.len()];
+    let total = partitions * copies as u32;
+    divide(total, &zones.collect::<Vec<_>>(), partitions, &mut targets);
     targets
 }
 
-/// How many replicas a zone may own in total, so that every partition can be spread over enough zones.
-struct ZoneLimits {
+/// A zone, a machine or a node.
+struct Part {
+    /// How many replicas it may own in total, so that every partition can be spread over enough domains.
     least: u32,
     most: u32,
+    /// How many it owns in the previous ring.
+    held: u32,
+    content: Content,
 }
 
-impl ZoneLimits {
-    fn of(members: usize, zones: &Zones, partitions: u32, copies: usize) -> ZoneLimits {
-        let spread = zones.members.len().min(copies);
-        let least = if zones.members.len() <= copies { partitions } else { 0 };
-        ZoneLimits {
-            least,
-            most: partitions * members.min(copies - spread + 1) as u32,
+enum Content {
+    Node { node: u16, capacity: u32 },
+    Parts(Vec<Part>),
+}
+
+impl Part {
+    /// One of `count` zones or machines.
+    fn domain(parts: Vec<Part>, count: usize, partitions: u32, copies: usize) -> Part {
+        let sum = |of: fn(&Part) -> u32| parts.iter().map(of).fold(0, u32::saturating_add);
+        let least = if count <= copies { partitions } else { 0 };
+        let most = partitions * (copies - count.min(copies) + 1) as u32;
+        Part {
+            least: least.max(sum(|part| part.least)),
+            most: most.min(sum(|part| part.most)),
+            held: sum(|part| part.held),
+            content: Content::Parts(parts),
+        }
+    }
+
+    /// Its capacity times `factor`, within its limits.
+    fn share(&self, factor: u64) -> u128 {
+        let share = match &self.content {
+            Content::Node { capacity, .. } => u128::from(factor) * u128::from(*capacity),
+            Content::Parts(parts) => parts.iter().map(|part| part.share(factor)).sum(),
+        };
+        share.clamp(scaled(self.least), scaled(self.most))
+    }
+}
+
+/// Divides `total` replicas among these parts, and sets the targets of their nodes.
+fn divide(total: u32, parts: &[Part], partitions: u32, targets: &mut [u32]) {
+    let shares = |factor: u64| parts.iter().map(move |part| part.share(factor));
+    let factor = largest_factor(total, partitions, |factor| shares(factor).sum());
+    let shares: Vec<u64> = shares(factor).map(|share| share as u64).collect();
+    for (part, total) in parts.iter().zip(apportion(total, &shares, parts)) {
+        match &part.content {
+            Content::Node { node, .. } => targets[usize::from(*node)] = total,
+            Content::Parts(parts) => divide(total, parts, partitions, targets),
         }
     }
 }
 
 fn scaled(replicas: u32) -> u128 {
     u128::from(replicas) << FRACTION_BITS
-}
-
-/// Each member's share: its capacity times `factor`, at most `most` replicas.
-fn shares<'a>(factor: u64, members: &'a [u16], capacities: &'a [u32], most: u32) -> impl Iterator<Item = u64> + 'a {
-    let share = move |capacity: u32| (u128::from(factor) * u128::from(capacity)).min(scaled(most)) as u64;
-    members.iter().map(move |&node| share(capacities[usize::from(node)]))
 }
 
 /// The largest factor for which the shares sum to at most `total`. A binary search from 0 to `most` replicas per hundredth,
@@ -95,13 +106,13 @@ fn largest_factor(total: u32, most: u32, sum: impl Fn(u64) -> u128) -> u64 {
     low
 }
 
-/// Rounds shares to whole numbers that sum to `total`. No number exceeds its `most`.
-fn apportion(total: u32, shares: &[u64], most: &[u32], held: &[u32]) -> Vec<u32> {
+/// Rounds shares to whole numbers that sum to `total`. No part gets more than its `most`.
+fn apportion(total: u32, shares: &[u64], parts: &[Part]) -> Vec<u32> {
     let mut rounded: Vec<u32> = shares.iter().map(|share| (share >> FRACTION_BITS) as u32).collect();
     let remainder = |at: usize| shares[at] & ((1 << FRACTION_BITS) - 1);
-    let mut first: Vec<usize> = (0..shares.len()).filter(|&at| rounded[at] < most[at]).collect();
+    let mut first: Vec<usize> = (0..shares.len()).filter(|&at| rounded[at] < parts[at].most).collect();
     first.sort_by_key(|&at| {
-        let keeps = remainder(at) > 0 && held[at] > rounded[at];
+        let keeps = remainder(at) > 0 && parts[at].held > rounded[at];
         (std::cmp::Reverse((keeps, remainder(at))), at)
     });
     let missing = total - rounded.iter().sum::<u32>();

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Topology;
-use crate::member::NodeId;
+use crate::member::{Member, NodeId};
 use crate::ring::Ring;
 
 /// Each new topology needs a majority of the voters. More voters would only make that slower.
@@ -12,14 +12,25 @@ const MAX_VOTERS: usize = 7;
 const MAX_VOTERS_IN_REGIONS: usize = 15;
 
 impl Topology {
-    /// The nodes that decide the next topology. They are spread over zones.
+    /// The nodes that decide the next topology. They are spread over zones and machines.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         let mut in_zone = BTreeMap::<_, u32>::new();
         let present = |ring: &Ring| ring.members().iter().any(|member| !self.is_lost(member.id()));
         // If all old members are lost, the new ones decide.
         let ring = self.rings().find(|ring| present(ring)).unwrap_or(&self.ring);
         let members = ring.members().iter().filter(|member| !self.is_lost(member.id()));
+        let mut members: Vec<&Member> = members.collect();
+        let mut on_machine = BTreeMap::<_, u32>::new();
+        // The machines take turns.
+        members.sort_by_cached_key(|member| {
+            member.machine.as_ref().map_or(1, |machine| {
+                let rank = on_machine.entry(machine.clone()).or_default();
+                *rank += 1;
+                *rank
+            })
+        });
         let mut ranked: Vec<_> = members
+            .into_iter()
             .map(|member| {
                 let rank = in_zone.entry((&member.region, &member.zone)).or_default();
                 *rank += 1;

@@ -10,6 +10,7 @@ pub(crate) fn member(name: &str, zone: &str, capacity: f64) -> Member {
         name: NodeName::parse(name).unwrap(),
         region: "r".to_owned(),
         zone: zone.to_owned(),
+        machine: None,
         capacity: Capacity::parse(capacity).unwrap(),
     }
 }

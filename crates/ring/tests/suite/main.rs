@@ -4,6 +4,7 @@
 mod common;
 mod golden;
 mod least_movement;
+mod machines;
 mod parse;
 mod partition_map;
 mod planner;

@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 
 use annulus_coordinator::Failure;
-use annulus_protocol::PINS_SINCE;
-use annulus_ring::{Member, NodeId, Pin, Ring, Topology};
+use annulus_ring::{Member, NodeId, Pin, Ring};
 
-use crate::cluster::Cluster;
 use crate::control::ring_change::plan::invalid;
 
 /// The pin of the next ring, which has these members. `asked` is the pin that the client wants.
@@ -106,28 +104,4 @@ fn regions_of(members: &[Member]) -> BTreeSet<&str> {
 
 fn listed<'a>(regions: impl IntoIterator<Item = &'a str>) -> String {
     regions.into_iter().collect::<Vec<_>>().join(", ")
-}
-
-/// Refuses a topology that some node could not read, because it has a pin or a renamed region.
-pub(super) fn check_all_know_pins(cluster: &Cluster, present: &Topology, next: &Topology) -> Result<(), Failure> {
-    let Some(change) = next.change().filter(|_| next.was_pinned_or_renamed()) else {
-        return Ok(());
-    };
-    let mut nodes = next.members();
-    nodes.extend(change.next.members().iter().map(Member::id));
-    if present.was_pinned_or_renamed() {
-        nodes.retain(|node| present.member(*node).is_none());
-    } else {
-        // Nodes outside the ring serve clients too.
-        nodes.extend(cluster.peers_that_speak(0));
-    }
-    nodes.retain(|node| *node != cluster.me() && !cluster.speaks(*node, PINS_SINCE));
-    if nodes.is_empty() {
-        return Ok(());
-    }
-    let reason = format!(
-        "a pin or a renamed region needs this version on all nodes; upgrade or start {} first",
-        cluster.names_of(&nodes)
-    );
-    Err(Failure::NotReady { reason })
 }

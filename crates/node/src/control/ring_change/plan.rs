@@ -7,17 +7,16 @@ use annulus_api as api;
 use annulus_coordinator::Failure;
 use annulus_membership::Liveness;
 use annulus_ring::{
-    Capacity, MAX_HALVINGS, MAX_NAME_BYTES, MAX_PARTITIONS, Member, Moves, NodeId, NodeName, Partitions, Pin,
-    Placement, PlanError, Ring, Topology, plan_with_pin,
+    Capacity, MAX_HALVINGS, MAX_NAME_BYTES, MAX_PARTITIONS, MachineName, Member, Moves, NodeId, NodeName, Partitions,
+    Pin, Placement, PlanError, Ring, Topology, check_machines, plan_with_pin,
 };
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::control::Control;
-use crate::control::ring_change::busy;
-use crate::control::ring_change::pin::{self, check_all_know_pins};
 use crate::control::ring_change::placing::{check_regions_left, plan_regions};
 use crate::control::ring_change::rename::plan_rename;
+use crate::control::ring_change::{busy, machines, pin};
 use crate::data::store::Store;
 
 /// How fast a cluster copies, in bytes per second. A cautious estimate.
@@ -43,12 +42,13 @@ pub(crate) fn plan_change(control: &Control<'_>, spec: &api::RingChange) -> Resu
         );
         return Err(busy(&detail));
     }
+    let spec = &machines::with_node_names(control.cluster, topology, spec)?;
     if spec.accept_loss {
         return plan_accepting_loss(control, spec);
     }
     let Some(change) = topology.change() else {
         let (next, view) = plan_from(control, topology, spec)?;
-        check_all_know_pins(control.cluster, topology, &next)?;
+        control.cluster.check_all_can_read(topology, &next)?;
         return Ok((next, view));
     };
     let only_lost = api::RingChange {
@@ -120,6 +120,7 @@ fn plan_from(
             .map_err(|error| invalid("add", error.to_string()))?,
     };
     warnings.extend(pin::warnings(ring, &next, spec.pin.as_deref()));
+    warnings.extend(machines::too_few(&next));
     let mut view = describe_plan(cluster, control.store, topology, &next, warnings);
     if partitions != ring.partitions() {
         view.warnings.push(format!(
@@ -170,6 +171,8 @@ fn next_members(
     for name in &spec.add {
         enter(cluster, &mut next, "add", name)?;
     }
+    let named = machines::name_those_of_older_members(cluster, &before, &mut next.members);
+    next.warnings.extend(named);
     for (name, settings) in &spec.set {
         let member = next.members.get_mut(name);
         let member = member.ok_or_else(|| invalid("set", format!("{name} is not in the ring")))?;
@@ -187,6 +190,8 @@ fn next_members(
         );
     }
     let members: Vec<Member> = next.members.values().cloned().collect();
+    let parameter = if spec.set.is_empty() { "add" } else { "set" };
+    check_machines(&members).map_err(|split| invalid(parameter, split.to_string()))?;
     next.pin = pin::next_pin(ring, spec.pin.as_deref(), &members, &next.lost)?;
     let warnings = check_regions_left(cluster, catalog, &before, &next.members, &next.lost)?;
     next.warnings.extend(warnings);
@@ -408,7 +413,7 @@ fn enter(cluster: &Cluster, next: &mut NextMembers, parameter: &'static str, nam
         let detail = format!("{name} is {}; start it first", state.liveness.as_str());
         return Err(invalid(parameter, detail));
     }
-    next.members.insert(name.to_owned(), state.record.member.clone());
+    next.members.insert(name.to_owned(), state.member.clone());
     Ok(())
 }
 
@@ -495,13 +500,7 @@ fn next_ring(
         return plan_with_pin(Some(ring), members, partitions, ring.replicas(), pin);
     }
     let replaced = ring.with_successors(&successors)?;
-    let is_alike = |(old, new): (&NodeId, &Member)| {
-        let old = ring.member(*old);
-        old.is_some_and(|old| (&old.region, &old.zone, old.capacity) == (&new.region, &new.zone, new.capacity))
-    };
-    if (replaced.members(), replaced.partitions(), replaced.pin()) == (&members, partitions, pin)
-        && successors.iter().all(is_alike)
-    {
+    if (replaced.members(), replaced.partitions(), replaced.pin()) == (&members, partitions, pin) {
         Ok(replaced)
     } else {
         plan_with_pin(Some(&replaced), members, partitions, ring.replicas(), pin)
@@ -547,6 +546,10 @@ fn leave_ring(next: &mut NextMembers, parameter: &'static str, name: &str) -> Re
 pub(super) fn apply(settings: &api::MemberSettings, member: &mut Member) -> Result<(), Failure> {
     if let Some(capacity) = settings.capacity {
         member.capacity = Capacity::parse(capacity).map_err(|error| invalid("set", error.to_string()))?;
+    }
+    if let Some(name) = &settings.machine {
+        let machine = (!name.is_empty()).then(|| MachineName::parse(name)).transpose();
+        member.machine = machine.map_err(|flaw| invalid("set", format!("invalid name of a machine: {flaw}")))?;
     }
     for (asked, present) in [
         (&settings.zone, &mut member.zone),

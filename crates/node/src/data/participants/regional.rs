@@ -112,14 +112,16 @@ pub(super) fn regional_participants<K: Ord>(
             && !others.contains(node)
             && cluster.has_disk_space(*node, stores)
     });
-    RequestNodes {
+    let mut who = RequestNodes {
         me: cluster.me(),
         owners: main.owners,
         reachable: main.reachable,
         fallbacks: fallbacks.collect(),
         further,
         remote,
-    }
+    };
+    who.keep_fallbacks_apart(topology.ring());
+    who
 }
 
 /// The nodes that can coordinate a write to a key whose copies live in given regions, the best one first: owners in its home, then those in

@@ -1,0 +1,156 @@
+//! Several nodes share a machine, and the loss of one machine loses nothing.
+
+use annulus_api as api;
+use annulus_coordinator::{Failure, Options};
+use annulus_node::Settings;
+use annulus_ring::{MachineName, NodeId, Ring};
+
+use crate::lost_nodes::lose;
+use crate::ring_changes::{add, begin, change, read_all, remove, write_all};
+use crate::testbed::{SECOND, World, id};
+
+/// n1 and n2 are on m1, n3 and n4 on m2, and so on.
+fn in_pairs(settings: &mut Settings) {
+    let number: usize = settings.name.as_str()[1..].parse().unwrap();
+    settings.machine = MachineName::parse(&format!("m{}", number.div_ceil(2))).ok();
+}
+
+fn join(world: &mut World, name: &str, machine: &str, adjust: impl FnOnce(&mut Settings)) {
+    let node = world.add(name, |settings| {
+        settings.join = vec!["n1:7".to_owned()];
+        settings.machine = MachineName::parse(machine).ok();
+        adjust(settings);
+    });
+    world.start(node);
+    world.advance(2 * SECOND);
+}
+
+fn ring(world: &World) -> &Ring {
+    world.node(world.any_running().unwrap()).topology().unwrap().ring()
+}
+
+fn assert_apart(world: &World) {
+    let ring = ring(world);
+    assert!(ring.has_machines());
+    assert!((0..ring.partitions().count()).all(|partition| !ring.share_a_machine(ring.owners(partition))));
+}
+
+fn set_machine(node: &str, machine: &str) -> (String, api::MemberSettings) {
+    let settings = api::MemberSettings {
+        machine: Some(machine.to_owned()),
+        ..api::MemberSettings::default()
+    };
+    (node.to_owned(), settings)
+}
+
+fn refusal(world: &mut World, spec: &api::RingChange) -> String {
+    match begin(world, spec) {
+        Err(Failure::Invalid { detail, .. } | Failure::NotReady { reason: detail }) => detail,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_lost_machine_loses_no_write() {
+    let mut world = World::with(8, in_pairs);
+    assert_apart(&world);
+    write_all(&mut world, id("n1"), "v");
+    for node in ["n7", "n8"] {
+        world.kill(id(node));
+    }
+    world.advance(15 * SECOND);
+    change(&mut world, &lose(&["machine:m4"]));
+    assert_eq!(ring(&world).members().len(), 6);
+    assert_apart(&world);
+    read_all(&mut world, "v");
+}
+
+#[test]
+fn two_nodes_of_one_machine_are_no_quorum() {
+    let mut world = World::with(6, in_pairs);
+    let others: Vec<NodeId> = world.nodes().split_off(2);
+    others.into_iter().for_each(|node| world.kill(node));
+    for node in ["n1", "n2"] {
+        let failure = world.put(id(node), "k", "v", None, Options::default()).unwrap_err();
+        assert!(matches!(failure, Failure::QuorumUnreachable { .. }), "{failure:?}");
+    }
+}
+
+#[test]
+fn a_node_stands_in_for_an_owner_on_its_own_machine() {
+    let mut world = World::with(6, in_pairs);
+    let (owners, _) = world.preference("k");
+    owners[1..].iter().for_each(|&owner| world.kill(owner));
+    let written = world.put(owners[0], "k", "v", None, Options::default()).unwrap();
+    assert!(written.fallbacks > 0, "{written:?}");
+}
+
+#[test]
+fn machines_are_added_replaced_and_removed_by_name() {
+    let mut world = World::with(6, in_pairs);
+    write_all(&mut world, id("n1"), "v");
+    for (name, machine) in [("a1", "a"), ("a2", "a"), ("b1", "b"), ("b2", "b"), ("c1", "c")] {
+        join(&mut world, name, machine, |_| {});
+    }
+    change(&mut world, &add(&["machine:a"]));
+    assert_eq!(ring(&world).members().len(), 8);
+
+    let replace = |old: &str, new: &str| api::RingChange {
+        replace: [(format!("machine:{old}"), format!("machine:{new}"))].into(),
+        ..api::RingChange::default()
+    };
+    assert!(refusal(&mut world, &replace("m3", "c")).contains("different numbers of nodes, 2 and 1"));
+    assert!(refusal(&mut world, &add(&["machine:a"])).contains("every node of machine a is in the ring"));
+    assert!(refusal(&mut world, &remove(&["machine:b"])).contains("no node of machine b is in the ring"));
+    assert!(refusal(&mut world, &remove(&["machine:x"])).contains("no node of this cluster is on machine x"));
+    assert_eq!(change(&mut world, &replace("m3", "b")).moves.copies, 64 * 3 / 4);
+
+    assert_eq!(change(&mut world, &remove(&["machine:m2"])).warnings, [""; 0]);
+    assert_apart(&world);
+    let plan = change(&mut world, &remove(&["machine:a"]));
+    assert!(plan.warnings[0].contains("fewer machines than copies"), "{plan:?}");
+    read_all(&mut world, "v");
+}
+
+#[test]
+fn a_cluster_with_data_gets_machines_and_gives_them_up() {
+    let mut world = World::formed(6);
+    write_all(&mut world, id("n1"), "v");
+    let name_all = |machine: fn(usize) -> String| api::RingChange {
+        set: (1..=6).map(|at| set_machine(&format!("n{at}"), &machine(at))).collect(),
+        ..api::RingChange::default()
+    };
+    change(&mut world, &name_all(|at| format!("m{}", at % 3)));
+    assert_apart(&world);
+    assert_eq!(change(&mut world, &name_all(|_| String::new())).moves.copies, 0);
+    assert!(!ring(&world).has_machines());
+    read_all(&mut world, "v");
+}
+
+#[test]
+fn a_node_that_was_alone_on_its_machine_is_kept_apart_from_a_new_one() {
+    let mut world = World::formed(3);
+    world.kill(id("n3"));
+    world.settings(id("n3")).machine = MachineName::parse("m").ok();
+    world.start(id("n3"));
+    join(&mut world, "n3-2", "m", |_| {});
+    let plan = change(&mut world, &add(&["machine:m"]));
+    assert!(plan.warnings[0].starts_with("n3 runs with --machine m"), "{plan:?}");
+    assert_eq!([id("n3"), id("n3-2")].map(|node| ring(&world).load(node)), [32, 32]);
+    assert_apart(&world);
+}
+
+#[test]
+fn a_machine_cannot_be_in_two_zones() {
+    let mut world = World::with(6, in_pairs);
+    join(&mut world, "x", "m1", |settings| settings.zone = "other".to_owned());
+    assert!(refusal(&mut world, &add(&["x"])).starts_with("n1 and x are both on machine m1"));
+}
+
+#[test]
+fn machines_wait_for_the_upgrade() {
+    let is_old = |settings: &Settings| settings.name.as_str() == "n3";
+    let mut world = World::with(3, |settings| settings.newest_protocol -= u16::from(is_old(settings)));
+    join(&mut world, "n4", "m", |_| {});
+    assert!(refusal(&mut world, &add(&["n4"])).ends_with("upgrade or start n3 first"));
+}
