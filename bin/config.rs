@@ -1,5 +1,6 @@
 //! The configuration of a node. Options come from flags, the environment, a file and defaults, and are checked together.
 
+mod instance;
 mod layers;
 mod units;
 
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use annulus_http::{Limits, Sites};
 use annulus_node::Settings;
-use annulus_ring::{Bucket, Capacity, MAX_REPLICAS, NodeName, Partitions};
+use annulus_ring::{Bucket, Capacity, MAX_REPLICAS, MachineName, NodeName, Partitions};
 use clap::ValueEnum;
 use clap::builder::BoolishValueParser;
 use serde::Serialize;
@@ -132,6 +133,9 @@ options! {
         /// Form a new cluster once this many nodes see each other; set the same number on all of them
         #[arg(value_name = "NODES", value_parser = parse_positive)]
         bootstrap_expect: usize,
+        /// Name of the machine, if several nodes share it; the replicas of a key are spread over machines
+        #[arg(value_name = "NAME", value_parser = MachineName::parse)]
+        machine: MachineName,
         /// The data directory was restored from a backup: wait for the other members before serving; use it for one start only
         #[arg(value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
         restored: bool,
@@ -146,7 +150,7 @@ options! {
         otlp_endpoint: OtlpEndpoint,
         /// Storage engine [default: the one that the data directory has, and `append` for a new one]
         engine: EngineKind,
-        /// Threads that serve clients; with 0, the node's thread does that too [default: one for every four processors, 3 at most]
+        /// Threads that serve clients; with 0, the node's thread does that too [default: one for every four processors, 3 at most; 0 with --machine]
         #[arg(value_name = "COUNT")]
         http_threads: usize,
     }
@@ -289,7 +293,12 @@ impl Config {
         arguments: Arguments,
         environment: impl Fn(&str) -> Option<OsString>,
     ) -> Result<Config, ConfigError> {
-        Config::try_from(arguments.layered(environment)?)
+        let instance = arguments.instance;
+        let config = Config::try_from(arguments.layered(environment)?)?;
+        match instance {
+            Some(number) => config.of_instance(number),
+            None => Ok(config),
+        }
     }
 
     /// A configuration file that gives this configuration.
@@ -527,7 +536,7 @@ mod tests {
     use super::*;
     use clap::{Args, Command, FromArgMatches};
 
-    fn load(flags: &str) -> Result<Config, ConfigError> {
+    pub(super) fn load(flags: &str) -> Result<Config, ConfigError> {
         let command = Arguments::augment_args(Command::new("test").no_binary_name(true));
         let matches = command
             .try_get_matches_from(flags.split_whitespace())

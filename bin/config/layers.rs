@@ -13,6 +13,9 @@ pub(crate) struct Arguments {
     /// Read options from this TOML file; they have the same names as on the command line
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
+    /// Run a further node of this machine, 2 to 99: its name, data directory and certificate get -NUMBER, and its ports are NUMBER - 1 higher
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(2..=99))]
+    pub(super) instance: Option<u16>,
     #[command(flatten)]
     pub(super) options: Options,
 }
@@ -64,6 +67,7 @@ fn read_environment(lookup: impl Fn(&str) -> Option<OsString>) -> Result<Argumen
     }
     Ok(Arguments {
         config: lookup("config").map(|(_, path)| path.into()),
+        instance: None,
         options,
     })
 }
