@@ -225,7 +225,7 @@ impl Report {
     fn print_nodes(&self, is_meant: impl Fn(&Member) -> bool) -> Result<(), Failure> {
         let mut table = Table::new([
             "NAME", "STATE", "READY", "MISSING", "KEYS", "STORED", "FREE", "HTTP", "PEER", "REGION", "ZONE",
-            "CAPACITY", "VERSION",
+            "CAPACITY", "VERSION", "MACHINE",
         ]);
         for Line {
             member,
@@ -253,8 +253,10 @@ impl Report {
                 member.zone.clone(),
                 member.capacity.to_string(),
                 member.version.clone(),
+                member.machine.clone().unwrap_or_default(),
             ]);
         }
+        table.hide_last_if_empty();
         table.print()
     }
 
@@ -330,6 +332,42 @@ impl Report {
     }
 }
 
+/// Warns if one machine has several copies of a key: there are too few machines, or nodes with one address do not name theirs.
+fn machine_warnings(members: &BTreeMap<&str, &Member>, ring: &Ring) -> Vec<String> {
+    let (mut named, mut unnamed) = (BTreeSet::new(), BTreeSet::new());
+    for owners in &ring.owners {
+        let owners: Vec<&Member> = owners
+            .iter()
+            .filter_map(|owner| members.get(owner.as_str()).copied())
+            .collect();
+        for (index, owner) in owners.iter().enumerate() {
+            for earlier in &owners[..index] {
+                match &owner.machine {
+                    Some(machine) if owner.machine == earlier.machine => named.insert(machine.as_str()),
+                    _ => unnamed.insert(host(owner).filter(|here| host(earlier) == Some(here))),
+                };
+            }
+        }
+    }
+    let named = named.into_iter().map(|machine| {
+        format!(
+            "machine {machine} has several copies of some keys, so its loss can lose acknowledged writes; add machines"
+        )
+    });
+    let unnamed = unnamed.into_iter().flatten().map(|host| {
+        format!(
+            "nodes at {host} have copies of the same keys; if they share a machine, say so with `annulus ring set NODE… --machine NAME`"
+        )
+    });
+    named.chain(unnamed).collect()
+}
+
+/// The host of a node's address for peers. `None` in a trial on one machine.
+fn host(member: &Member) -> Option<&str> {
+    let (host, _) = member.peer.rsplit_once(':')?;
+    (!host.starts_with("127.") && !["localhost", "[::1]"].contains(&host)).then_some(host)
+}
+
 /// Warns of partitions that have too few live copies or are spread over too few zones, and of nodes that store no data.
 /// While the ring is changing, these may be about to get some.
 fn warnings(members: &[Member], ring: &Ring, is_changing: bool) -> Vec<String> {
@@ -379,6 +417,7 @@ fn warnings(members: &[Member], ring: &Ring, is_changing: bool) -> Vec<String> {
             ring.partitions
         ));
     }
+    warnings.extend(machine_warnings(&members, ring));
     let outside = members
         .values()
         .filter(|member| member.state == Liveness::Alive && !ring.has(&member.name));

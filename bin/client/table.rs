@@ -6,17 +6,26 @@ use super::{failure::Failure, output};
 
 pub(crate) struct Table<const N: usize> {
     rows: Vec<[String; N]>,
+    /// How many columns are shown.
+    columns: usize,
 }
 
 impl<const N: usize> Table<N> {
     pub(crate) fn new(head: [&str; N]) -> Self {
         Self {
             rows: vec![head.map(str::to_owned)],
+            columns: N,
         }
     }
 
     pub(crate) fn row(&mut self, row: [String; N]) {
         self.rows.push(row);
+    }
+
+    /// Leaves out the last column if it is empty in all rows.
+    pub(crate) fn hide_last_if_empty(&mut self) {
+        let is_empty = self.rows[1..].iter().all(|row| row[N - 1].is_empty());
+        self.columns = N - usize::from(is_empty);
     }
 
     pub(crate) fn print(&self) -> Result<(), Failure> {
@@ -45,6 +54,7 @@ impl<const N: usize> fmt::Display for Table<N> {
             let cells: Vec<_> = row
                 .iter()
                 .zip(widths)
+                .take(self.columns)
                 .map(|(cell, width)| format!("{:width$}", shown(cell)))
                 .collect();
             cells.join("  ").trim_end().to_owned()

@@ -168,6 +168,8 @@ class NodeOverview:
     """`None` if it has not answered in time, or runs a version without reports."""
     problem: str | None = None
     """Why it and the answering node do not reach each other."""
+    machine: str | None = None
+    """The machine that it shares with other nodes, if it names one."""
 
 
 @dataclass(frozen=True)

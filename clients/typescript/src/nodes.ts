@@ -11,6 +11,8 @@ export interface Node {
   peer: string;
   region: string;
   zone: string;
+  /** The machine that it shares with other nodes, if it names one. */
+  machine?: string;
   capacity: number;
   version: string;
   /** Why this node and the one that answered do not reach each other. */

@@ -33,6 +33,7 @@ interface Member {
   http: string;
   region: string;
   zone: string;
+  machine?: string;
   capacity: number;
   votes: boolean;
   version: string;

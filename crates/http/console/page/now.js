@@ -37,11 +37,14 @@ function nodeTable(nodes, withFigures) {
 		["Disk free", ({ report }) => size(report?.storage.free_bytes), "number wide"],
 		["Uptime", ({ report }) => duration(report?.uptime_seconds), "number wide"],
 	];
+	/** @type {Column<Member>[]} */
+	const machines = nodes.some((node) => node.machine) ? [["Machine", (node) => node.machine, "wide"]] : [];
 	return table(
 		nodes.sort((a, b) => isWell(a) - isWell(b)),
 		["Node", (node) => html`<b title="${node.http}, version ${node.version}">${node.name}</b>`],
 		["State", (node) => [status(...health(node)), remarks(node)], "wrap state"],
 		["Zone", (node) => node.zone, "wide"],
+		...machines,
 		...(withFigures ? figures : []),
 	);
 }

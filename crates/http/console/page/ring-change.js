@@ -10,22 +10,28 @@ const KINDS = {
 	add: "Add a node",
 	remove: "Remove a node",
 	replace: "Replace a node",
-	set: "Set capacity or zone",
+	set: "Set capacity, zone or machine",
 	lost: "Declare a node lost",
 	grow: "Double the partitions",
 };
 
 /** The title and the document of a change. @param {Record<string, string>} fields @param {Ring} ring @returns {[string, object]} */
-function describe({ kind, node = "", spare, capacity, zone }, ring) {
+function describe({ kind, node = "", spare, capacity, zone, machine }, ring) {
 	if (kind === "add") return [`Add ${spare}`, { add: [spare] }];
 	if (kind === "remove") return [`Remove ${node}`, { remove: [node] }];
 	if (kind === "lost") return [`Declare ${node} lost`, { lost: [node] }];
 	if (kind === "replace") return [`Replace ${node} with ${spare}`, { replace: { [node]: spare } }];
 	if (kind === "grow") return [KINDS.grow, { partitions: ring.partitions * 2 }];
-	const settings = { capacity: capacity ? Number(capacity) : undefined, zone: zone || undefined };
-	const words = [capacity && `capacity ${capacity}`, zone && `zone ${zone}`].filter(Boolean).join(" and ");
+	const given = Object.entries({ capacity: Number(capacity), zone, machine }).filter(([, value]) => value);
+	const [settings, words] = [Object.fromEntries(given), given.map((pair) => pair.join(" ")).join(" and ")];
 	return [`Give ${node} ${words || "the same settings"}`, { set: { [node]: settings } }];
 }
+
+/** The names of these nodes, and then those of their machines. @param {Member[]} nodes */
+const names = (nodes) => [
+	...nodes.map((node) => node.name),
+	...new Set(nodes.flatMap((node) => (node.machine ? `machine:${node.machine}` : []))),
+];
 
 /** @param {Plan} plan */
 const planView = ({ moves, nodes, estimated_seconds, warnings }) => [
@@ -63,7 +69,7 @@ function Planner({ cluster, ring }) {
 	}
 	/** @param {string} title @param {string} name @param {Member[]} nodes */
 	const choice = (title, name, nodes) => html`<label key=${name}>${title}<select name=${name} required>
-		<option value="">Choose…</option>${nodes.map((node) => html`<option key=${node.name}>${node.name}</option>`)}
+		<option value="">Choose…</option>${names(nodes).map((name) => html`<option key=${name}>${name}</option>`)}
 	</select></label>`;
 	const members = cluster.nodes.filter((node) => node.in_ring);
 	const spares = cluster.nodes.filter((node) => !node.in_ring);
@@ -78,7 +84,8 @@ function Planner({ cluster, ring }) {
 			${
 				kind === "set" &&
 				html`<label>Capacity<input name="capacity" type="number" min="0.01" max="1000" step="any" /></label>
-				<label>Zone<input name="zone" size="10" /></label>`
+				<label>Zone<input name="zone" size="10" /></label>
+				<label>Machine<input name="machine" size="10" /></label>`
 			}
 			<button aria-busy=${busy}>Show the plan</button>
 			${needsSpare && !spares.length && note(prose("First start a new node with `--join`."))}

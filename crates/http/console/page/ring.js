@@ -24,7 +24,12 @@ function Holdings({ cluster, ring, selected }) {
 	/** @type {Share[]} */
 	const shares = cluster.nodes
 		.map((node) => ({ node, copies: 0, coordinates: 0, ...totals.get(node.name) }))
-		.sort(({ node: a }, { node: b }) => byName(a.region, b.region) || byName(a.zone, b.zone));
+		.sort(
+			({ node: a }, { node: b }) =>
+				byName(a.region, b.region) || byName(a.zone, b.zone) || byName(a.machine ?? "", b.machine ?? ""),
+		);
+	/** @type {Column<Share>[]} */
+	const machines = shares.some(({ node }) => node.machine) ? [["Machine", ({ node }) => node.machine, "wide"]] : [];
 	const total = shares.reduce((sum, share) => sum + share.copies, 0);
 	/** @param {Share} share */
 	const link = ({ node: { name } }) =>
@@ -45,6 +50,7 @@ function Holdings({ cluster, ring, selected }) {
 				["State", ({ node }) => status(...health(node))],
 				["Region", ({ node }) => node.region, "wide"],
 				["Zone", ({ node }) => node.zone, "wide"],
+				...machines,
 				["Voter", ({ node }) => (node.votes ? "yes" : "no"), "wide"],
 				["Capacity", ({ node }) => node.capacity, "number wide"],
 				["Partitions", (share) => count(share.copies), "number"],
