@@ -8,7 +8,7 @@ use annulus_protocol::{HEARTBEATS_SINCE, Heartbeat, Message, PROTOCOL_MAX};
 use rand::RngExt;
 
 use crate::connection::{self, Connection, Generation};
-use crate::oracles::hints;
+use crate::oracles::{hints, machines};
 use crate::queue::{MILLISECOND, Nanos, SECOND};
 use crate::world::{Event, World};
 
@@ -197,6 +197,11 @@ impl World {
             && let Err(detail) = hints::sent(&message, || state.usage())
         {
             self.violated("hints are kept", format!("n{}: {detail}", from + 1));
+        }
+        if let Some(topology) = self.processes[from].node.as_ref().and_then(|node| node.topology())
+            && let Err(detail) = machines::sent(topology, [from, to].map(|node| self.processes[node].id), &message)
+        {
+            self.violated("one copy on a machine", format!("n{}: {detail}", from + 1));
         }
         let disk = &self.processes[from].disk;
         if let Err(detail) = self.watch.durable.sent((from, to), &message, disk, self.partitions) {

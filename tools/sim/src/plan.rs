@@ -39,6 +39,9 @@ pub struct Plan {
     pub joiners: usize,
     /// Number of zones.
     pub zones: usize,
+    /// Whether two nodes of a zone share each machine.
+    #[serde(default)]
+    pub(crate) has_machines: bool,
     /// Number of partitions of the ring.
     pub partitions: u32,
     /// The replication factor.
@@ -209,6 +212,7 @@ impl Plan {
             nodes,
             joiners: 0,
             zones: rng.random_range(1..=nodes.min(3)),
+            has_machines: false,
             partitions: 1 << rng.random_range(3..8),
             replicas: (*[3, 3, 3, 3, 2, 4, 5].choose(&mut rng).unwrap_or(&3)).min(nodes as u8),
             max_tasks: *[20_000, 20_000, 20_000, 64, 8].choose(&mut rng).unwrap_or(&20_000),
@@ -269,6 +273,8 @@ impl Plan {
                 plan.draw_regions(scope);
                 plan.draw_strong(scope);
                 plan.draw_backup(scope);
+                let is_free = scope.faults.is_empty() && scope.measure.is_none();
+                plan.has_machines = is_free && plan.regions.is_none() && seed % 7 < 2;
             }
         }
         plan
@@ -420,11 +426,16 @@ impl Plan {
         let micros = |(least, most): (Nanos, Nanos)| format!("{}-{} µs", least / MICROSECOND, most / MICROSECOND);
         let mut lines = vec![
             format!(
-                "seed {}: {} nodes in {} zones and {} outside the ring, {} partitions, n={}; limits: {} requests per node, \
+                "seed {}: {} nodes in {} zones{} and {} outside the ring, {} partitions, n={}; limits: {} requests per node, \
                  {} bytes of hints per owner",
                 self.seed,
                 self.nodes,
                 self.zones,
+                if self.has_machines {
+                    ", two on each machine,"
+                } else {
+                    ""
+                },
                 self.joiners,
                 self.partitions,
                 self.replicas,

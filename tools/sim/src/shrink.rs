@@ -19,7 +19,7 @@ pub(crate) fn shrink(plan: &Plan, report: Report, promise: &str, run: &dyn Fn(&P
         run,
         left: BUDGET,
     };
-    let cuts: [fn(&Plan) -> Option<Plan>; 12] = [
+    let cuts: [fn(&Plan) -> Option<Plan>; 13] = [
         all_in_memory,
         no_backup,
         no_strong,
@@ -32,6 +32,7 @@ pub(crate) fn shrink(plan: &Plan, report: Report, promise: &str, run: &dyn Fn(&P
         no_lost_node,
         no_random_losses,
         one_zone,
+        no_machines,
     ];
     for cut in cuts {
         if let Some(smaller) = cut(&search.best) {
@@ -214,6 +215,13 @@ fn no_random_losses(plan: &Plan) -> Option<Plan> {
 fn one_zone(plan: &Plan) -> Option<Plan> {
     (plan.zones > 1).then(|| Plan {
         zones: 1,
+        ..plan.clone()
+    })
+}
+
+fn no_machines(plan: &Plan) -> Option<Plan> {
+    plan.has_machines.then(|| Plan {
+        has_machines: false,
         ..plan.clone()
     })
 }

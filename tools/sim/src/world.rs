@@ -8,7 +8,7 @@ use std::time::Duration;
 use annulus_coordinator::Reply;
 use annulus_node::{Call, Effect, Input, Node, Now, Settings, Severity, Usage};
 use annulus_protocol::{Heartbeat, Message};
-use annulus_ring::{NodeId, NodeName, Partitions};
+use annulus_ring::{MachineName, NodeId, NodeName, Partitions};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -212,6 +212,8 @@ impl World {
                 settings.region = regions::name(regions.region_of(index));
             }
             settings.zone = format!("z{}", index % plan.zones);
+            let machine = format!("m{}-{}", index % plan.zones, index / plan.zones / 2);
+            settings.machine = MachineName::parse(&machine).ok().filter(|_| plan.has_machines);
             settings.max_tasks = plan.max_tasks;
             settings.hint_bytes_per_peer = plan.hint_bytes;
             settings.history_bytes = plan.history_bytes;
@@ -354,6 +356,11 @@ impl World {
 
     pub(crate) fn name_of(&self, node: usize) -> String {
         self.processes[node].settings.name.as_str().to_owned()
+    }
+
+    /// `None` unless the plan has machines.
+    pub(crate) fn machine_of(&self, node: usize) -> Option<&MachineName> {
+        self.processes[node].original.machine.as_ref()
     }
 
     pub(crate) fn named(&self, name: &str) -> Option<NodeId> {

@@ -17,7 +17,7 @@ impl Fault for RingChange {
     }
 
     fn about(&self) -> &'static str {
-        "an operator adds, removes or resizes nodes, and sometimes cancels that"
+        "an operator adds, removes or resizes nodes or machines, and sometimes cancels that"
     }
 
     fn spares_processes(&self) -> bool {
@@ -31,7 +31,11 @@ impl Fault for RingChange {
     fn begin(&self, world: &mut World, mut dice: Dice) {
         let asked = dice.node(world);
         let nodes = dice.shuffled(world);
-        let name = |index: usize| world.name_of(nodes[index]);
+        let is_by_machine = world.machine_of(0).is_some() && dice.chance(50);
+        let name = |index: usize| match world.machine_of(nodes[index]).filter(|_| is_by_machine) {
+            Some(machine) => format!("machine:{machine}"),
+            None => world.name_of(nodes[index]),
+        };
         let mut spec = api::RingChange::default();
         match dice.below(8) {
             0..3 => spec.add = vec![name(0)],
@@ -42,10 +46,12 @@ impl Fault for RingChange {
             }
             _ => {
                 let capacity = Some(1.0 + dice.below(3) as f64);
+                let machine = world.machine_of(nodes[1]).map(ToString::to_string);
                 spec.set = [(
                     name(0),
                     api::MemberSettings {
                         capacity,
+                        machine,
                         ..api::MemberSettings::default()
                     },
                 )]

@@ -9,6 +9,7 @@ pub(crate) mod epochs;
 pub(crate) mod expired;
 pub(crate) mod explanations;
 pub(crate) mod hints;
+pub(crate) mod machines;
 pub(crate) mod owners;
 pub(crate) mod points;
 pub(crate) mod present;
