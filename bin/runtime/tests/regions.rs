@@ -56,6 +56,7 @@ fn gossip(sequence: u64) -> Message {
         incarnation: 1,
         cluster: None,
         hears_you: true,
+        pace: annulus_membership::Pace::Regular,
         advertised: Default::default(),
         members_fingerprint: 0,
         members: None,

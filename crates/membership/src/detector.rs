@@ -109,6 +109,16 @@ impl Detector {
         *self = Self::new(self.timing, now);
     }
 
+    /// The moment so many quarters of a heartbeat before `now`.
+    pub(crate) fn quarters_before(&self, now: Instant, quarters: u32) -> Instant {
+        Instant::from_nanos(now.nanos().saturating_sub(nanos(self.timing.heartbeat * quarters / 4)))
+    }
+
+    /// When the next heartbeat is overdue. Half of the time until the peer is suspect has passed then.
+    pub(crate) fn late_at(&self) -> Instant {
+        self.last + self.timing.suspect_floor / 2
+    }
+
     /// When the peer becomes suspect if it stays silent: at phi 8, but not before [`Timing::suspect_floor`].
     pub fn suspect_at(&self) -> Instant {
         self.last + self.silence(PHI_8).max(self.timing.suspect_floor)

@@ -4,11 +4,12 @@ use annulus_causality::{DecodeError, Instant, Reader, put_bytes, put_u8, put_var
 use annulus_ring::{NodeName, Partitions};
 
 use crate::hello::{decode_cluster, encode_cluster};
+use crate::pace::Pace;
 use crate::record::{ClusterId, MAX_MEMBERS, MIN_RECORD_BYTES, MemberRecord, decode_name};
 use crate::secret::{Secret, array};
 use crate::vote::{Digest, MAX_FOUNDERS};
 
-/// The message that a node sends to every peer each heartbeat.
+/// The message that a node sends each heartbeat to every peer with which it is not quiet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gossip {
     /// The sender's clock when it sent this.
@@ -19,6 +20,8 @@ pub struct Gossip {
     pub cluster: Option<ClusterId>,
     /// Whether the sender hears the receiver. If it does not, the receiver's requests do not arrive either.
     pub hears_you: bool,
+    /// Whether the sender wants heartbeats.
+    pub pace: Pace,
     /// The sender's versions of the topology and the bucket declarations.
     pub advertised: Advertised,
     /// The fingerprint of the sender's table of members.
@@ -84,6 +87,8 @@ const HEARS_YOU: u8 = 1;
 const HAS_MEMBERS: u8 = 1 << 1;
 const IS_CANDIDATE: u8 = 1 << 2;
 const IS_WELCOME: u8 = 1 << 3;
+const IS_QUIET: u8 = 1 << 4;
+const IS_ALARM: u8 = 1 << 5;
 const HAS_PROPOSAL: u8 = 1;
 const HAS_VOTE: u8 = 1 << 1;
 
@@ -95,9 +100,10 @@ impl Gossip {
             Some(Formation::Candidate(_)) => IS_CANDIDATE,
             Some(Formation::Welcome { .. }) => IS_WELCOME,
         };
+        let pace = flag(self.pace == Pace::Quiet, IS_QUIET) | flag(self.pace == Pace::Alarm, IS_ALARM);
         put_u8(
             out,
-            flag(self.hears_you, HEARS_YOU) | flag(self.members.is_some(), HAS_MEMBERS) | formation,
+            flag(self.hears_you, HEARS_YOU) | flag(self.members.is_some(), HAS_MEMBERS) | formation | pace,
         );
         put_varint(out, self.clock.nanos());
         put_varint(out, self.incarnation);
@@ -126,7 +132,13 @@ impl Gossip {
     pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         let flags = reader.u8("gossip")?;
         let formation = flags & (IS_CANDIDATE | IS_WELCOME);
-        if flags > IS_WELCOME | IS_CANDIDATE | HAS_MEMBERS | HEARS_YOU || formation == IS_CANDIDATE | IS_WELCOME {
+        let pace = match flags & !(IS_WELCOME | IS_CANDIDATE | HAS_MEMBERS | HEARS_YOU) {
+            0 => Pace::Regular,
+            IS_QUIET => Pace::Quiet,
+            IS_ALARM => Pace::Alarm,
+            _ => return Err(reader.malformed("gossip")),
+        };
+        if formation == IS_CANDIDATE | IS_WELCOME {
             return Err(reader.malformed("gossip"));
         }
         Ok(Self {
@@ -134,6 +146,7 @@ impl Gossip {
             incarnation: reader.varint("incarnation")?,
             cluster: decode_cluster(reader)?,
             hears_you: flags & HEARS_YOU != 0,
+            pace,
             advertised: Advertised {
                 epoch: reader.varint("epoch")?,
                 unfinished: reader.varint("unfinished work")?,

@@ -81,7 +81,7 @@ pub struct Hello {
     /// Whom the hello is for. `None` in a call to an address of `--join`, and from nodes of protocol 9. Only sent with [`Hello::wall`],
     /// because fields can only be appended.
     pub to: Option<Addressee>,
-    /// The sender's machine, if it names one. Only sent with [`Hello::wall`], too.
+    /// The sender's machine, if it names one. Only sent with [`Hello::wall`], too. Before any later field, `None` must be sent as the empty text.
     pub machine: Option<MachineName>,
 }
 

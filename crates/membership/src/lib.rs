@@ -18,6 +18,7 @@ mod formation;
 mod gossip;
 mod hello;
 mod membership;
+mod pace;
 mod peer;
 mod record;
 mod secret;
@@ -28,6 +29,7 @@ pub use detector::{Detector, Liveness, Timing};
 pub use gossip::{Advertised, Candidate, Formation, Gossip, ShownVote};
 pub use hello::{Addressee, Contact, Hello, HelloError, WallClock, Witnessed};
 pub use membership::{Known, MemberState, Membership, Settings};
+pub use pace::{Pace, QUIET_SINCE};
 pub use record::{
     ClusterId, ClusterIdError, MACHINES_SINCE, MAX_ADDRESS_BYTES, MAX_MEMBERS, MAX_VERSION_BYTES, MemberRecord,
     next_incarnation,

@@ -4,6 +4,7 @@ mod contacts;
 mod duplicate_name;
 mod entry;
 mod hearing;
+mod quiet;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,7 @@ use crate::record::{ClusterId, MemberRecord};
 use crate::secret::Secret;
 use crate::vote::Vote;
 use duplicate_name::Claim;
+use quiet::Wakefulness;
 
 /// Maximum number of problems remembered as reported. At the limit all are forgotten, and may be reported again.
 const MAX_REPORTED: usize = 256;
@@ -42,6 +44,8 @@ pub struct Settings {
     pub cluster: Option<ClusterId>,
     /// The interval between two messages to each peer.
     pub heartbeat: Duration,
+    /// From how many peers the node always wants heartbeats, at least 1. With more than twice as many peers, it may be quiet with some.
+    pub watches: usize,
     /// The replication factor, if the node founds a cluster.
     pub replicas: u8,
     /// The number of partitions, if the node founds a cluster.
@@ -102,6 +106,7 @@ pub struct MemberState<'a> {
 ///     bootstrap_expect: Some(1),
 ///     cluster: None,
 ///     heartbeat: Duration::from_millis(500),
+///     watches: 4,
 ///     replicas: 3,
 ///     partitions: Partitions::default(),
 ///     protocol: (1, 1),
@@ -123,6 +128,8 @@ pub struct Membership {
     member: Member,
     join: Vec<String>,
     timing: Timing,
+    watches: usize,
+    wakefulness: Wakefulness,
     protocol: (u16, u16),
     advertised: Advertised,
     cluster: Option<(ClusterId, Secret)>,
@@ -165,6 +172,8 @@ impl Membership {
     pub fn new(settings: Settings, known: Option<Known>, secret: Secret, vote: Option<Vote>) -> Self {
         let mut membership = Self {
             timing: Timing::of(settings.heartbeat),
+            watches: settings.watches,
+            wakefulness: Wakefulness::default(),
             protocol: settings.protocol,
             advertised: Advertised::default(),
             cluster: known.as_ref().map(|known| (known.cluster, known.key)),
@@ -259,7 +268,7 @@ impl Membership {
     /// The connection on which this node sends to a peer is down. The peer is suspected until its next message arrives.
     pub fn on_connection_down(&mut self, now: Instant, peer: NodeId, out: &mut Vec<Action>) {
         self.begin(now, out);
-        self.update(peer, out, Peer::on_disconnected);
+        self.update(peer, out, |peer| peer.on_disconnected(now));
         self.finish(now, out);
     }
 
@@ -320,7 +329,7 @@ impl Membership {
         }
         if now >= self.next_beat {
             self.next_beat = now + self.timing.heartbeat;
-            self.send_now.extend(self.peers.keys());
+            self.beat(now);
         }
         self.finish(now, out);
     }
@@ -396,10 +405,10 @@ impl Membership {
         }
     }
 
-    /// For how long a peer has been silent; zero for this node and unknown ones.
+    /// For how long a peer has been silent; zero for this node, and for quiet and unknown ones.
     pub fn silence(&self, node: NodeId, now: Instant) -> Duration {
         let peer = self.peers.get(&node);
-        peer.map_or(Duration::ZERO, |peer| now.saturating_duration_since(peer.last_heard()))
+        peer.map_or(Duration::ZERO, |peer| peer.silence(now))
     }
 
     /// Whether a node is likely to answer a request: the connection is up, and both nodes hear each other. A node always reaches
@@ -463,7 +472,7 @@ impl Membership {
 
     /// A lower bound of a peer's clock, used for deadlines in requests to that peer. `None` before its first message.
     ///
-    /// The bound may be wrong by the drift of the two clocks over one heartbeat. It no longer holds once the peer restarts.
+    /// The bound may be wrong by the drift of the two clocks over one second. It no longer holds once the peer restarts.
     pub fn peer_clock(&self, node: NodeId, now: Instant) -> Option<Instant> {
         self.peers.get(&node)?.clock(now)
     }
@@ -504,6 +513,7 @@ impl Membership {
             // There is a deadline every heartbeat, so a longer gap means that this node was paused.
             Some(last) if now.saturating_duration_since(last) > self.timing.heartbeat * 3 / 2 => {
                 self.peers.values_mut().for_each(|peer| peer.forgive_silence(now));
+                self.wake_all(now);
             }
             Some(_) => {}
         }
@@ -514,10 +524,12 @@ impl Membership {
         self.advance_formation(out);
         for id in std::mem::take(&mut self.send_now) {
             if let Some(peer) = self.peers.get(&id).filter(|peer| peer.connection == Connection::Up) {
-                out.push(Action::Send {
-                    to: id,
-                    gossip: self.gossip_to(peer, now),
-                });
+                let gossip = self.gossip_to(peer, now);
+                let pace = gossip.pace;
+                out.push(Action::Send { to: id, gossip });
+                if pace != peer.paces.own {
+                    self.update(id, out, |peer| peer.set_paces(now, pace, peer.paces.theirs));
+                }
             }
         }
     }
@@ -530,6 +542,7 @@ impl Membership {
             incarnation: self.me.incarnation,
             cluster: self.cluster(),
             hears_you: peer.liveness() == Liveness::Alive,
+            pace: self.pace_for(peer, now),
             advertised: self.advertised,
             members_fingerprint: self.table_fingerprint,
             members: (same_cluster && differs).then(|| self.table_records()),
@@ -542,40 +555,52 @@ impl Membership {
     }
 
     fn schedule_silence(&mut self) {
-        self.next_silence = self
-            .peers
-            .values()
-            .map(Peer::next_change)
-            .min()
-            .unwrap_or(Instant::FAR_FUTURE);
+        let checks = self.peers.values().map(|peer| self.next_check(peer));
+        self.next_silence = checks.min().unwrap_or(Instant::FAR_FUTURE);
+    }
+
+    /// When to look at a peer again if it stays silent.
+    fn next_check(&self, peer: &Peer) -> Instant {
+        if self.may_be_quiet() {
+            peer.next_change().min(peer.late_at())
+        } else {
+            peer.next_change()
+        }
     }
 
     fn judge_silence(&mut self, now: Instant, out: &mut Vec<Action>) {
-        let due: Vec<_> = self
-            .peers
-            .values()
-            .filter(|peer| peer.next_change() <= now)
-            .map(Peer::id)
-            .collect();
-        due.into_iter()
-            .for_each(|id| self.update(id, out, |peer| peer.judge_silence(now)));
+        let due = self.peers.values().filter(|peer| self.next_check(peer) <= now);
+        for id in due.map(Peer::id).collect::<Vec<_>>() {
+            let mut is_late = false;
+            self.update(id, out, |peer| {
+                is_late = peer.late_at() <= now;
+                peer.paces.is_late |= is_late;
+                peer.judge_silence(now);
+            });
+            if is_late {
+                self.want_until(id, now + self.awake_for());
+                self.raise_alarm(now, out);
+            }
+        }
         self.schedule_silence();
     }
 
     /// Changes a peer, and reports it if its liveness or reachability changed.
     fn update(&mut self, id: NodeId, out: &mut Vec<Action>, change: impl FnOnce(&mut Peer)) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
-        let before = peer.state();
+        let before @ (_, was_reachable) = peer.state();
         change(peer);
-        self.next_silence = self.next_silence.min(peer.next_change());
-        if before.1 && !peer.is_reachable() && self.ring.contains(&id) {
-            self.last_lost = self.last_event;
+        let after @ (liveness, is_reachable) = peer.state();
+        self.next_silence = self.next_silence.min(self.next_check(&self.peers[&id]));
+        if after == before {
+            return;
         }
-        if peer.state() != before {
-            out.push(Action::Changed {
-                node: id,
-                liveness: peer.liveness(),
-            });
+        out.push(Action::Changed { node: id, liveness });
+        let now = self.last_event.unwrap_or_default();
+        self.want_until(id, now + self.awake_for());
+        if was_reachable && !is_reachable {
+            self.last_lost = self.ring.contains(&id).then_some(now).or(self.last_lost);
+            self.raise_alarm(now, out);
         }
     }
 

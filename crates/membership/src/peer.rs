@@ -9,7 +9,13 @@ use crate::detector::{Detector, Liveness, Timing};
 use crate::formation::Sighting;
 use crate::gossip::{Advertised, Candidate};
 use crate::hello::Contact;
+use crate::pace::{Pace, Paces};
 use crate::record::{ClusterId, MACHINES_SINCE, MemberRecord};
+
+/// Two clocks drift apart by at most one part in this many: NTP slews each by up to 500 ppm.
+const DRIFT: u32 = 1000;
+/// The drift within this time is too small to matter.
+const FRESH: Duration = Duration::from_secs(1);
 
 /// The connection on which this node sends to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +53,7 @@ pub(crate) struct Peer {
     /// Whether the peer reported in its last message that it hears this node.
     pub(crate) hears_us: bool,
     detector: Detector,
+    pub(crate) paces: Paces,
     clock: Option<ClockReading>,
     pub(crate) cluster: Option<ClusterId>,
     /// The newest protocol version that the peer supports, from its last hello.
@@ -79,6 +86,7 @@ impl Peer {
             connection: Connection::Down,
             hears_us: false,
             detector: Detector::new(timing, now),
+            paces: Paces::default(),
             clock: None,
             cluster: None,
             protocol: None,
@@ -167,6 +175,7 @@ impl Peer {
         self.hears_us = true;
         self.shown = None;
         self.unreached = None;
+        self.set_paces(now, Pace::Regular, Pace::Regular);
         self.detector.restart(now);
     }
 
@@ -177,17 +186,59 @@ impl Peer {
         now.saturating_duration_since(since)
     }
 
-    pub(crate) fn on_disconnected(&mut self) {
+    pub(crate) fn on_disconnected(&mut self, now: Instant) {
+        self.doubt(now);
         self.connection = Connection::Down;
         self.liveness = self.liveness.max(Liveness::Suspect);
     }
 
     /// Records a message, which the peer sent at `sent` by its own clock. It may have been overtaken by a later one.
     pub(crate) fn heard(&mut self, now: Instant, sent: Instant) {
+        if std::mem::take(&mut self.paces.is_waking) {
+            self.detector.restart(now);
+        }
+        self.paces.is_late = false;
         self.detector.heard(now);
         self.liveness = Liveness::Alive;
         if !self.has_heard_after(sent) {
             self.clock = Some(ClockReading { sent, arrived: now });
+        }
+    }
+
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.paces.are_quiet()
+    }
+
+    /// If this ends the quiet, silence counts from `now`.
+    pub(crate) fn set_paces(&mut self, now: Instant, own: Pace, theirs: Pace) {
+        let was_quiet = self.is_quiet();
+        (self.paces.own, self.paces.theirs) = (own, theirs);
+        if was_quiet && !self.is_quiet() {
+            self.detector.restart(now);
+            self.paces.is_waking = true;
+            self.paces.watched_until = self.detector.quarters_before(now, 8);
+        }
+    }
+
+    /// A quiet peer may have failed a moment ago. An alarm comes at most six quarters of a heartbeat and one message after the failure, so
+    /// silence counts from seven quarters before `now`.
+    pub(crate) fn doubt(&mut self, now: Instant) {
+        self.set_paces(now, Pace::Regular, self.paces.theirs);
+        if self.paces.is_waking {
+            let since = self.detector.quarters_before(now, 7);
+            self.detector.restart(since.min(self.detector.last_heard()));
+            // It was not expected then, so it is no reason for another alarm.
+            self.paces.is_late = true;
+        }
+    }
+
+    /// When a heartbeat will be overdue, if the peer stays silent.
+    pub(crate) fn late_at(&self) -> Instant {
+        let is_expected = self.liveness == Liveness::Alive && !self.is_quiet() && !self.paces.is_late;
+        if is_expected {
+            self.detector.late_at()
+        } else {
+            Instant::FAR_FUTURE
         }
     }
 
@@ -196,10 +247,15 @@ impl Peer {
         self.clock.is_some_and(|reading| reading.sent > sent)
     }
 
-    /// When the peer was heard last. If it never was, when this node began to expect it.
-    pub(crate) fn last_heard(&self) -> Instant {
-        self.clock
-            .map_or_else(|| self.detector.last_heard(), |reading| reading.arrived)
+    /// For how long the peer has been silent although it was expected to send. If it was never heard, since this node began to expect it.
+    pub(crate) fn silence(&self, now: Instant) -> Duration {
+        if self.is_quiet() {
+            return Duration::ZERO;
+        }
+        let heard = self
+            .clock
+            .map_or_else(|| self.detector.last_heard(), |reading| reading.arrived);
+        now.saturating_duration_since(heard.max(self.paces.watched_until))
     }
 
     /// Counts silence from `now`, because this node was paused and could not have heard the peer.
@@ -209,12 +265,15 @@ impl Peer {
 
     /// Lowers the liveness if the peer has been silent for too long. Only a message can raise it again.
     pub(crate) fn judge_silence(&mut self, now: Instant) {
-        self.liveness = self.liveness.max(self.detector.liveness(now));
+        if !self.is_quiet() {
+            self.liveness = self.liveness.max(self.detector.liveness(now));
+        }
     }
 
     /// When the liveness will change if the peer stays silent.
     pub(crate) fn next_change(&self) -> Instant {
         match self.liveness {
+            _ if self.is_quiet() => Instant::FAR_FUTURE,
             Liveness::Alive => self.detector.suspect_at(),
             Liveness::Suspect => self.detector.down_at(),
             Liveness::Down => Instant::FAR_FUTURE,
@@ -223,7 +282,8 @@ impl Peer {
 
     /// A lower bound of the peer's clock now. The real value is higher by the time that the message took to arrive.
     pub(crate) fn clock(&self, now: Instant) -> Option<Instant> {
-        self.clock
-            .map(|reading| reading.sent + now.saturating_duration_since(reading.arrived))
+        let ClockReading { sent, arrived } = self.clock?;
+        let age = now.saturating_duration_since(arrived);
+        Some(sent + (age - age.saturating_sub(FRESH) / DRIFT))
     }
 }

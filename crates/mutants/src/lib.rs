@@ -213,6 +213,8 @@ mutants! {
     UnboundedLanes,
     /// A fallback may be on the machine of another copy.
     FallbackOnSameMachine,
+    /// A node does not check its quiet peers after an alarm.
+    AlarmIgnored,
 }
 
 impl Mutant {

@@ -207,6 +207,7 @@ fn membership_settings(
         bootstrap_expect: settings.bootstrap_expect,
         cluster: settings.cluster,
         heartbeat: settings.heartbeat,
+        watches: settings.watches,
         replicas: settings.replicas,
         partitions: settings.partitions,
         protocol: (PROTOCOL_MIN, settings.newest_protocol),

@@ -17,6 +17,7 @@ pub(crate) mod links;
 pub(crate) mod list_buckets;
 pub(crate) mod merging;
 mod peers;
+mod quiet;
 pub(crate) mod ring_change;
 pub(crate) mod topology;
 pub(crate) mod views;
@@ -32,6 +33,7 @@ use self::bucket::on_checked;
 use self::declaring::Declaring;
 use self::inspect::Overviews;
 use self::links::Links;
+use self::quiet::News;
 use self::ring_change::RingChanges;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
@@ -62,6 +64,8 @@ pub(crate) struct ControlPlane {
     pub(crate) ring_changes: RingChanges,
     pub(crate) links: Links,
     pub(crate) overviews: Overviews,
+    /// As of the last heartbeat.
+    news: Option<News>,
     /// A reused buffer for the actions that membership returns.
     actions: Vec<Action>,
 }

@@ -145,6 +145,9 @@ impl Node {
 
     /// Returns the effects since the last call, in order.
     pub fn take_effects(&mut self) -> Vec<Effect> {
+        if self.cluster.membership().may_be_quiet() {
+            self.with_control(ControlPlane::wake_receivers);
+        }
         self.outbox.take_effects()
     }
 
@@ -259,6 +262,7 @@ impl Node {
         self.set_time(now);
         let now = now.monotonic;
         if self.cluster.membership().next_deadline().is_none_or(|at| at <= now) {
+            self.with_control(ControlPlane::wake_all_for_news);
             self.membership_event(|membership, now, actions| membership.on_deadline(now, actions));
         }
         confirm_epoch(&mut self.cluster, &mut self.store);

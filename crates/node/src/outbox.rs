@@ -57,6 +57,14 @@ impl Outbox {
         std::mem::replace(&mut self.effects, next)
     }
 
+    /// The messages among these effects, each with its receiver.
+    pub(crate) fn messages(&self) -> impl Iterator<Item = (NodeId, &Message)> {
+        self.effects.iter().filter_map(|effect| match effect {
+            Effect::Send { to, message } => Some((*to, message)),
+            _ => None,
+        })
+    }
+
     /// Any effect that is neither a message nor a line of the log.
     #[inline]
     pub(crate) fn push(&mut self, effect: Effect) {

@@ -87,6 +87,8 @@ pub struct Settings {
     pub discard_pause: Duration,
     /// Interval between heartbeats.
     pub heartbeat: Duration,
+    /// From how many peers a node wants heartbeats even while it is idle. The simulator lowers it, so that nodes of small clusters are quiet.
+    pub watches: usize,
     /// Limit for requests in progress. Further requests are refused.
     pub max_tasks: usize,
     /// Limit for the length of a session's token. The simulator lowers it, so that sessions forget what they have seen.
@@ -133,6 +135,7 @@ impl Settings {
             discard_bytes: 4 << 10,
             discard_pause: Duration::from_millis(2),
             heartbeat: Duration::from_millis(500),
+            watches: 4,
             max_tasks: 20_000,
             session_bytes: MAX_SESSION_BYTES,
             recorder_bytes: 64 << 10,

@@ -171,9 +171,7 @@ impl Membership {
     }
 
     fn has_left(&self, peer: &Peer, now: Instant) -> bool {
-        !self.ring.is_empty()
-            && !self.ring.contains(&peer.id())
-            && now.saturating_duration_since(peer.last_heard()) >= LEFT_AFTER
+        !self.ring.is_empty() && !self.ring.contains(&peer.id()) && peer.silence(now) >= LEFT_AFTER
     }
 
     /// Asks for a connection to a peer, unless there is one.

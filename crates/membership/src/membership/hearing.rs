@@ -9,6 +9,7 @@ use crate::detector::Liveness;
 use crate::formation::Founding;
 use crate::gossip::{Formation, Gossip};
 use crate::hello::{Hello, HelloError};
+use crate::pace::Pace;
 use crate::peer::{Peer, Standing};
 use crate::record::{ClusterId, MemberRecord};
 use crate::secret::Secret;
@@ -93,12 +94,13 @@ impl Membership {
     }
 
     pub(super) fn hear(&mut self, now: Instant, from: NodeId, gossip: &Gossip, out: &mut Vec<Action>) {
-        if self.liveness(from) != Liveness::Alive {
-            // The peer considers this node unreachable until it knows that this node hears it.
+        // The peer considers this node unreachable until it knows that this node hears it.
+        if self.liveness(from) != Liveness::Alive || (gossip.pace != Pace::Quiet && self.is_quiet(from)) {
             self.send_now.insert(from);
         }
         self.is_admitted |= gossip.hears_you && gossip.cluster.is_some() && gossip.cluster == self.cluster();
         self.update(from, out, |peer| {
+            peer.set_paces(now, peer.paces.own, gossip.pace);
             peer.heard(now, gossip.clock);
             peer.hears_us = gossip.hears_you;
             peer.advertised = Some(gossip.advertised);
@@ -108,6 +110,9 @@ impl Membership {
                 _ => None,
             };
         });
+        if gossip.pace == Pace::Alarm {
+            self.raise_alarm(now, out);
+        }
     }
 
     /// Like [`Membership::hear`], for a heartbeat without gossip.

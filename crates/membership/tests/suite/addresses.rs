@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_membership::{
-    Action, Addressee, ClusterId, Contact, Gossip, Hello, HelloError, Known, Membership, Secret, Settings,
+    Action, Addressee, ClusterId, Contact, Gossip, Hello, HelloError, Known, Membership, Pace, Secret, Settings,
 };
 use annulus_ring::{NodeId, NodeName, Partitions};
 
@@ -170,6 +170,7 @@ fn members_find_each_other_after_all_addresses_have_moved_on() {
 fn settings(name: &str, join: &[&str], expect: Option<usize>) -> Settings {
     Settings {
         machine: None,
+        watches: 4,
         me: record(name, &format!("{name}:1"), 1 << 20),
         join: join.iter().map(|&address| address.to_owned()).collect(),
         bootstrap_expect: expect,
@@ -312,6 +313,7 @@ fn a_later_incarnation_that_does_not_run_was_the_nodes_own() {
         incarnation: 1,
         cluster: node.cluster(),
         hears_you: true,
+        pace: Pace::Regular,
         advertised: Default::default(),
         members_fingerprint: 0,
         members: Some(vec![record("n1", "new:1", 9 << 20)]),

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use annulus_causality::{DecodeError, Instant, Reader, Timestamp};
 use annulus_membership::{
-    Addressee, Advertised, Candidate, ClusterId, Digest, Formation, Gossip, Hello, MemberRecord, Secret, ShownVote,
-    Vote, WallClock, Witnessed,
+    Addressee, Advertised, Candidate, ClusterId, Digest, Formation, Gossip, Hello, MemberRecord, Pace, Secret,
+    ShownVote, Vote, WallClock, Witnessed,
 };
 use annulus_ring::{Capacity, MachineName, Member, NodeName, Partitions};
 use proptest::collection::vec;
@@ -113,7 +113,10 @@ fn gossip() -> impl Strategy<Value = Gossip> {
     let numbers = any::<[u64; 6]>();
     (
         numbers,
-        any::<bool>(),
+        (
+            any::<bool>(),
+            prop::sample::select(&[Pace::Regular, Pace::Quiet, Pace::Alarm][..]),
+        ),
         cluster(),
         option::of(vec(record(), 0..5)),
         option::of(formation()),
@@ -121,7 +124,7 @@ fn gossip() -> impl Strategy<Value = Gossip> {
         .prop_map(
             |(
                 [clock, incarnation, epoch, ring, buckets, members_fingerprint],
-                hears_you,
+                (hears_you, pace),
                 cluster,
                 members,
                 formation,
@@ -130,6 +133,7 @@ fn gossip() -> impl Strategy<Value = Gossip> {
                 incarnation,
                 cluster,
                 hears_you,
+                pace,
                 advertised: Advertised {
                     epoch,
                     topology_fingerprint: ring,

@@ -157,6 +157,7 @@ fn members_of_different_clusters_refuse_each_other() {
 fn settings(name: &str, address: &str) -> Settings {
     Settings {
         machine: None,
+        watches: 4,
         me: record(name, address, 1 << 20),
         join: vec!["b:1".into()],
         bootstrap_expect: Some(2),

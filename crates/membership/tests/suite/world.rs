@@ -50,6 +50,7 @@ pub(crate) struct Start {
     pub(crate) partitions: u32,
     pub(crate) machine: Option<MachineName>,
     pub(crate) protocol: u16,
+    pub(crate) watches: usize,
 }
 
 /// What survives a crash.
@@ -210,6 +211,7 @@ impl World {
             bootstrap_expect: start.expect,
             cluster: None,
             heartbeat: HEARTBEAT,
+            watches: start.watches,
             replicas: start.replicas,
             partitions: Partitions::new(start.partitions).unwrap(),
             protocol: (1, start.protocol),
@@ -264,6 +266,14 @@ impl World {
         if let Some(process) = &mut self.nodes[node].process {
             process.paused_until = until;
         }
+    }
+
+    /// A node sends a peer a request.
+    pub(crate) fn wake(&mut self, node: usize, peer: usize) {
+        let (mut out, peer) = (Vec::new(), self.id(peer));
+        let process = self.nodes[node].process.as_mut().unwrap();
+        process.membership.wake(local(process, self.now), [peer], &mut out);
+        self.act(node, out);
     }
 
     pub(crate) fn isolate(&mut self, node: usize) {
@@ -653,6 +663,7 @@ pub(crate) fn start(node: usize, join: Vec<usize>, expect: Option<usize>) -> Sta
         partitions: 64,
         machine: None,
         protocol: 11,
+        watches: 4,
     }
 }
 

@@ -26,6 +26,11 @@ impl Cluster {
         node == self.me || self.membership.is_reachable(node)
     }
 
+    /// See [`annulus_membership::Membership::is_quiet`].
+    pub(crate) fn is_quiet(&self, peer: NodeId) -> bool {
+        self.membership.is_quiet(peer)
+    }
+
     pub(crate) fn count_members(&self, counts: impl Fn(NodeId) -> bool) -> usize {
         let members = self.topology().map(Topology::members).unwrap_or_default();
         members.into_iter().filter(|&member| counts(member)).count()

@@ -35,6 +35,11 @@ impl RoundTrips {
     pub(crate) fn to(&self, node: NodeId) -> Option<Duration> {
         self.to.get(&node).copied()
     }
+
+    pub(crate) fn longer_than(&self, limit: Duration) -> impl Iterator<Item = NodeId> {
+        let distant = self.to.iter().filter(move |(_, time)| **time > limit);
+        distant.map(|(node, _)| *node)
+    }
 }
 
 /// The copies of a key in one region.
@@ -158,7 +163,8 @@ impl Cluster {
         let here = self.region_of(self.me);
         let peers = self.reachable_peers().into_iter().filter(|peer| self.speaks(*peer, 10));
         let others: Vec<NodeId> = peers.filter(|peer| self.region_of(*peer) != here).collect();
-        for peer in &others {
+        let is_known = |peer: NodeId| self.is_quiet(peer) && self.round_trips.to(peer).is_some();
+        for peer in others.iter().filter(|peer| !is_known(**peer)) {
             outbox.send(*peer, Message::Echo { sent: now });
         }
         self.round_trips.measured_at = (!others.is_empty()).then_some(now);

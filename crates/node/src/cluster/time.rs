@@ -112,6 +112,11 @@ impl ClusterTime {
         self.wall_millis
     }
 
+    /// How far this machine's wall clock is ahead of the monotonic one. It changes if the wall clock is set.
+    pub(crate) fn own_clock(&self) -> i64 {
+        self.own
+    }
+
     /// Whether a majority of the members agrees on the time.
     pub(crate) fn is_known(&self) -> bool {
         self.verdict != Verdict::Unknown

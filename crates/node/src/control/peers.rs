@@ -1,7 +1,8 @@
 //! Reacts to peers: connections that come up or break, gossip, and what they know of this node's earlier incarnations.
 
 use annulus_causality::Instant;
-use annulus_membership::{Action, Gossip, Hello, Liveness, next_incarnation};
+use annulus_membership::{Action, Gossip, Hello, Liveness, Pace, next_incarnation};
+use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{BucketRecord, Heartbeat, Message};
 use annulus_ring::{NodeId, Topology, plan};
 use rand::RngExt;
@@ -53,7 +54,10 @@ impl ControlPlane {
     }
 
     /// Sends the peer what it lacks: this node's ring if the peer's is older, and all bucket declarations if they differ.
-    pub(crate) fn on_gossip(&mut self, control: &mut Control<'_>, from: NodeId, gossip: Gossip) {
+    pub(crate) fn on_gossip(&mut self, control: &mut Control<'_>, from: NodeId, mut gossip: Gossip) {
+        if planted(Mutant::AlarmIgnored) && gossip.pace == Pace::Alarm {
+            gossip.pace = Pace::Regular;
+        }
         let theirs = gossip.advertised;
         self.membership_event(control, |membership, now, actions| {
             membership.on_gossip(now, from, gossip, actions)

@@ -103,10 +103,12 @@ gauges! {
     suspect: u64 = "members_suspect",
     /// Members that have been silent for so long that requests do not wait for them.
     down: u64 = "members_down",
+    /// Peers with which this node exchanges no heartbeats, because neither has anything to tell.
+    quiet: u64 = "peers_quiet",
 }
 
 peer_gauges! {
-    /// Seconds since this node heard the peer, or since it started.
+    /// Seconds since this node heard the peer, or since it started. 0 while the two are quiet.
     silent_seconds: "peer_silent_seconds",
     /// Writes that this node has and the peer did not have when it last sent its clocks. While the peer is away: log entries that it may lack.
     behind: "replication_behind_writes",
@@ -151,6 +153,8 @@ pub struct Usage {
     pub has_leftovers: bool,
     /// Whether a majority of the members agrees on the time. Otherwise the time that the node uses may be wrong.
     pub knows_time: bool,
+    /// Peers with which the node exchanges no heartbeats.
+    pub quiet_peers: usize,
 }
 
 pub(super) fn usage(node: &Node) -> Usage {
@@ -158,6 +162,7 @@ pub(super) fn usage(node: &Node) -> Usage {
     let load = node.data.requests.load();
     Usage {
         serves: node.store.readiness(&node.cluster).is_ok(),
+        quiet_peers: node.cluster.membership().quiet_peers(),
         requests: load.tasks,
         waited_for: load.waited_for,
         waiting_for_disk: node.lanes.len(),
@@ -292,6 +297,7 @@ fn gauges(node: &Node) -> Gauges {
         alive: count(Liveness::Alive),
         suspect: count(Liveness::Suspect),
         down: count(Liveness::Down),
+        quiet: usage.quiet_peers as u64,
     }
 }
 

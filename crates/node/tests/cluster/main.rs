@@ -23,6 +23,7 @@ mod machines;
 mod options;
 mod patches;
 mod placed;
+mod quiet;
 mod recovery;
 mod region_lag;
 mod regions;

@@ -144,7 +144,8 @@ fn a_too_long_hello_is_not_sent() {
 fn fields_appended_by_later_versions_are_ignored() {
     let opening = Opening::Hello(samples::hello());
     let mut payload = opened(&opening)[MAGIC.len() + annulus_protocol::FRAME_HEADER_BYTES..].to_vec();
-    payload.extend(b"of version 2");
+    // They cannot leave out the machine. The empty text means none.
+    payload.extend(b"\0of version 2");
     let mut bytes = MAGIC.to_vec();
     append_frame(&mut bytes, |frame| frame.extend_from_slice(&payload)).unwrap();
     assert_eq!(read(&bytes), Ok(Some(opening)));

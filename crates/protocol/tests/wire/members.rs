@@ -1,8 +1,8 @@
 //! Random handshakes, and random messages about the cluster and its buckets.
 
 use annulus_membership::{
-    Addressee, Advertised, Candidate, ClusterId, Digest, Formation, Gossip, Hello, MemberRecord, Secret, ShownVote,
-    WallClock, Witnessed,
+    Addressee, Advertised, Candidate, ClusterId, Digest, Formation, Gossip, Hello, MemberRecord, Pace, Secret,
+    ShownVote, WallClock, Witnessed,
 };
 use annulus_protocol::{Message, RegionLag, RegionReport};
 use annulus_ring::{Capacity, Member, NodeName, Partitions};
@@ -128,6 +128,7 @@ fn gossip() -> impl Strategy<Value = Gossip> {
                     incarnation,
                     cluster,
                     hears_you,
+                    pace: Pace::Regular,
                     advertised,
                     members_fingerprint,
                     members,

@@ -9,7 +9,7 @@ use annulus_coordinator::{
     Operation, Options, Seen, Spread,
 };
 use annulus_membership::{
-    Addressee, Advertised, ClusterId, Formation, Gossip, Hello, MemberRecord, Secret, WallClock, Witnessed,
+    Addressee, Advertised, ClusterId, Formation, Gossip, Hello, MemberRecord, Pace, Secret, WallClock, Witnessed,
 };
 use annulus_protocol::{
     Asks, BallotStep, BucketRecord, Caught, CaughtObject, CaughtPart, ClockRange, ClosingStep, Delta, DeltaKind,
@@ -125,6 +125,7 @@ fn gossip() -> Gossip {
         incarnation: 1 << 20,
         cluster: Some(ClusterId(*b"sixteen bytes id")),
         hears_you: true,
+        pace: Pace::Regular,
         advertised: Advertised {
             epoch: 2,
             topology_fingerprint: 0x1122,

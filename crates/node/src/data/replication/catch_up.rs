@@ -1,6 +1,6 @@
 //! Owners of a partition compare their clocks, and each fetches the writes that it lacks.
 //!
-//! Once a second each node sends every co-owner a hash over the clocks of all partitions that both own. If the hashes differ, the
+//! Once a second each node sends every co-owner that is not quiet a hash over the clocks of all partitions that both own. If the hashes differ, the
 //! two nodes narrow the difference down to single partitions and exchange the clocks of those. A node that lacks dots then
 //! requests their objects, in pages. The sender keeps no state between pages.
 
@@ -261,10 +261,18 @@ impl CatchUp {
         let is_waiting = cluster.is_ring_changing() || !cx.store.confirmation.is_complete();
         let is_far_due = is_waiting || self.rounds.is_multiple_of(FAR_SECONDS);
         for peer in cluster.reachable_peers() {
-            if is_far_due || cluster.distance_to(peer) < Distance::OtherRegion {
+            let is_due = is_far_due || cluster.distance_to(peer) < Distance::OtherRegion;
+            if is_due && !cluster.is_quiet(peer) {
                 self.send_roots(cx, peer);
             }
         }
+    }
+
+    /// A hash of the clocks of all partitions that this node stores.
+    pub(crate) fn hash_of_all(&self, store: &Store) -> u64 {
+        let held = self.shared.held.iter();
+        let hashes = held.map(|partition| hash_in_range(partition.index, state_of(store, *partition)));
+        hashes.fold(0, u64::wrapping_add)
     }
 
     /// Requests partitions again that became unconfirmed or lost data. Answers to earlier requests are ignored, because they

@@ -1,4 +1,4 @@
-//! Which node leads which group. Each node tells all others, once a second and after each change.
+//! Which node leads which group. Each node tells all others after each change, and repeats it once a second unless they are quiet.
 //!
 //! A claim counts while its node can be reached. So the failure detector does the work of Raft's heartbeats, for all groups at once. Nothing here is
 //! needed for safety: a node that no longer leads cannot commit an entry, or confirm a read.
@@ -20,7 +20,7 @@ const LIFETIME: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct Claims {
-    /// What each peer has said last, and when.
+    /// What each peer has said last, and when. While the peer is quiet, that counts as repeated.
     heard: BTreeMap<NodeId, (Instant, Leads)>,
     /// For each group, the claim with the latest term among those that count.
     best: BTreeMap<Group, (NodeId, Claim)>,
@@ -29,6 +29,9 @@ pub(super) struct Claims {
     /// Whether this node's own claims have changed since it sent them.
     pub(super) have_own_changed: bool,
     pub(super) have_leaders_changed: bool,
+    /// What this node has sent last, and how often that has changed.
+    sent: Option<Leads>,
+    changes: u64,
 }
 
 impl Claims {
@@ -87,6 +90,14 @@ impl Groups {
 
     /// Finds the leaders anew. The replicas whose leaders have changed, or want a successor, are looked at.
     pub(crate) fn refresh_claims(&mut self, cluster: &Cluster) {
+        for (_, (at, _)) in self
+            .claims
+            .heard
+            .iter_mut()
+            .filter(|(node, _)| cluster.is_quiet(**node))
+        {
+            *at = cluster.now();
+        }
         let mut best = BTreeMap::<Group, (NodeId, Claim)>::new();
         for (node, leads) in self.claims.counted(cluster) {
             let claims = leads.claims.iter();
@@ -130,9 +141,18 @@ impl Groups {
             claims: self.held.iter().filter_map(claim).collect(),
             orphans: self.own_orphans(cx.cluster, cx.store),
         };
-        for peer in cx.cluster.peers_that_speak(GROUPS_SINCE) {
+        let is_new = self.claims.sent.as_ref() != Some(&leads);
+        let peers = cx.cluster.peers_that_speak(GROUPS_SINCE).into_iter();
+        for peer in peers.filter(|peer| is_new || !cx.cluster.is_quiet(*peer)) {
             cx.outbox.send(peer, Message::Leads(leads.clone()));
         }
+        self.claims.changes += u64::from(is_new);
+        self.claims.sent = Some(leads);
+    }
+
+    /// How often this node has sent other claims than before.
+    pub(crate) fn changes_of_claims(&self) -> u64 {
+        self.claims.changes
     }
 
     /// A peer can be reached again. It may have missed anything.

@@ -1,0 +1,171 @@
+//! Lets most pairs of nodes in a large cluster be quiet while they have nothing to tell each other (ADR 3).
+//!
+//! **The rule.** A node wants heartbeats from a peer while it has news, while it sends the peer other messages, and after an alarm. It also
+//! *watches* the next few peers in the order of IDs, always. So whichever nodes fail or are cut off, one of them is missed by a node on the other
+//! side. That node raises an alarm. Every node passes that on, and checks all its peers itself.
+//!
+//! So news that does not arrive is noticed as soon as between other nodes: its sender misses the answer, and the alarm reaches the receiver through
+//! others. If there is no such way, the receiver's side misses a node too.
+
+use std::ops::Bound;
+use std::time::Duration;
+
+use annulus_causality::Instant;
+use annulus_ring::NodeId;
+
+use super::Membership;
+use crate::action::Action;
+use crate::gossip::Advertised;
+use crate::pace::{Pace, QUIET_SINCE};
+use crate::peer::Peer;
+
+/// How long a node wants heartbeats after its last reason. Whatever nodes repeat while they differ, they repeat within this time.
+const AWAKE_FOR: Duration = Duration::from_secs(10);
+/// This often a node wakes some quiet peers in turn. That finds a broken link that nobody uses, and renews what it knows of their clocks.
+const VISIT_EVERY: Duration = Duration::from_secs(2);
+/// Long enough for what nodes do once a second.
+const VISIT_FOR: Duration = Duration::from_millis(1200);
+/// Each peer gets a visit within so many turns.
+const TURNS: usize = 60;
+
+/// Why this node wants heartbeats from all peers, and whose turn it is.
+#[derive(Debug, Default)]
+pub(super) struct Wakefulness {
+    wanted_until: Instant,
+    /// When this node has last raised an alarm, or passed one on.
+    alarm: Option<Instant>,
+    /// What it has advertised at the last heartbeat, and the fingerprint of its table.
+    told: (Advertised, u64),
+    next_visit: Instant,
+    last_visited: Option<NodeId>,
+}
+
+impl Membership {
+    /// Whether the cluster is so large that this node is quiet with any peer. If not, nothing else here has an effect.
+    pub fn may_be_quiet(&self) -> bool {
+        self.peers.len() > self.watches.saturating_mul(2) && self.protocol.1 >= QUIET_SINCE && self.cluster.is_some()
+    }
+
+    /// Whether this node and a peer send each other no heartbeats. Then neither has anything new, and what each has said last still holds.
+    pub fn is_quiet(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(Peer::is_quiet)
+    }
+
+    /// The number of peers with which this node is quiet.
+    pub fn quiet_peers(&self) -> usize {
+        self.peers.values().filter(|peer| peer.is_quiet()).count()
+    }
+
+    /// This node has something new to tell all peers. They get it with the next heartbeat.
+    pub fn wake_all(&mut self, now: Instant) {
+        self.wakefulness.wanted_until = now + self.awake_for();
+    }
+
+    /// This node works with these peers, so it must know at once if they fail.
+    pub fn wake(&mut self, now: Instant, peers: impl IntoIterator<Item = NodeId>, out: &mut Vec<Action>) {
+        self.begin(now, out);
+        for peer in peers {
+            self.want_until(peer, now + self.awake_for());
+        }
+        self.finish(now, out);
+    }
+
+    /// Long enough for a silent peer to count as down.
+    pub(super) fn awake_for(&self) -> Duration {
+        AWAKE_FOR.max(self.timing.down_floor)
+    }
+
+    pub(super) fn want_until(&mut self, id: NodeId, until: Instant) {
+        let Some(peer) = self.peers.get_mut(&id) else { return };
+        peer.paces.wanted_until = peer.paces.wanted_until.max(until);
+        if peer.paces.own == Pace::Quiet {
+            self.send_now.insert(id);
+        }
+    }
+
+    /// What this node wants from a peer now.
+    pub(super) fn pace_for(&self, peer: &Peer, now: Instant) -> Pace {
+        if !self.may_be_quiet() || !self.can_be_quiet(peer) {
+            return Pace::Regular;
+        }
+        // It goes out twice, because one message may be lost.
+        if (self.wakefulness.alarm).is_some_and(|raised| now <= raised + self.timing.heartbeat) {
+            return Pace::Alarm;
+        }
+        let paces = &peer.paces;
+        let is_wanted = now < paces.wanted_until.max(self.wakefulness.wanted_until) || paces.is_watched;
+        let is_well = peer.is_reachable() && !paces.is_late && peer.shown == Some(self.table_fingerprint);
+        if is_well && !is_wanted {
+            Pace::Quiet
+        } else {
+            Pace::Regular
+        }
+    }
+
+    fn can_be_quiet(&self, peer: &Peer) -> bool {
+        peer.protocol.is_some_and(|protocol| protocol >= QUIET_SINCE) && peer.cluster == self.cluster()
+    }
+
+    /// Decides who gets this heartbeat.
+    pub(super) fn beat(&mut self, now: Instant) {
+        if self.may_be_quiet() {
+            let news = (self.advertised, self.table_fingerprint);
+            if std::mem::replace(&mut self.wakefulness.told, news) != news {
+                self.wake_all(now);
+            }
+            self.choose_watched();
+            self.visit(now);
+        }
+        let is_due = |peer: &&Peer| !peer.is_quiet() || self.pace_for(peer, now) != Pace::Quiet;
+        let due: Vec<NodeId> = self.peers.values().filter(is_due).map(Peer::id).collect();
+        self.send_now.extend(due);
+    }
+
+    /// All peers in the order of their IDs, beginning after this one.
+    fn peers_after(&self, id: NodeId) -> impl Iterator<Item = (&NodeId, &Peer)> {
+        let later = self.peers.range((Bound::Excluded(id), Bound::Unbounded));
+        later.chain(self.peers.range(..=id))
+    }
+
+    fn choose_watched(&mut self) {
+        let next = self.peers_after(self.me.id());
+        let next = next.filter(|(_, peer)| peer.is_reachable() && self.can_be_quiet(peer));
+        let watched: Vec<NodeId> = next.map(|(id, _)| *id).take(self.watches).collect();
+        for (id, peer) in &mut self.peers {
+            peer.paces.is_watched = watched.contains(id);
+        }
+    }
+
+    fn visit(&mut self, now: Instant) {
+        if now < self.wakefulness.next_visit {
+            return;
+        }
+        self.wakefulness.next_visit = now + VISIT_EVERY;
+        let next = self.peers_after(self.wakefulness.last_visited.unwrap_or(self.me.id()));
+        let quiet = next.filter(|(_, peer)| peer.is_quiet()).map(|(id, _)| *id);
+        let visited: Vec<NodeId> = quiet.take(self.peers.len().div_ceil(TURNS)).collect();
+        for id in visited {
+            self.wakefulness.last_visited = Some(id);
+            self.want_until(id, now + VISIT_FOR);
+        }
+    }
+
+    /// Some node misses a peer. This one may be quiet with it, or with others that have failed at the same time. So quiet peers get less time to
+    /// answer than usual.
+    pub(super) fn raise_alarm(&mut self, now: Instant, out: &mut Vec<Action>) {
+        let are_all_awake = (self.wakefulness.alarm).is_some_and(|raised| now < raised + self.awake_for() / 2);
+        if are_all_awake || !self.may_be_quiet() {
+            return;
+        }
+        self.wakefulness.alarm = Some(now);
+        self.wake_all(now);
+        self.send_now.extend(self.peers.keys());
+        let unchecked = self
+            .peers
+            .iter()
+            .filter(|(_, peer)| peer.is_quiet() || peer.paces.is_waking);
+        for id in unchecked.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.update(id, out, |peer| peer.doubt(now));
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! Whether two nodes exchange heartbeats, or are quiet.
+
+use annulus_causality::Instant;
+
+/// The first protocol version whose nodes can be quiet.
+pub const QUIET_SINCE: u16 = 11;
+
+/// What the sender of gossip wants from its receiver.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Pace {
+    /// Heartbeats. Earlier versions know nothing else.
+    #[default]
+    Regular,
+    /// Nothing. If both nodes have said this last, they send each other no heartbeats.
+    Quiet,
+    /// Heartbeats. Some node misses another one, so the receiver should check all its peers.
+    Alarm,
+}
+
+/// What this node and one peer want from each other.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Paces {
+    /// What this node has said last.
+    pub(crate) own: Pace,
+    /// What the peer has said last.
+    pub(crate) theirs: Pace,
+    /// Until then this node wants heartbeats.
+    pub(crate) wanted_until: Instant,
+    /// Whether the peer is one of the few from which this node always wants heartbeats.
+    pub(crate) is_watched: bool,
+    /// Whether this node expects a heartbeat that is overdue.
+    pub(crate) is_late: bool,
+    /// Whether the two were quiet, and the peer has sent nothing since.
+    pub(crate) is_waking: bool,
+    /// Others have watched the peer until then, and missed nothing.
+    pub(crate) watched_until: Instant,
+}
+
+impl Paces {
+    pub(crate) fn are_quiet(&self) -> bool {
+        self.own == Pace::Quiet && self.theirs == Pace::Quiet
+    }
+}
