@@ -85,6 +85,7 @@ fn can_show(mutant: Mutant, plan: &Plan) -> bool {
         Mutant::OldEpochAccepted => pauses_joiner_during_change(plan),
         Mutant::UnboundedLanes => plan.has_cold_reads && plan.max_tasks < 100,
         Mutant::FallbackOnSameMachine => plan.has_machines && plan.nodes > 4,
+        Mutant::AlarmIgnored => plan.has_quiet_nodes && plan.nodes > 6,
         Mutant::LossNotAnnounced => has(Mishap::SourceLosesDisk),
         Mutant::LostTotalCountsTwice => {
             has(Mishap::SourceRestored) && crate::linked::buckets_of(plan)[1].0 == "counters"

@@ -27,6 +27,9 @@ const MOST_JOINERS: usize = 2;
 /// Most disks that one run may lose or damage.
 const MOST_LOSSES: usize = 3;
 
+/// How long clients pause in runs with quiet nodes.
+const LULL: Nanos = 30 * SECOND;
+
 /// Everything that determines a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Plan {
@@ -42,6 +45,9 @@ pub struct Plan {
     /// Whether two nodes of a zone share each machine.
     #[serde(default)]
     pub(crate) has_machines: bool,
+    /// Whether each node watches only one peer, so that idle nodes are quiet like those of a large cluster.
+    #[serde(default)]
+    pub(crate) has_quiet_nodes: bool,
     /// Number of partitions of the ring.
     pub partitions: u32,
     /// The replication factor.
@@ -213,6 +219,7 @@ impl Plan {
             joiners: 0,
             zones: rng.random_range(1..=nodes.min(3)),
             has_machines: false,
+            has_quiet_nodes: false,
             partitions: 1 << rng.random_range(3..8),
             replicas: (*[3, 3, 3, 3, 2, 4, 5].choose(&mut rng).unwrap_or(&3)).min(nodes as u8),
             max_tasks: *[20_000, 20_000, 20_000, 64, 8].choose(&mut rng).unwrap_or(&20_000),
@@ -275,9 +282,23 @@ impl Plan {
                 plan.draw_backup(scope);
                 let is_free = scope.faults.is_empty() && scope.measure.is_none();
                 plan.has_machines = is_free && plan.regions.is_none() && seed % 7 < 2;
+                if is_free && plan.nodes > 3 && seed % 5 == 4 {
+                    plan.add_lull();
+                }
             }
         }
         plan
+    }
+
+    /// Lets clients pause after a quarter of their time, so that nodes become quiet. All faults come later, the first ones near the end of the pause.
+    fn add_lull(&mut self) {
+        let begin = self.length / 4;
+        for call in self.calls.iter_mut().filter(|call| call.at >= begin) {
+            call.at += LULL;
+        }
+        self.faults.iter_mut().for_each(|fault| fault.at += LULL);
+        self.length += LULL;
+        self.has_quiet_nodes = true;
     }
 
     /// Sets typical values instead of drawn ones, so that measurements can be compared.

@@ -1,6 +1,7 @@
 //! Runs a plan: forms a cluster, starts clients and faults, heals all faults, and checks every promise.
 
 mod backup;
+mod quiet;
 mod strong;
 mod verdict;
 
@@ -167,7 +168,8 @@ impl Run<'_> {
         self.check_history();
         self.finish_strong()?;
         self.check_last_point()?;
-        self.check_eventually("clocks stay small", clocks::check)
+        self.check_eventually("clocks stay small", clocks::check)?;
+        self.check_quiet_nodes()
     }
 
     fn end(mut self) -> Report {

@@ -214,6 +214,9 @@ impl World {
             settings.zone = format!("z{}", index % plan.zones);
             let machine = format!("m{}-{}", index % plan.zones, index / plan.zones / 2);
             settings.machine = MachineName::parse(&machine).ok().filter(|_| plan.has_machines);
+            if plan.has_quiet_nodes {
+                settings.watches = 1;
+            }
             settings.max_tasks = plan.max_tasks;
             settings.hint_bytes_per_peer = plan.hint_bytes;
             settings.history_bytes = plan.history_bytes;
