@@ -32,7 +32,12 @@ pub(crate) fn on_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite
                 .durable
                 .after_sync(Completion::PeerWrite { peer: from, request });
         }
-        result => cx.outbox.send(from, Message::WriteDone { request, result }),
+        result => {
+            if result.is_ok() {
+                cx.store.durable.note_unawaited();
+            }
+            cx.outbox.send(from, Message::WriteDone { request, result });
+        }
     }
 }
 

@@ -168,8 +168,9 @@ impl Requests {
         let id = self.begin_task(cx.outbox, requester, "write");
         if who.is_owner() {
             store_own(cx, &write)?;
-            if options.durability == Durability::Disk {
-                cx.store.await_own_sync(cx.cluster, cx.outbox, id, Completion::Write);
+            match options.durability {
+                Durability::Disk => cx.store.await_own_sync(cx.cluster, cx.outbox, id, Completion::Write),
+                Durability::Memory => cx.store.durable.note_unawaited(),
             }
         }
         let work = WriteWork {

@@ -51,6 +51,8 @@ const COLLECT_FOR: Duration = Duration::from_millis(1);
 const LARGE_BATCH: usize = 32;
 /// If recent batches had fewer completions than this on average, a batch does not wait. So a single writer is never delayed.
 const SMALL_BATCH: usize = 3;
+/// Writes that were acknowledged from memory cause at most one sync in this time.
+const UNAWAITED_EVERY: Duration = Duration::from_millis(5);
 /// A sync that takes longer than this is stuck.
 const STUCK: Duration = Duration::from_secs(2);
 
@@ -59,6 +61,8 @@ const STUCK: Duration = Duration::from_secs(2);
 pub(crate) struct Durable {
     /// Completions of staged writes, which are not applied yet.
     staged: Vec<Completion>,
+    /// Whether a staged write was acknowledged from memory.
+    has_unawaited: bool,
     /// Completions of applied writes, each with its batch.
     applied: VecDeque<(u64, Completion)>,
     last_applied: u64,
@@ -79,6 +83,11 @@ impl Durable {
     /// Queues `completion` until everything staged so far is durable.
     pub(crate) fn after_sync(&mut self, completion: Completion) {
         self.staged.push(completion);
+    }
+
+    /// A staged write does not wait for its sync.
+    pub(crate) fn note_unawaited(&mut self) {
+        self.has_unawaited = true;
     }
 
     /// Whether the next batch has a vote, an entry or a topology. Others rely on these, so they must notice if the disk loses them.
@@ -128,6 +137,9 @@ impl Durable {
     }
 
     fn collects_until(&self) -> Option<Instant> {
+        if self.has_unawaited && self.staged.is_empty() {
+            return self.since.map(|since| since.max(self.sync_began + UNAWAITED_EVERY));
+        }
         let wait = if self.average_size < SMALL_BATCH * 8 {
             Duration::ZERO
         } else {
@@ -146,7 +158,7 @@ impl Durable {
             );
             self.last_applied = batch;
         }
-        self.since = None;
+        (self.since, self.has_unawaited) = (None, false);
         self.average_size = self.average_size - self.average_size / 8 + self.staged.len();
         let waits_for = self.last_applied;
         self.applied
@@ -241,6 +253,16 @@ mod tests {
         assert!(durable.has_work() && durable.is_due(Instant::ZERO));
         assert_eq!(durable.on_applied(None), Some(2));
         assert!(!durable.has_work());
+    }
+
+    #[test]
+    fn writes_from_memory_share_a_sync_unless_another_one_waits() {
+        let mut durable = Durable::default();
+        durable.note_unawaited();
+        assert!(!durable.is_due(Instant::ZERO + COLLECT_FOR));
+        assert_eq!(durable.deadline(), Some(Instant::ZERO + UNAWAITED_EVERY));
+        durable.after_sync(Completion::Write(1));
+        assert!(durable.is_due(Instant::ZERO + COLLECT_FOR));
     }
 
     #[test]
