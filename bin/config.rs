@@ -150,7 +150,7 @@ options! {
         otlp_endpoint: OtlpEndpoint,
         /// Storage engine [default: the one that the data directory has, and `append` for a new one]
         engine: EngineKind,
-        /// Threads that serve clients; with 0, the node's thread does that too [default: one for every four processors, 3 at most; 0 with --machine]
+        /// Threads that serve clients; with 0, the node's thread does that too [default: one for every four processors, 3 at most]
         #[arg(value_name = "COUNT")]
         http_threads: usize,
     }

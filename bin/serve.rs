@@ -260,7 +260,7 @@ impl<'a> Server<'a> {
             listener,
             service.clone(),
             limits(self.config),
-            self.config.http_threads.unwrap_or_else(|| http_threads(self.config)),
+            self.config.http_threads.unwrap_or_else(http_threads),
             draining,
         ));
         let until_stopped = async {
@@ -474,10 +474,7 @@ async fn serve_clients(
 }
 
 /// The default of `--http-threads`. The node's own thread, the disk and other nodes need processors too.
-fn http_threads(config: &Config) -> usize {
-    if config.machine.is_some() {
-        return 0;
-    }
+fn http_threads() -> usize {
     let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     (processors / 4).min(MOST_HTTP_THREADS)
 }
