@@ -162,7 +162,7 @@ impl Driver<'_> {
     fn round(&mut self, inputs: &mut Vec<Input>) -> Result<(), Ended> {
         let now = self.cell.clock.now();
         let mut node = self.cell.node.borrow_mut();
-        self.counters.count_round(inputs.len());
+        let count = inputs.len();
         for input in inputs.drain(..) {
             node.step(now, input);
         }
@@ -188,6 +188,8 @@ impl Driver<'_> {
         for effect in effects {
             self.execute(effect)?;
         }
+        let took = self.cell.clock.instant().saturating_duration_since(now.monotonic);
+        self.counters.count_round(count, took);
         match duplicate {
             Some(address) => Err(Ended::Refused(self.replaced(&address))),
             None => failure.map_or(Ok(()), Err),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use annulus_metrics::Text;
 use annulus_node::MetricsSnapshot;
@@ -18,11 +19,16 @@ use super::service::{Clients, Scrape};
 use super::syncer::SyncCounters;
 use crate::kafka::Copying;
 
+/// Upper bounds of the histogram of rounds.
+const ROUND_MICROS: [u64; 9] = [100, 250, 500, 1000, 2500, 5000, 10_000, 25_000, 100_000];
+
 /// Counters of the process, kept outside of the node.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    /// Rounds of the driver.
-    pub(crate) rounds: Cell<u64>,
+    /// Rounds of the driver, by the first of [`ROUND_MICROS`] within which they have ended. The last counter is for longer ones.
+    rounds: [Cell<u64>; ROUND_MICROS.len() + 1],
+    /// The time of all of them.
+    busy: Cell<Duration>,
     /// Inputs processed in these rounds.
     pub(crate) inputs: Cell<u64>,
     /// How often the node was opened.
@@ -41,8 +47,10 @@ pub(crate) struct Counters {
 
 impl Counters {
     /// Counts a round that processed this many inputs.
-    pub(crate) fn count_round(&self, inputs: usize) {
-        self.rounds.set(self.rounds.get() + 1);
+    pub(crate) fn count_round(&self, inputs: usize, took: Duration) {
+        let rounds = &self.rounds[ROUND_MICROS.partition_point(|&bound| u128::from(bound) < took.as_micros())];
+        rounds.set(rounds.get() + 1);
+        self.busy.set(self.busy.get() + took);
         self.inputs.set(self.inputs.get() + inputs as u64);
     }
 
@@ -118,6 +126,7 @@ impl Gauges {
         };
         let Counters {
             rounds,
+            busy,
             inputs,
             opened,
             free_bytes,
@@ -138,7 +147,16 @@ impl Gauges {
         text.counter("fdatasync_seconds_total", "Time spent in these syncs.")
             .value(seconds);
         text.counter("rounds_total", "Rounds of the node's main loop.")
-            .value(rounds.get());
+            .value(rounds.iter().map(Cell::get).sum::<u64>());
+        let bounds = ROUND_MICROS
+            .iter()
+            .map(|micros| *micros as f64 / 1e6)
+            .chain([f64::INFINITY]);
+        text.histogram(
+            "round_duration_seconds",
+            "How long these rounds took. All other requests wait meanwhile.",
+        )
+        .buckets(&[], bounds.zip(rounds.iter().map(Cell::get)), busy.get().as_secs_f64());
         text.counter("round_inputs_total", "Inputs processed in these rounds.")
             .value(inputs.get());
         text.gauge("inbox_length", "Inputs waiting for the next round.")
