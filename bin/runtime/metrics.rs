@@ -284,7 +284,7 @@ mod tests {
     #[test]
     fn a_process_without_a_node_still_shows_its_own_metrics() {
         let gauges = Gauges::default();
-        gauges.counters.count_round(3);
+        gauges.counters.count_round(3, Duration::from_millis(2));
         let text = gauges.render();
         assert!(
             text.contains("\nannulus_round_inputs_total 3\n") && text.contains("\nannulus_links_up 0\n"),

@@ -278,6 +278,7 @@ impl Node {
         }
 
         let (data, cx) = &mut self.data_path();
+        data.catch_up.compare_slices(cx);
         data.catch_up.send_answers(cx);
         data.catch_up.send_requests(cx);
         data.leftovers.delete_some(cx);

@@ -7,4 +7,5 @@ mod detector;
 mod formation;
 mod liveness;
 mod problems;
+mod quiet;
 mod world;

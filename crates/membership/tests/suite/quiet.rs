@@ -91,8 +91,8 @@ fn a_broken_link_between_quiet_nodes_is_noticed_by_both_when_it_is_used_or_visit
             world.wake(a, b);
         }
         world.run_until(within, |world| {
- !world.at(a).is_reachable(world.id(b)) && !world.at(b).is_reachable(world.id(a))
-});
+            !world.at(a).is_reachable(world.id(b)) && !world.at(b).is_reachable(world.id(a))
+        });
     }
 }
 

@@ -8,7 +8,9 @@ mod connections;
 mod covers;
 mod cross_region;
 mod fetch;
+mod hashes;
 mod lag;
+mod slices;
 mod supply;
 mod wants;
 
@@ -16,17 +18,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use annulus_causality::{CausalContext, Instant};
-use annulus_coordinator::Place;
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{ClockRange, Message, PartitionClock, SUB_RANGES, Want};
+use annulus_protocol::{Message, PartitionClock, SUB_RANGES, Want};
 use annulus_ring::{NodeId, PartitionId, PartitionMap, Partitions, Placement};
-use annulus_storage::clock_hash;
 
 use self::covers::Covers;
 use self::cross_region::Window;
+use self::hashes::state_hash;
+use self::slices::Slices;
 use self::wants::{Wanted, Wants};
 use crate::cluster::Cluster;
-use crate::cluster::distance::Distance;
 use crate::data::Context;
 use crate::data::replication::closing::adopt_closed;
 use crate::data::replication::pace::Pace;
@@ -62,12 +63,6 @@ const MAX_WANTS: usize = 16;
 const MAX_PENDING: usize = 8;
 /// No node answers more requests from one peer at a time. A [`Window`] can grow to this.
 const MAX_QUEUED: usize = 64;
-/// How often clocks are compared with peers in other regions, in seconds. In a busy cluster, most clocks have changed each time.
-const FAR_SECONDS: u64 = 5;
-/// A range that differs is divided into this many parts.
-const FAN_OUT: u32 = 16;
-/// Ranges in one message.
-const MAX_RANGES: usize = 4096;
 /// Approximate size of the clocks in one message.
 const CLOCKS_BYTES: usize = 128 << 10;
 
@@ -135,6 +130,7 @@ pub(crate) struct CatchUp {
     /// shared, this node would have caught up with neither.
     begun_from: BTreeMap<PartitionId, NodeId>,
     shared: Shared,
+    slices: Slices,
     /// Due partitions wait until this time, so that a full disk does not cause a check in every turn.
     not_before: Instant,
     /// When to answer the next requests.
@@ -187,6 +183,7 @@ impl CatchUp {
             streams: BTreeMap::new(),
             begun_from: BTreeMap::new(),
             shared: Shared::default(),
+            slices: Slices::default(),
             not_before: now.monotonic,
             answers: Pace::starting(now.monotonic),
             next_request: random & FIRST_NUMBER_MASK,
@@ -200,7 +197,8 @@ impl CatchUp {
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let has_queued = self.peers.values().any(|peer| !peer.queue.is_empty());
         let next_answer = self.answers.next_deadline(has_queued);
-        self.next_request_at().into_iter().chain(next_answer).min()
+        let deadlines = [self.next_request_at(), next_answer, self.slices.next_deadline()];
+        deadlines.into_iter().flatten().min()
     }
 
     /// When a request is due, or times out.
@@ -251,28 +249,6 @@ impl CatchUp {
             .get(&partition)
             .is_some_and(|&from| from != peer && goes_on(from))
             || pending.any(|request| request.partitions.contains_key(&partition))
-    }
-
-    /// Sends each co-owner a hash of the clocks of all partitions that it shares with this node.
-    pub(crate) fn compare_clocks(&mut self, cx: &mut Context<'_>) {
-        let cluster = cx.cluster;
-        self.refresh_shared(cluster, cx.store);
-        self.rounds += 1;
-        let is_waiting = cluster.is_ring_changing() || !cx.store.confirmation.is_complete();
-        let is_far_due = is_waiting || self.rounds.is_multiple_of(FAR_SECONDS);
-        for peer in cluster.reachable_peers() {
-            let is_due = is_far_due || cluster.distance_to(peer) < Distance::OtherRegion;
-            if is_due && !cluster.is_quiet(peer) {
-                self.send_roots(cx, peer);
-            }
-        }
-    }
-
-    /// A hash of the clocks of all partitions that this node stores.
-    pub(crate) fn hash_of_all(&self, store: &Store) -> u64 {
-        let held = self.shared.held.iter();
-        let hashes = held.map(|partition| hash_in_range(partition.index, state_of(store, *partition)));
-        hashes.fold(0, u64::wrapping_add)
     }
 
     /// Requests partitions again that became unconfirmed or lost data. Answers to earlier requests are ignored, because they
@@ -354,96 +330,6 @@ impl CatchUp {
                 .filter(is_new)
                 .for_each(|partition| covers.begin(*partition, before.epoch));
         }
-    }
-
-    fn send_roots(&mut self, cx: &mut Context<'_>, peer: NodeId) {
-        let Some(topology) = cx.cluster.topology() else { return };
-        let partitions = topology.ring().partitions();
-        let shared = self.shared.with.get(&peer).filter(|_| cx.cluster.is_epoch_confirmed());
-        let roots = shared.into_iter().flat_map(BTreeMap::keys);
-        let roots =
-            roots.map(|&placement| self.clock_range(cx.store, peer, partitions.id(placement, 0), partitions.count()));
-        // Even without a common partition, the peer must know how much this node has on disk.
-        let ranges: Vec<ClockRange> = roots.collect();
-        send_clock_hashes(cx, peer, ranges);
-    }
-
-    fn clock_range(&self, store: &Store, peer: NodeId, first: PartitionId, count: u32) -> ClockRange {
-        let shared = self.shared.range(peer, first, count).iter();
-        let hashes = shared.map(|partition| hash_in_range(partition.index, state_of(store, *partition)));
-        ClockRange {
-            first,
-            count,
-            hash: hashes.fold(0, u64::wrapping_add),
-        }
-    }
-
-    /// A peer sent hashes of ranges. For a range that differs, this node answers with the hashes of its parts, or with the clock
-    /// if it is a single partition.
-    pub(crate) fn on_clock_hashes(
-        &mut self,
-        cx: &mut Context<'_>,
-        from: NodeId,
-        (log_end, epoch): (Option<Place>, u64),
-        ranges: Vec<ClockRange>,
-    ) {
-        let cluster = cx.cluster;
-        if !cluster.is_reachable(from) || !cluster.is_epoch_confirmed() {
-            self.unanswered.insert(from);
-            return;
-        }
-        self.refresh_shared(cluster, cx.store);
-        self.covers.entry(from).or_default().hear_end(log_end, epoch);
-        let mut parts = Vec::new();
-        let mut clocks = Vec::new();
-        // Until both nodes have halved their partitions, or neither has, they cannot compare them.
-        let partitions = self.shared.partitions;
-        for range in ranges.into_iter().filter(|range| range.first.is_one_of(partitions)) {
-            let ClockRange { first, count, .. } = range;
-            if self.clock_range(cx.store, from, first, count) == range {
-                self.on_equal_range(cluster, cx.store, from, first, count);
-            } else if count > 1 {
-                let width = count.div_ceil(FAN_OUT);
-                let end = first.index.saturating_add(count);
-                let starts = (first.index..end).step_by(width as usize).take(FAN_OUT as usize);
-                parts.extend(starts.map(|start| {
-                    let first = partitions.id(first.placement, start);
-                    self.clock_range(cx.store, from, first, width.min(end - start))
-                }));
-            } else if self.shared.contains(from, first) {
-                match self.exchanged_clock(cx.store, from, first, range.hash) {
-                    Some(theirs) => self.on_clock(cx, from, theirs),
-                    None => clocks.push(first),
-                }
-            }
-            if parts.len() >= MAX_RANGES {
-                send_clock_hashes(cx, from, std::mem::take(&mut parts));
-            }
-        }
-        if !parts.is_empty() {
-            send_clock_hashes(cx, from, parts);
-        }
-        self.send_clocks(cx.store, cx.outbox, from, true, clocks);
-        self.send_due_requests(cx, from);
-    }
-
-    /// The peer's clock of a partition, if both nodes have sent each other theirs and neither has changed since.
-    fn exchanged_clock(
-        &self,
-        store: &Store,
-        peer: NodeId,
-        partition: PartitionId,
-        hash: u64,
-    ) -> Option<PartitionClock> {
-        let co_owner = self.peers.get(&peer)?;
-        let (clock, contents) = (store.heard.get(peer, partition)?, *co_owner.contents.get(&partition)?);
-        let is_ours_sent = co_owner.sent_states.get(&partition) == Some(&state_of(store, partition));
-        let is_theirs_known = hash_in_range(partition.index, state_hash(clock_hash(clock), contents)) == hash;
-        (is_ours_sent && is_theirs_known).then(|| PartitionClock {
-            partition,
-            clock: clock.clone(),
-            contents,
-        })
     }
 
     /// `answer` asks the peer to answer with its own clocks where they differ.
@@ -649,36 +535,4 @@ impl CatchUp {
         let left = store.replica.log_length(partition);
         self.released.insert(partition, (state, left));
     }
-}
-
-fn send_clock_hashes(cx: &mut Context<'_>, to: NodeId, ranges: Vec<ClockRange>) {
-    let durable = cx.store.report_of_disk(cx.cluster);
-    let synced = cx.store.durable.last_synced();
-    cx.outbox.send(
-        to,
-        Message::ClockHashes {
-            durable,
-            synced,
-            epoch: cx.cluster.epoch(),
-            ranges,
-        },
-    );
-}
-
-fn state_of(store: &Store, partition: PartitionId) -> u64 {
-    state_hash(
-        store.replica.clock_hash(partition),
-        store.replica.contents_hash(partition),
-    )
-}
-
-/// One hash for a partition's clock and the sum of its fingerprints. It is 0 if the partition has never held anything.
-fn state_hash(clock: u64, contents: u64) -> u64 {
-    clock.wrapping_add(contents.rotate_left(32))
-}
-
-/// What a partition adds to the hash of a range. It depends on the index, so that two partitions with swapped clocks do not look
-/// equal.
-fn hash_in_range(index: u32, state: u64) -> u64 {
-    state.rotate_left(index % 64).wrapping_mul(2 * u64::from(index) + 1)
 }
