@@ -16,6 +16,7 @@ mod failures;
 mod hostile;
 mod import;
 mod links;
+mod machines;
 mod options;
 mod quorum;
 mod regions;
