@@ -2,7 +2,7 @@
 FROM rust:1.95 AS build
 WORKDIR /source
 COPY . .
-RUN scripts/package image && mkdir /data
+RUN rustup component add llvm-tools && scripts/package image && mkdir /data
 
 FROM scratch
 COPY --from=build /source/target/package/image /
