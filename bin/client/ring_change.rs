@@ -302,7 +302,7 @@ impl Options {
 
 /// The change with the nodes of the machines that it names. If they are unknown, the node that plans it says why.
 async fn with_node_names(client: &Client, change: &RingChange) -> Result<RingChange, Failure> {
-    if change.with_node_names(&[], |_| false).is_ok() {
+    if !change.names_machines() {
         return Ok(change.clone());
     }
     let (cluster, ring) = (client.cluster().await?, client.ring().await?);

@@ -13,7 +13,7 @@ pub(crate) struct Arguments {
     /// Read options from this TOML file; they have the same names as on the command line
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
-    /// Run a further node of this machine, 2 to 99: its name, data directory and certificate get -NUMBER, and its ports are NUMBER - 1 higher
+    /// Run a further node of this machine, 2 to 99 (the first runs without this): its name, data directory, certificate and audit log get -NUMBER, and its ports are NUMBER - 1 higher
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(2..=99))]
     pub(super) instance: Option<u16>,
     #[command(flatten)]

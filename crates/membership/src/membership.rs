@@ -124,7 +124,7 @@ pub struct MemberState<'a> {
 #[derive(Debug)]
 pub struct Membership {
     me: MemberRecord,
-    /// That of `me`, with its machine.
+    /// The member in `me`, with its machine.
     member: Member,
     join: Vec<String>,
     timing: Timing,

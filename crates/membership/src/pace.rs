@@ -13,7 +13,7 @@ pub enum Pace {
     Regular,
     /// Nothing. If both nodes have said this last, they send each other no heartbeats.
     Quiet,
-    /// Heartbeats. Some node misses another one, so the receiver should check all its peers.
+    /// Heartbeats. A heartbeat is overdue at some node, so the receiver should check all its peers.
     Alarm,
 }
 
@@ -32,8 +32,8 @@ pub(crate) struct Paces {
     pub(crate) is_late: bool,
     /// Whether the two were quiet, and the peer has sent nothing since.
     pub(crate) is_waking: bool,
-    /// Others have watched the peer until then, and missed nothing.
-    pub(crate) watched_until: Instant,
+    /// The peer was quiet, and no alarm says that it failed before this time.
+    pub(crate) presumed_alive_until: Instant,
 }
 
 impl Paces {

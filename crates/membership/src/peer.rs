@@ -14,6 +14,8 @@ use crate::record::{ClusterId, MACHINES_SINCE, MemberRecord};
 
 /// Two clocks drift apart by at most one part in this many: NTP slews each by up to 500 ppm.
 const DRIFT: u32 = 1000;
+/// A failure causes an alarm within six quarters of a heartbeat. This allows one more for its way.
+const DOUBTED_QUARTERS: u32 = 7;
 /// The drift within this time is too small to matter.
 const FRESH: Duration = Duration::from_secs(1);
 
@@ -44,7 +46,7 @@ struct ClockReading {
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     record: MemberRecord,
-    /// That of the record, with the machine that the peer has named in its last hello.
+    /// The record's member, with the machine that the peer has named in its last hello.
     member: Member,
     fingerprint: u64,
     pub(crate) standing: Standing,
@@ -216,16 +218,15 @@ impl Peer {
         if was_quiet && !self.is_quiet() {
             self.detector.restart(now);
             self.paces.is_waking = true;
-            self.paces.watched_until = self.detector.quarters_before(now, 8);
+            self.paces.presumed_alive_until = self.detector.quarters_before(now, DOUBTED_QUARTERS + 1);
         }
     }
 
-    /// A quiet peer may have failed a moment ago. An alarm comes at most six quarters of a heartbeat and one message after the failure, so
-    /// silence counts from seven quarters before `now`.
+    /// A quiet peer may have failed a moment ago, so its silence counts from then.
     pub(crate) fn doubt(&mut self, now: Instant) {
         self.set_paces(now, Pace::Regular, self.paces.theirs);
         if self.paces.is_waking {
-            let since = self.detector.quarters_before(now, 7);
+            let since = self.detector.quarters_before(now, DOUBTED_QUARTERS);
             self.detector.restart(since.min(self.detector.last_heard()));
             // It was not expected then, so it is no reason for another alarm.
             self.paces.is_late = true;
@@ -255,7 +256,7 @@ impl Peer {
         let heard = self
             .clock
             .map_or_else(|| self.detector.last_heard(), |reading| reading.arrived);
-        now.saturating_duration_since(heard.max(self.paces.watched_until))
+        now.saturating_duration_since(heard.max(self.paces.presumed_alive_until))
     }
 
     /// Counts silence from `now`, because this node was paused and could not have heard the peer.

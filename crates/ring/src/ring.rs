@@ -273,6 +273,13 @@ impl Ring {
         !self.machines.is_empty()
     }
 
+    /// Whether some machine has several copies of a key, because there are fewer machines than copies.
+    pub fn has_too_few_machines(&self) -> bool {
+        // The planner spreads all partitions over equally many machines.
+        let first = |placement| self.preference_list(self.partitions.id(placement, 0));
+        self.placements().any(|placement| self.share_a_machine(first(placement).owners))
+    }
+
     /// Whether two of these nodes are on one machine.
     pub fn share_a_machine(&self, nodes: &[NodeId]) -> bool {
         let repeats = |at: usize| nodes[..at].iter().any(|earlier| self.are_together(*earlier, nodes[at]));

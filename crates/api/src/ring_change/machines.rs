@@ -16,7 +16,15 @@ pub struct MachineFlaw {
 }
 
 impl RingChange {
-    /// The same change, with only the names of nodes. A machine that leaves stands for its nodes in the ring, and one that enters for its others.
+    /// Whether it has a `machine:NAME`.
+    #[must_use]
+    pub fn names_machines(&self) -> bool {
+        let lists = self.add.iter().chain(&self.remove).chain(&self.lost);
+        let mut names = lists.chain(self.replace.keys()).chain(self.replace.values()).chain(self.set.keys());
+        names.any(|name| name.starts_with(PREFIX))
+    }
+
+    /// The same change, with only the names of nodes. A leaving machine stands for its nodes in the ring, and an entering one for its nodes outside.
     ///
     /// # Errors
     /// If a machine has no such nodes, or is replaced by another number of nodes.

@@ -1,11 +1,11 @@
 //! Lets most pairs of nodes in a large cluster be quiet while they have nothing to tell each other (ADR 3).
 //!
 //! **The rule.** A node wants heartbeats from a peer while it has news, while it sends the peer other messages, and after an alarm. It also
-//! *watches* the next few peers in the order of IDs, always. So whichever nodes fail or are cut off, one of them is missed by a node on the other
-//! side. That node raises an alarm. Every node passes that on, and checks all its peers itself.
+//! *watches* the next few peers in the order of IDs, always. So in any network split, a node on each side watches one on the other. It
+//! raises an alarm when a heartbeat is overdue. Every node passes that on, and checks all its peers itself.
 //!
-//! So news that does not arrive is noticed as soon as between other nodes: its sender misses the answer, and the alarm reaches the receiver through
-//! others. If there is no such way, the receiver's side misses a node too.
+//! If news is lost on a broken link, its sender gets no answer and raises an alarm. That reaches the receiver through other nodes. So no node
+//! relies on old news for longer than it takes to suspect a peer.
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::gossip::Advertised;
 use crate::pace::{Pace, QUIET_SINCE};
 use crate::peer::Peer;
 
-/// How long a node wants heartbeats after its last reason. Whatever nodes repeat while they differ, they repeat within this time.
+/// How long heartbeats go on after the last reason for them. It must exceed the intervals at which nodes repeat anything.
 const AWAKE_FOR: Duration = Duration::from_secs(10);
 /// This often a node wakes some quiet peers in turn. That finds a broken link that nobody uses, and renews what it knows of their clocks.
 const VISIT_EVERY: Duration = Duration::from_secs(2);
@@ -41,7 +41,7 @@ pub(super) struct Wakefulness {
 }
 
 impl Membership {
-    /// Whether the cluster is so large that this node is quiet with any peer. If not, nothing else here has an effect.
+    /// Whether the cluster is so large that this node may be quiet with some peers. If not, nothing else here has an effect.
     pub fn may_be_quiet(&self) -> bool {
         self.peers.len() > self.watches.saturating_mul(2) && self.protocol.1 >= QUIET_SINCE && self.cluster.is_some()
     }
@@ -150,7 +150,7 @@ impl Membership {
         }
     }
 
-    /// Some node misses a peer. This one may be quiet with it, or with others that have failed at the same time. So quiet peers get less time to
+    /// A heartbeat is overdue at some node. This node may be quiet with its sender, or with others that have failed at the same time. So quiet peers get less time to
     /// answer than usual.
     pub(super) fn raise_alarm(&mut self, now: Instant, out: &mut Vec<Action>) {
         let are_all_awake = (self.wakefulness.alarm).is_some_and(|raised| now < raised + self.awake_for() / 2);

@@ -113,7 +113,7 @@ impl ClusterTime {
     }
 
     /// How far this machine's wall clock is ahead of the monotonic one. It changes if the wall clock is set.
-    pub(crate) fn own_clock(&self) -> i64 {
+    pub(crate) fn wall_clock_offset(&self) -> i64 {
         self.own
     }
 

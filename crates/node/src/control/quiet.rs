@@ -13,7 +13,7 @@ use crate::control::{Control, ControlPlane};
 /// What a node repeats to its peers, apart from what membership knows itself.
 #[derive(Debug, PartialEq)]
 pub(super) struct News {
-    wall_clock: i64,
+    wall_clock_offset: i64,
     silent: Vec<NodeId>,
     /// Those of the consumers, the accounts and the links.
     fingerprints: [u64; 3],
@@ -37,7 +37,7 @@ impl News {
             && !store.replica().is_any_recovering()
             && !store.has_hints();
         is_settled.then(|| News {
-            wall_clock: cluster.time().own_clock(),
+            wall_clock_offset: cluster.time().wall_clock_offset(),
             silent: cluster.silent_members(),
             fingerprints: [
                 catalog.consumers().fingerprint(),

@@ -129,15 +129,25 @@ fn a_cluster_with_data_gets_machines_and_gives_them_up() {
 
 #[test]
 fn a_node_that_was_alone_on_its_machine_is_kept_apart_from_a_new_one() {
-    let mut world = World::formed(3);
-    world.kill(id("n3"));
-    world.settings(id("n3")).machine = MachineName::parse("m").ok();
-    world.start(id("n3"));
-    join(&mut world, "n3-2", "m", |_| {});
-    let plan = change(&mut world, &add(&["machine:m"]));
-    assert!(plan.warnings[0].starts_with("n3 runs with --machine m"), "{plan:?}");
-    assert_eq!([id("n3"), id("n3-2")].map(|node| ring(&world).load(node)), [32, 32]);
-    assert_apart(&world);
+    for is_restarted in [true, false] {
+        let mut world = World::formed(3);
+        if is_restarted {
+            world.kill(id("n3"));
+            world.settings(id("n3")).machine = MachineName::parse("m").ok();
+            world.start(id("n3"));
+        }
+        let further = if is_restarted { "x" } else { "n3-2" };
+        join(&mut world, further, "m", |settings| settings.peer = "n3:9".to_owned());
+        assert_eq!(refusal(&mut world, &add(&["m"])), "m is a machine, not a node; write machine:m");
+        let plan = change(&mut world, &add(&["machine:m"]));
+        assert!(plan.warnings[0].starts_with("n3 runs on machine m"), "{plan:?}");
+        assert_eq!([id("n3"), id(further)].map(|node| ring(&world).load(node)), [32, 32]);
+
+        change(&mut world, &remove(&["n3"]));
+        change(&mut world, &add(&["n3"]));
+        assert_eq!(ring(&world).load(id("n3")), 32);
+        assert_apart(&world);
+    }
 }
 
 #[test]

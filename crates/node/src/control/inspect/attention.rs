@@ -33,6 +33,7 @@ pub(super) struct Facts {
     pub(super) older: Vec<String>,
     pub(super) without_quorum: usize,
     pub(super) partitions: u32,
+    pub(super) has_too_few_machines: bool,
     pub(super) groups: api::Groups,
     pub(super) regions: Vec<RegionView>,
     pub(super) change: Option<api::RingChangeStatus>,
@@ -301,6 +302,11 @@ fn ring(overview: &api::Overview, facts: &Facts, items: &mut Items) {
         let what = format!("Running, but not in the ring: {}.", and(&outside));
         let advice = "`annulus ring add NAME` gives a node its share. Stop nodes that you have removed.";
         items.add(Note, "node-outside", &outside, what, advice);
+    }
+    if facts.has_too_few_machines {
+        let what = "There are fewer machines than copies, so the loss of one machine can lose acknowledged writes.".to_owned();
+        let advice = "Add machines, with `annulus ring add machine:NAME`.";
+        items.add(Warning, "too-few-machines", &[], what, advice);
     }
     let versions: BTreeSet<&str> = overview.nodes.iter().map(|node| node.member.version.as_str()).collect();
     let versions: Vec<_> = versions.into_iter().filter(|version| !version.is_empty()).collect();

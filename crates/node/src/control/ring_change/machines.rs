@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_api as api;
 use annulus_coordinator::Failure;
+use annulus_membership::MemberState;
 use annulus_ring::{MachineName, Member, NodeId, NodeName, Ring, Topology};
 
 use crate::cluster::Cluster;
@@ -21,36 +22,45 @@ pub(super) fn with_node_names(
         .map_err(|flaw| invalid(flaw.parameter, flaw.detail))
 }
 
-/// A node that was alone on its machine may have no machine in the ring. If it now runs with the same one as a node that is added, it gets that.
-/// Otherwise the two could own the same keys. Returns a warning for each.
-pub(super) fn name_those_of_older_members(
+/// Gives members the machine that they run on, if the change adds them or another node of it. A node that was alone on its machine may have none
+/// in the ring, and would get copies of the same keys as its neighbours. Returns a warning for each.
+pub(super) fn adopt_machines(
     cluster: &Cluster,
     before: &BTreeMap<String, Member>,
     members: &mut BTreeMap<String, Member>,
 ) -> Vec<String> {
     let added = members.iter().filter(|(name, _)| !before.contains_key(*name));
-    let machines: BTreeSet<MachineName> = added.filter_map(|(_, member)| member.machine.clone()).collect();
+    let added: BTreeSet<MachineName> = added.filter_map(|(_, member)| member.machine.clone()).collect();
+    let running = cluster.membership().members();
     let mut warnings = Vec::new();
-    for running in cluster.membership().members().into_iter().map(|state| state.member) {
-        if let Some(machine) = running.machine.as_ref().filter(|machine| machines.contains(machine))
-            && let Some(member) = members.get_mut(running.name.as_str())
-            && member.machine.is_none()
+    for node in &running {
+        let name = node.member.name.as_str();
+        if let Some(member) = members.get_mut(name).filter(|member| member.machine.is_none())
+            && let Some(machine) = machine_of(node, &running)
+            && (added.contains(machine) || !before.contains_key(name))
         {
             member.machine = Some(machine.clone());
-            let name = &member.name;
-            warnings.push(format!(
-                "{name} runs with --machine {machine}, so the ring puts it on that machine too"
-            ));
+            warnings.push(format!("{name} runs on machine {machine}, so the ring puts it there too"));
         }
     }
     warnings
 }
 
-/// A warning if one machine gets several copies of a key.
-pub(super) fn too_few(next: &Ring) -> Option<String> {
-    // The planner spreads all partitions over equally many machines.
-    let shares = |placement| next.share_a_machine(next.preference_list(next.partitions().id(placement, 0)).owners);
-    next.placements().any(shares).then(|| {
+/// The machine that a node names. If it has not been restarted since it got one, that of its further nodes: `--instance 2` of `n1` is called
+/// `n1-2`, and has the same host.
+fn machine_of<'a>(node: &MemberState<'a>, all: &[MemberState<'a>]) -> Option<&'a MachineName> {
+    let host = |node: &MemberState<'a>| node.record.peer.rsplit_once(':').map(|(host, _)| host);
+    let is_further = |other: &&MemberState<'a>| {
+        let parts = other.member.name.as_str().rsplit_once('-');
+        let is_numbered = |(first, number): (&str, &str)| first == node.member.name.as_str() && number.parse::<u8>().is_ok();
+        parts.is_some_and(is_numbered) && host(other) == host(node)
+    };
+    let mut nodes = std::iter::once(node).chain(all.iter().filter(is_further));
+    nodes.find_map(|node| node.member.machine.as_ref())
+}
+
+pub(super) fn warning_of_too_few(next: &Ring) -> Option<String> {
+    next.has_too_few_machines().then(|| {
         "there are fewer machines than copies, so the loss of one machine can lose acknowledged writes; add machines".to_owned()
     })
 }

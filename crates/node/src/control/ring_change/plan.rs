@@ -120,7 +120,7 @@ fn plan_from(
             .map_err(|error| invalid("add", error.to_string()))?,
     };
     warnings.extend(pin::warnings(ring, &next, spec.pin.as_deref()));
-    warnings.extend(machines::too_few(&next));
+    warnings.extend(machines::warning_of_too_few(&next));
     let mut view = describe_plan(cluster, control.store, topology, &next, warnings);
     if partitions != ring.partitions() {
         view.warnings.push(format!(
@@ -171,7 +171,7 @@ fn next_members(
     for name in &spec.add {
         enter(cluster, &mut next, "add", name)?;
     }
-    let named = machines::name_those_of_older_members(cluster, &before, &mut next.members);
+    let named = machines::adopt_machines(cluster, &before, &mut next.members);
     next.warnings.extend(named);
     for (name, settings) in &spec.set {
         let member = next.members.get_mut(name);
@@ -403,7 +403,11 @@ fn enter(cluster: &Cluster, next: &mut NextMembers, parameter: &'static str, nam
     let members = cluster.membership().members();
     let state = members.iter().find(|state| state.record.member.name.as_str() == name);
     let Some(state) = state else {
-        let detail = format!("no node called {name} has joined this cluster; start it with --join first");
+        let detail = if members.iter().any(|state| state.member.machine_name() == name && !name.is_empty()) {
+            format!("{name} is a machine, not a node; write machine:{name}")
+        } else {
+            format!("no node called {name} has joined this cluster; start it with --join first")
+        };
         return Err(invalid(parameter, detail));
     };
     if let Some(detail) = cluster.why_peer_is_kept_out(state.record.id()) {

@@ -8,9 +8,9 @@ use annulus_causality::Instant;
 use annulus_ring::{NodeId, Partitions};
 
 /// About how many shared partitions are compared in one step.
-const PARTITIONS: usize = 64;
+const PARTITIONS_PER_SLICE: usize = 64;
 /// More messages would cost more than they save.
-const MOST: usize = 32;
+const MAX_SLICES: usize = 32;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The ranges of partitions whose hashes are still to be sent in this second, by time and peer.
@@ -21,7 +21,7 @@ impl Slices {
     /// Plans the comparison with a peer that shares so many partitions. `turn` is from 0 to 1, and keeps the steps of different peers apart.
     /// Returns false if one step is enough.
     pub(super) fn plan(&mut self, now: Instant, peer: NodeId, turn: f64, shared: usize, all: Partitions) -> bool {
-        let count = (shared / PARTITIONS).min(MOST) as u32;
+        let count = (shared / PARTITIONS_PER_SLICE).min(MAX_SLICES) as u32;
         if count < 2 {
             return false;
         }
