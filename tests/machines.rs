@@ -34,5 +34,5 @@ fn machines_are_added_shown_and_given_up_by_the_commands() {
         assert_eq!(cluster.get(0, &format!("{key}?r=all&sloppy=false")).text(), key);
     }
     assert!(annulus("status").contains("warning: machine m1 has several copies of some keys"));
-    assert!(cluster.get(0, "/v1/overview").text().contains("too-few-machines"));
+    assert!(cluster.get(0, "/v1/overview").text().contains("machine-risk"));
 }

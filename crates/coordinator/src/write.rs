@@ -17,6 +17,8 @@ pub struct Participants<'a> {
     pub reachable: &'a [bool],
     /// The reachable fallbacks other than the coordinator, in the order of the preference list.
     pub fallbacks: &'a [NodeId],
+    /// Whether the coordinator is on the machine of a reachable owner. Then it does not count as a fallback.
+    pub is_beside_owner: bool,
     /// Usually empty.
     pub further: &'a [FurtherOwners],
     /// The owners in other regions than the coordinator, each with the number of its region, if the bucket has regions. Usually empty.
@@ -94,7 +96,7 @@ impl WriteRound {
         let mut fallbacks: Vec<NodeId> = who.fallbacks.iter().rev().copied().collect();
         let is_mine = |group: &FurtherOwners| group.owners.contains(&who.me);
         let me_is_owner = who.owners.contains(&who.me) || who.further.iter().any(is_mine);
-        if !me_is_owner {
+        if !me_is_owner && !who.is_beside_owner {
             fallbacks.push(who.me);
         }
         let mut round = WriteRound {

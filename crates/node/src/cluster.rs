@@ -9,6 +9,7 @@ pub(crate) mod epoch;
 mod full_connections;
 pub(crate) mod generations;
 mod groups;
+pub(crate) mod machines;
 pub(crate) mod members;
 pub(crate) mod records;
 pub(crate) mod regions;

@@ -328,8 +328,10 @@ impl Node {
 
     /// Compares clocks with all co-owners and begins to check all stored data, without waiting for the next time.
     fn repair_now(&mut self) {
-        self.next_second = self.cluster.now();
-        self.data.scrub_now(self.cluster.now());
+        let now = self.cluster.now();
+        self.next_second = now;
+        self.cluster.membership_mut().wake_all(now);
+        self.data.scrub_now(now);
     }
 
     /// Begins no more requests for peers from now on, because this node is about to stop. Peers forward them to other owners instead, and take over

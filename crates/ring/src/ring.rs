@@ -1,5 +1,7 @@
 //! A ring lists the owners of every partition.
 
+mod machines;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -266,49 +268,6 @@ impl Ring {
     fn index_of(&self, node: NodeId) -> Option<usize> {
         let at = self.by_id.binary_search_by_key(&node, |&(id, _)| id).ok()?;
         Some(usize::from(self.by_id[at].1))
-    }
-
-    /// Whether any member names its machine. Nodes of protocol 10 cannot read such a ring.
-    pub fn has_machines(&self) -> bool {
-        !self.machines.is_empty()
-    }
-
-    /// Whether some machine has several copies of a key, because there are fewer machines than copies.
-    pub fn has_too_few_machines(&self) -> bool {
-        // The planner spreads all partitions over equally many machines.
-        let first = |placement| self.preference_list(self.partitions.id(placement, 0));
-        self.placements().any(|placement| self.share_a_machine(first(placement).owners))
-    }
-
-    /// Whether two of these nodes are on one machine.
-    pub fn share_a_machine(&self, nodes: &[NodeId]) -> bool {
-        let repeats = |at: usize| nodes[..at].iter().any(|earlier| self.are_together(*earlier, nodes[at]));
-        self.has_machines() && (1..nodes.len()).any(repeats)
-    }
-
-    fn are_together(&self, node: NodeId, other: NodeId) -> bool {
-        self.machine_of(node)
-            .is_some_and(|machine| self.machine_of(other) == Some(machine))
-    }
-
-    fn machine_of(&self, node: NodeId) -> Option<u16> {
-        self.machines.get(self.index_of(node)?).copied()
-    }
-
-    /// Removes the fallbacks that are on the machine of one of `holders`, or of an earlier fallback. So `w` answers come from `w` machines.
-    ///
-    /// Does nothing if there are too few machines to keep the `owners` apart.
-    pub fn keep_apart(&self, owners: &[NodeId], holders: impl Iterator<Item = NodeId>, fallbacks: &mut Vec<NodeId>) {
-        if !self.has_machines() || self.share_a_machine(owners) {
-            return;
-        }
-        let mut used: Vec<Option<u16>> = holders.map(|holder| self.machine_of(holder)).collect();
-        fallbacks.retain(|fallback| {
-            let machine = self.machine_of(*fallback);
-            let is_free = !used.contains(&machine);
-            used.extend(is_free.then_some(machine));
-            is_free
-        });
     }
 
     /// A partition's owners. The first one coordinates. Empty if the partition does not exist.

@@ -20,7 +20,10 @@ impl RingChange {
     #[must_use]
     pub fn names_machines(&self) -> bool {
         let lists = self.add.iter().chain(&self.remove).chain(&self.lost);
-        let mut names = lists.chain(self.replace.keys()).chain(self.replace.values()).chain(self.set.keys());
+        let mut names = lists
+            .chain(self.replace.keys())
+            .chain(self.replace.values())
+            .chain(self.set.keys());
         names.any(|name| name.starts_with(PREFIX))
     }
 

@@ -100,7 +100,7 @@ proptest! {
         let reachable: Vec<bool> =
             owners.iter().zip(&reachable).map(|(&owner, &reachable)| owner == me || (reachable && me_is_owner)).collect();
         let fallbacks: Vec<NodeId> = (0..fallbacks).map(|number| NodeId(200 + number)).collect();
-        let who = Participants { me, owners: &owners, reachable: &reachable, fallbacks: &fallbacks, further: &[], remote: &[] };
+        let who = Participants { me, owners: &owners, reachable: &reachable, fallbacks: &fallbacks, is_beside_owner: false, further: &[], remote: &[] };
         let mode = if sloppy { Mode::Sloppy } else { Mode::Strict };
         let mut steps = Vec::new();
         let mut round = WriteRound::start(&who, 1, mode, &mut steps);
@@ -157,7 +157,7 @@ proptest! {
     ) {
         let owners = nodes(3);
         let reachable = [true, reachable[1], reachable[2]];
-        let who = Participants { me: ME, owners: &owners, reachable: &reachable, fallbacks: &[NodeId(9)], further: &[], remote: &[] };
+        let who = Participants { me: ME, owners: &owners, reachable: &reachable, fallbacks: &[NodeId(9)], is_beside_owner: false, further: &[], remote: &[] };
         let mode = if sloppy { Mode::Sloppy } else { Mode::Strict };
         let mut steps = Vec::new();
         let mut round = ReadRound::start(&who, required, mode, ConflictPolicy::Siblings, Some(Object::default()), CausalContext::new(), &mut steps);
@@ -195,6 +195,7 @@ fn write_without_enough_nodes_fails_immediately() {
         owners: &owners,
         reachable: &[true, false, false],
         fallbacks: &[],
+        is_beside_owner: false,
         further: &[],
         remote: &[],
     };
@@ -211,6 +212,7 @@ fn fallback_replaces_an_owner_that_fails() {
         owners: &owners,
         reachable: &[true, true, true],
         fallbacks: &[fallback],
+        is_beside_owner: false,
         further: &[],
         remote: &[],
     };
@@ -240,6 +242,7 @@ fn empty_replica_is_repaired() {
         owners: &owners,
         reachable: &[true, true, true],
         fallbacks: &[],
+        is_beside_owner: false,
         further: &[],
         remote: &[],
     };
@@ -270,6 +273,7 @@ fn delete_wins_over_a_stale_replica() {
         owners: &owners,
         reachable: &[true, true, true],
         fallbacks: &[],
+        is_beside_owner: false,
         further: &[],
         remote: &[],
     };
@@ -307,6 +311,7 @@ fn slow_owner_causes_another_to_be_asked() {
         owners: &owners,
         reachable: &[true, true, true],
         fallbacks: &[],
+        is_beside_owner: false,
         further: &[],
         remote: &[],
     };
@@ -336,6 +341,7 @@ fn sloppy_read_with_one_owner_uses_hints() {
         owners: &owners,
         reachable: &[true, false, false],
         fallbacks: &[NodeId(4), NodeId(5)],
+        is_beside_owner: false,
         further: &[],
         remote: &[],
     };
@@ -365,6 +371,7 @@ fn unconfirmed_owner_counts_only_for_sloppy_reads_short_of_answers() {
         owners: &owners,
         reachable,
         fallbacks: &[],
+        is_beside_owner: false,
         further: &[],
         remote: &[],
     };
@@ -417,6 +424,7 @@ fn a_copy_is_postponed_until_the_client_has_to_wait_for_it() {
         owners: &owners,
         reachable: &reachable,
         fallbacks: &[],
+        is_beside_owner: false,
         further: &[],
         remote: &[],
     };

@@ -45,6 +45,7 @@ fn who(reachable: &[bool; 3]) -> Participants<'_> {
         owners: &OWNERS,
         reachable,
         fallbacks: &FALLBACKS,
+        is_beside_owner: false,
         further: &[],
         remote: &[],
     }

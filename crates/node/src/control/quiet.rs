@@ -77,8 +77,8 @@ impl ControlPlane {
             control.cluster.membership_mut().wake_all(now);
         }
         // They could not answer an alarm in time.
-        let heartbeat = control.cluster.settings().heartbeat;
-        let distant: Vec<NodeId> = control.cluster.round_trips().longer_than(heartbeat).collect();
+        let limit = control.cluster.settings().heartbeat / 2;
+        let distant: Vec<NodeId> = control.cluster.round_trips().longer_than(limit).collect();
         self.wake(control, distant);
     }
 

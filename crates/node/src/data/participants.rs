@@ -112,6 +112,7 @@ fn in_order<K: Ord>(
         owners,
         reachable,
         fallbacks: fallbacks.collect(),
+        is_beside_owner: false,
         further: further.into_iter().collect(),
         remote: Vec::new(),
     };
@@ -131,6 +132,8 @@ pub(crate) struct RequestNodes {
     pub(crate) owners: Vec<NodeId>,
     pub(crate) reachable: Vec<bool>,
     pub(crate) fallbacks: Vec<NodeId>,
+    /// See [`Participants::is_beside_owner`].
+    is_beside_owner: bool,
     /// The owners in the other ring while the ring changes, and those in other regions. Writes reach them too.
     pub(crate) further: Vec<FurtherOwners>,
     /// See [`Participants::remote`].
@@ -144,21 +147,21 @@ impl RequestNodes {
             owners: Vec::new(),
             reachable: Vec::new(),
             fallbacks: Vec::new(),
+            is_beside_owner: false,
             further: Vec::new(),
             remote: Vec::new(),
         }
     }
 
-    /// Removes the fallbacks whose machines have a copy already.
+    /// Lets no machine count twice, if there are enough. This node counts too: any node may be asked to coordinate, whatever it can reach.
     fn keep_fallbacks_apart(&mut self, ring: &Ring) {
-        if !ring.has_machines() || planted(Mutant::FallbackOnSameMachine) {
+        if !ring.has_machines() || ring.share_a_machine(&self.owners) || planted(Mutant::FallbackOnSameMachine) {
             return;
         }
         let mut fallbacks = std::mem::take(&mut self.fallbacks);
-        let may_store = self.is_live(self.me) || self.live_owners().next().is_none();
-        let holders = self.live_owners().chain(may_store.then_some(self.me));
-        ring.keep_apart(&self.owners, holders, &mut fallbacks);
+        ring.keep_apart(self.live_owners().chain([self.me]), &mut fallbacks);
         self.fallbacks = fallbacks;
+        self.is_beside_owner = ring.is_beside(self.me, self.live_owners());
     }
 
     pub(super) fn n(&self) -> u8 {
@@ -187,6 +190,7 @@ impl RequestNodes {
             owners: &self.owners,
             reachable: &self.reachable,
             fallbacks: &self.fallbacks,
+            is_beside_owner: self.is_beside_owner,
             further: &self.further,
             remote: &self.remote,
         }

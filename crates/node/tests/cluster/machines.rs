@@ -77,6 +77,44 @@ fn two_nodes_of_one_machine_are_no_quorum() {
 }
 
 #[test]
+fn a_coordinator_beside_an_owner_is_no_second_copy() {
+    let mut world = World::with(6, in_pairs);
+    world.join("entry");
+    world.advance(2 * SECOND);
+    let owner = world
+        .preference("k")
+        .0
+        .into_iter()
+        .find(|owner| [id("n1"), id("n2")].contains(owner));
+    ["n3", "n4", "n5", "n6"]
+        .into_iter()
+        .for_each(|node| world.kill(id(node)));
+    world.cut(id("entry"), owner.unwrap());
+    let failure = world.put(id("entry"), "k", "v", None, Options::default()).unwrap_err();
+    assert!(matches!(failure, Failure::QuorumUnreachable { .. }), "{failure:?}");
+}
+
+#[test]
+fn a_plan_warns_of_a_machine_with_most_nodes_and_of_wrong_names() {
+    let mut world = World::with(4, |settings| {
+        let is_large = ["n1", "n2"].contains(&settings.name.as_str());
+        settings.machine = MachineName::parse("large").ok().filter(|_| is_large);
+    });
+    world.kill(id("n2"));
+    world.settings(id("n2")).machine = MachineName::parse("big").ok();
+    world.start(id("n2"));
+    join(&mut world, "x", "large", |_| {});
+    join(&mut world, "y", "Large", |_| {});
+    let warnings = begin(&mut world, &add(&["x", "y"])).unwrap().warnings;
+    assert!(
+        warnings[0].starts_with("machine large has half of the nodes"),
+        "{warnings:?}"
+    );
+    assert!(warnings[1].starts_with("machines Large and large"), "{warnings:?}");
+    assert!(warnings[2].starts_with("node n2 runs on machine big"), "{warnings:?}");
+}
+
+#[test]
 fn a_node_stands_in_for_an_owner_on_its_own_machine() {
     let mut world = World::with(6, in_pairs);
     let (owners, _) = world.preference("k");
@@ -138,7 +176,10 @@ fn a_node_that_was_alone_on_its_machine_is_kept_apart_from_a_new_one() {
         }
         let further = if is_restarted { "x" } else { "n3-2" };
         join(&mut world, further, "m", |settings| settings.peer = "n3:9".to_owned());
-        assert_eq!(refusal(&mut world, &add(&["m"])), "m is a machine, not a node; write machine:m");
+        assert_eq!(
+            refusal(&mut world, &add(&["m"])),
+            "m is a machine, not a node; write machine:m"
+        );
         let plan = change(&mut world, &add(&["machine:m"]));
         assert!(plan.warnings[0].starts_with("n3 runs on machine m"), "{plan:?}");
         assert_eq!([id("n3"), id(further)].map(|node| ring(&world).load(node)), [32, 32]);

@@ -12,26 +12,39 @@ const MAX_VOTERS: usize = 7;
 const MAX_VOTERS_IN_REGIONS: usize = 15;
 
 impl Topology {
-    /// The nodes that decide the next topology. They are spread over zones and machines.
+    /// The nodes that decide the next topology. They are spread over zones and machines. If possible, every machine has less than half of them.
     pub fn voters(&self) -> BTreeSet<NodeId> {
-        let mut in_zone = BTreeMap::<_, u32>::new();
         let present = |ring: &Ring| ring.members().iter().any(|member| !self.is_lost(member.id()));
         // If all old members are lost, the new ones decide.
         let ring = self.rings().find(|ring| present(ring)).unwrap_or(&self.ring);
-        let members = ring.members().iter().filter(|member| !self.is_lost(member.id()));
-        let mut members: Vec<&Member> = members.collect();
-        let mut on_machine = BTreeMap::<_, u32>::new();
-        // The machines take turns.
-        members.sort_by_cached_key(|member| {
-            member.machine.as_ref().map_or(1, |machine| {
-                let rank = on_machine.entry(machine.clone()).or_default();
-                *rank += 1;
-                *rank
-            })
-        });
+        let survive_a_machine = |voters: &BTreeSet<NodeId>| {
+            let fullest = ring.fullest_machine(voters.iter().copied());
+            fullest.is_none_or(|(_, there)| 2 * there < voters.len())
+        };
+        let mut choices = (1..=MAX_VOTERS_IN_REGIONS)
+            .rev()
+            .map(|limit| self.voters_among(ring, limit));
+        let safe = choices.find(survive_a_machine);
+        safe.unwrap_or_else(|| self.voters_among(ring, MAX_VOTERS_IN_REGIONS))
+    }
+
+    /// The voters if no machine may have more than `limit`.
+    fn voters_among(&self, ring: &Ring, limit: usize) -> BTreeSet<NodeId> {
+        let mut on_machine = BTreeMap::<_, usize>::new();
+        let mut members: Vec<(usize, &Member)> = Vec::new();
+        for member in ring.members().iter().filter(|member| !self.is_lost(member.id())) {
+            let turn = member.machine.as_ref().map_or(1, |machine| {
+                let turn = on_machine.entry(machine).or_default();
+                *turn += 1;
+                *turn
+            });
+            members.extend((turn <= limit).then_some((turn, member)));
+        }
+        members.sort_by_key(|(turn, _)| *turn);
+        let mut in_zone = BTreeMap::<_, u32>::new();
         let mut ranked: Vec<_> = members
             .into_iter()
-            .map(|member| {
+            .map(|(_, member)| {
                 let rank = in_zone.entry((&member.region, &member.zone)).or_default();
                 *rank += 1;
                 (*rank, member.id())

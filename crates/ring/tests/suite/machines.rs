@@ -95,6 +95,17 @@ proptest! {
         }
     }
 
+    #[test]
+    fn prop_with_three_machines_the_voters_survive_the_loss_of_any(members in any_machines()) {
+        let ring = plan(None, members, partitions(4), 3).unwrap();
+        let voters: BTreeSet<NodeId> = Topology::first(ring.clone()).voters();
+        let all: BTreeSet<&str> = ring.members().iter().map(|member| machine_of(&ring, member.id())).collect();
+        for lost in all.iter().filter(|_| all.len() >= 3) {
+            let left = voters.iter().filter(|voter| machine_of(&ring, **voter) != *lost);
+            prop_assert!(2 * left.count() > voters.len());
+        }
+    }
+
     /// Also in the rings of regions and in pinned ones, which are not planned again while their members stay.
     #[test]
     fn prop_a_successor_on_another_machine_keeps_owners_spread(
@@ -147,31 +158,9 @@ fn a_machine_takes_one_fallback_unless_it_has_a_copy() {
     for partition in ring.partitions().ids(ring.usual_placement()) {
         let list = ring.preference_list(partition);
         let mut fallbacks = list.fallbacks.to_vec();
-        ring.keep_apart(list.owners, list.owners[1..].iter().copied(), &mut fallbacks);
+        ring.keep_apart(list.owners[1..].iter().copied(), &mut fallbacks);
         let copies = [&list.owners[1..], &fallbacks].concat();
         assert!(!ring.share_a_machine(&copies) && fallbacks.first() == list.fallbacks.first());
-    }
-
-    let small = plan(None, machines(2, 4, 1), partitions(1), 3).unwrap();
-    let list = small.preference_list(small.partitions().id(small.usual_placement(), 0));
-    let mut fallbacks = list.fallbacks.to_vec();
-    small.keep_apart(list.owners, list.owners.iter().copied(), &mut fallbacks);
-    assert_eq!(fallbacks, list.fallbacks, "two machines cannot keep three copies apart");
-}
-
-#[test]
-fn no_machine_has_a_majority_of_the_voters() {
-    for (count, nodes) in [(3, 2), (3, 16), (4, 8), (9, 4)] {
-        let ring = plan(None, machines(count, nodes, 1), partitions(64), 3).unwrap();
-        let voters: BTreeSet<NodeId> = Topology::first(ring.clone()).voters();
-        let mut on_machine = BTreeMap::<&str, usize>::new();
-        for voter in &voters {
-            *on_machine.entry(machine_of(&ring, *voter)).or_default() += 1;
-        }
-        assert!(
-            on_machine.values().all(|there| 2 * there < voters.len()),
-            "{on_machine:?}"
-        );
     }
 }
 

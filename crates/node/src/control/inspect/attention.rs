@@ -7,6 +7,7 @@ use annulus_api as api;
 use annulus_coordinator::{BACKUP_CONSUMER_PREFIX, ConsumerView, LinkView, RegionView};
 
 use self::Urgency::{Critical, Note, Warning};
+use crate::cluster::machines::MachineRisk;
 use crate::control::inspect::{and, counted, roughly};
 
 /// Further items of the same kind become one. Otherwise a large cluster would fill pages.
@@ -33,7 +34,7 @@ pub(super) struct Facts {
     pub(super) older: Vec<String>,
     pub(super) without_quorum: usize,
     pub(super) partitions: u32,
-    pub(super) has_too_few_machines: bool,
+    pub(super) machines: Vec<MachineRisk>,
     pub(super) groups: api::Groups,
     pub(super) regions: Vec<RegionView>,
     pub(super) change: Option<api::RingChangeStatus>,
@@ -303,10 +304,8 @@ fn ring(overview: &api::Overview, facts: &Facts, items: &mut Items) {
         let advice = "`annulus ring add NAME` gives a node its share. Stop nodes that you have removed.";
         items.add(Note, "node-outside", &outside, what, advice);
     }
-    if facts.has_too_few_machines {
-        let what = "There are fewer machines than copies, so the loss of one machine can lose acknowledged writes.".to_owned();
-        let advice = "Add machines, with `annulus ring add machine:NAME`.";
-        items.add(Warning, "too-few-machines", &[], what, advice);
+    for MachineRisk { what, advice } in facts.machines.iter().filter(|_| facts.change.is_none()) {
+        items.add(Warning, "machine-risk", &[], sentence(what), sentence(advice));
     }
     let versions: BTreeSet<&str> = overview.nodes.iter().map(|node| node.member.version.as_str()).collect();
     let versions: Vec<_> = versions.into_iter().filter(|version| !version.is_empty()).collect();

@@ -192,7 +192,7 @@ fn overview(control: &Control<'_>, mut findings: BTreeMap<NodeId, Finding>, late
         older: older.into_iter().map(|peer| cluster.name_of(peer)).collect(),
         late: late.iter().map(|node| cluster.name_of(*node)).collect(),
         unreached: unreached_names(cluster),
-        has_too_few_machines: cluster.topology().is_some_and(|topology| topology.ring().has_too_few_machines()),
+        machines: (cluster.topology()).map_or_else(Vec::new, |topology| cluster.risks_of_machines(topology.ring())),
         without_quorum: count_without_quorum(cluster),
         groups: control
             .data

@@ -40,7 +40,9 @@ pub(super) fn adopt_machines(
             && (added.contains(machine) || !before.contains_key(name))
         {
             member.machine = Some(machine.clone());
-            warnings.push(format!("{name} runs on machine {machine}, so the ring puts it there too"));
+            warnings.push(format!(
+                "{name} runs on machine {machine}, so the ring puts it there too"
+            ));
         }
     }
     warnings
@@ -52,15 +54,15 @@ fn machine_of<'a>(node: &MemberState<'a>, all: &[MemberState<'a>]) -> Option<&'a
     let host = |node: &MemberState<'a>| node.record.peer.rsplit_once(':').map(|(host, _)| host);
     let is_further = |other: &&MemberState<'a>| {
         let parts = other.member.name.as_str().rsplit_once('-');
-        let is_numbered = |(first, number): (&str, &str)| first == node.member.name.as_str() && number.parse::<u8>().is_ok();
+        let is_numbered =
+            |(first, number): (&str, &str)| first == node.member.name.as_str() && number.parse::<u8>().is_ok();
         parts.is_some_and(is_numbered) && host(other) == host(node)
     };
     let mut nodes = std::iter::once(node).chain(all.iter().filter(is_further));
     nodes.find_map(|node| node.member.machine.as_ref())
 }
 
-pub(super) fn warning_of_too_few(next: &Ring) -> Option<String> {
-    next.has_too_few_machines().then(|| {
-        "there are fewer machines than copies, so the loss of one machine can lose acknowledged writes; add machines".to_owned()
-    })
+pub(super) fn warnings(cluster: &Cluster, next: &Ring) -> impl Iterator<Item = String> {
+    let risks = cluster.risks_of_machines(next).into_iter();
+    risks.map(|risk| format!("{}; {}", risk.what, risk.advice))
 }

@@ -120,7 +120,7 @@ fn plan_from(
             .map_err(|error| invalid("add", error.to_string()))?,
     };
     warnings.extend(pin::warnings(ring, &next, spec.pin.as_deref()));
-    warnings.extend(machines::warning_of_too_few(&next));
+    warnings.extend(machines::warnings(cluster, &next));
     let mut view = describe_plan(cluster, control.store, topology, &next, warnings);
     if partitions != ring.partitions() {
         view.warnings.push(format!(
@@ -403,7 +403,10 @@ fn enter(cluster: &Cluster, next: &mut NextMembers, parameter: &'static str, nam
     let members = cluster.membership().members();
     let state = members.iter().find(|state| state.record.member.name.as_str() == name);
     let Some(state) = state else {
-        let detail = if members.iter().any(|state| state.member.machine_name() == name && !name.is_empty()) {
+        let detail = if members
+            .iter()
+            .any(|state| state.member.machine_name() == name && !name.is_empty())
+        {
             format!("{name} is a machine, not a node; write machine:{name}")
         } else {
             format!("no node called {name} has joined this cluster; start it with --join first")

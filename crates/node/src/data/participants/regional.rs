@@ -117,6 +117,7 @@ pub(super) fn regional_participants<K: Ord>(
         owners: main.owners,
         reachable: main.reachable,
         fallbacks: fallbacks.collect(),
+        is_beside_owner: false,
         further,
         remote,
     };

@@ -1,0 +1,58 @@
+//! Finds out when the loss of one machine would do more harm than that of one node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use annulus_ring::Ring;
+
+use crate::cluster::Cluster;
+
+/// What an operator should know about the machines.
+#[derive(Debug)]
+pub(crate) struct MachineRisk {
+    pub(crate) what: String,
+    pub(crate) advice: String,
+}
+
+impl Cluster {
+    pub(crate) fn risks_of_machines(&self, ring: &Ring) -> Vec<MachineRisk> {
+        let mut risks = Vec::new();
+        let mut add = |what: String, advice: String| risks.push(MachineRisk { what, advice });
+        if ring.has_too_few_machines() {
+            let what = "there are fewer machines than copies, so the loss of one machine can lose acknowledged writes";
+            add(what.to_owned(), "add machines".to_owned());
+        } else if let Some(machine) = ring.machine_with_half_of_the_nodes() {
+            add(
+                format!(
+                    "machine {machine} has half of the nodes or more, so buckets cannot be declared while it is down"
+                ),
+                "run more nodes on the other machines".to_owned(),
+            );
+        }
+        let mut spellings = BTreeMap::new();
+        let machines: BTreeSet<_> = ring
+            .members()
+            .iter()
+            .filter_map(|member| member.machine.as_ref())
+            .collect();
+        for machine in machines {
+            if let Some(other) = spellings.insert(machine.as_str().to_ascii_lowercase(), machine) {
+                add(
+                    format!("machines {other} and {machine} differ only in case, but count as two"),
+                    format!("if they are one, use `annulus ring set machine:{other} --machine {machine}`"),
+                );
+            }
+        }
+        for node in self.membership.members() {
+            let name = &node.member.name;
+            if let (Some(machine), Some(member)) = (&node.member.machine, ring.member(node.member.id()))
+                && member.machine.as_ref() != Some(machine)
+            {
+                add(
+                    format!("node {name} runs on machine {machine}, but the ring does not put it there"),
+                    format!("use `annulus ring set {name} --machine {machine}`, or correct its option"),
+                );
+            }
+        }
+        risks
+    }
+}
