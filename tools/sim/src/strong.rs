@@ -96,6 +96,8 @@ pub(crate) struct Strong {
     tags: Vec<Tag>,
     current: BTreeMap<(Work, u8), usize>,
     readers: Vec<feed::Reader>,
+    /// Set when the readers have been checked, so that the cluster becomes idle.
+    pub(crate) have_readers_stopped: bool,
     /// Those of the buckets that are declared.
     placements: BTreeMap<&'static str, Placement>,
     healed_at: Option<Nanos>,
@@ -116,6 +118,7 @@ impl Strong {
             tags: Vec::new(),
             current: BTreeMap::new(),
             readers: (0..plan.readers).map(|_| feed::Reader::default()).collect(),
+            have_readers_stopped: false,
             placements: BTreeMap::new(),
             healed_at: None,
             clocks_differ: false,
@@ -175,6 +178,7 @@ impl Strong {
                 }
                 Due::Follow(..) => {}
                 Due::Attempt(operation) => self.attempt(world, operation),
+                Due::Feed(_) if self.have_readers_stopped => {}
                 Due::Feed(reader) => {
                     let request = self.readers[reader].request(world.now, self.healed_at.is_some(), &mut self.rng);
                     let node = self.rng.random_range(0..world.count());

@@ -19,6 +19,7 @@ impl Run<'_> {
         if !(self.plan.has_quiet_nodes && is_idle && are_all_near && self.world.count() > 6) {
             return Ok(());
         }
+        self.with_strong(|strong, _| strong.have_readers_stopped = true);
         self.wait_until(CONVERGES_WITHIN, "idle nodes become quiet", |run| {
             run.world.all_nodes(|usage| usage.quiet_peers > 0)
         })?;
