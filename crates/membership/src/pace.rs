@@ -28,7 +28,7 @@ pub(crate) struct Paces {
     pub(crate) wanted_until: Instant,
     /// Whether the peer is one of the few from which this node always wants heartbeats.
     pub(crate) is_watched: bool,
-    /// Whether this node expects a heartbeat that is overdue.
+    /// Whether the peer's heartbeat is overdue.
     pub(crate) is_late: bool,
     /// Whether the two were quiet, and the peer has sent nothing since.
     pub(crate) is_waking: bool,

@@ -14,7 +14,7 @@ use crate::record::{ClusterId, MACHINES_SINCE, MemberRecord};
 
 /// Two clocks drift apart by at most one part in this many: NTP slews each by up to 500 ppm.
 const DRIFT: u32 = 1000;
-/// A failure causes an alarm within six quarters of a heartbeat. This allows one more for its way.
+/// A failure causes an alarm within six quarters of a heartbeat. The seventh is for the alarm to arrive.
 const DOUBTED_QUARTERS: u32 = 7;
 /// The drift within this time is too small to matter.
 const FRESH: Duration = Duration::from_secs(1);
@@ -228,7 +228,7 @@ impl Peer {
         if self.paces.is_waking {
             let since = self.detector.quarters_before(now, DOUBTED_QUARTERS);
             self.detector.restart(since.min(self.detector.last_heard()));
-            // It was not expected then, so it is no reason for another alarm.
+            // No heartbeat was due at that time, so this must not raise another alarm.
             self.paces.is_late = true;
         }
     }

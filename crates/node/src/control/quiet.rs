@@ -26,7 +26,7 @@ pub(super) struct News {
 }
 
 impl News {
-    /// `None` while the node waits for anything that its peers repeat, or they wait for it.
+    /// `None` while the node starts, catches up, keeps hints or changes the ring. It needs heartbeats then.
     fn of(control: &mut Control<'_>) -> Option<News> {
         let (cluster, catalog, store) = (&*control.cluster, &*control.catalog, &mut *control.store);
         let is_settled = store.readiness(cluster).is_ok()
@@ -76,7 +76,7 @@ impl ControlPlane {
             self.news = news;
             control.cluster.membership_mut().wake_all(now);
         }
-        // They could not answer an alarm in time.
+        // Distant peers stay awake, because they could not answer an alarm in time.
         let limit = control.cluster.settings().heartbeat / 2;
         let distant: Vec<NodeId> = control.cluster.round_trips().longer_than(limit).collect();
         self.wake(control, distant);

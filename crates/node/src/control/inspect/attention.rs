@@ -305,7 +305,8 @@ fn ring(overview: &api::Overview, facts: &Facts, items: &mut Items) {
         items.add(Note, "node-outside", &outside, what, advice);
     }
     for MachineRisk { what, advice } in facts.machines.iter().filter(|_| facts.change.is_none()) {
-        items.add(Warning, "machine-risk", &[], sentence(what), sentence(advice));
+        let [what, advice] = [what, advice].map(|text| sentence(&capitalised(text)));
+        items.add(Warning, "machine-risk", &[], what, advice);
     }
     let versions: BTreeSet<&str> = overview.nodes.iter().map(|node| node.member.version.as_str()).collect();
     let versions: Vec<_> = versions.into_iter().filter(|version| !version.is_empty()).collect();
