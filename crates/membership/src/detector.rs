@@ -70,6 +70,8 @@ const PHI_16: f64 = 8.222_082_216_130_437;
 pub struct Detector {
     timing: Timing,
     last: Instant,
+    /// Whether `last` is the time of a message. If not, messages are expected since then.
+    has_heard: bool,
     intervals: VecDeque<u64>,
     sum: u64,
     sum_of_squares: u128,
@@ -81,6 +83,7 @@ impl Detector {
         Self {
             timing,
             last: now,
+            has_heard: false,
             intervals: VecDeque::new(),
             sum: 0,
             sum_of_squares: 0,
@@ -91,8 +94,8 @@ impl Detector {
     pub fn heard(&mut self, now: Instant) {
         let interval = now.saturating_duration_since(self.last);
         self.last = self.last.max(now);
-        // Extra messages between heartbeats would distort the mean.
-        if interval < self.timing.heartbeat / 2 {
+        // The wait for the first message includes the peer's time to connect, and extra messages come between heartbeats. Both would distort the mean.
+        if !std::mem::replace(&mut self.has_heard, true) || interval < self.timing.heartbeat / 2 {
             return;
         }
         // Without this limit, one long silence would make the detector slow to suspect for half a minute.

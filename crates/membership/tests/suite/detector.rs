@@ -14,6 +14,7 @@ const WINDOW: usize = 64;
 /// Keeps all intervals, and integrates the tail of the normal distribution numerically.
 struct Naive {
     last: f64,
+    messages: usize,
     intervals: Vec<f64>,
 }
 
@@ -21,7 +22,8 @@ impl Naive {
     fn heard(&mut self, at: f64) {
         let interval = at - self.last;
         self.last = at;
-        if interval >= 0.25 {
+        self.messages += 1;
+        if self.messages > 1 && interval >= 0.25 {
             self.intervals.push(interval.min(3.0));
         }
     }
@@ -84,7 +86,7 @@ proptest! {
         silence in 0u32..25_000,
     ) {
         let mut detector = Detector::new(Timing::of(HEARTBEAT), at(1.0));
-        let mut naive = Naive { last: 1.0, intervals: Vec::new() };
+        let mut naive = Naive { last: 1.0, messages: 0, intervals: Vec::new() };
         let mut now = 1000u32;
         for gap in gaps {
             now += gap;
@@ -105,6 +107,13 @@ fn regular_peer_is_suspect_after_1500_ms_and_down_after_10_s() {
     (1..100).for_each(|beat| detector.heard(at(f64::from(beat) * 0.5)));
     assert_eq!(detector.suspect_at(), at(49.5 + 1.5));
     assert_eq!(detector.down_at(), at(49.5 + 10.0));
+}
+
+#[test]
+fn a_late_first_message_does_not_slow_the_detector() {
+    let mut detector = Detector::new(Timing::of(HEARTBEAT), at(0.0));
+    (4..20).for_each(|beat| detector.heard(at(f64::from(beat) * 0.5)));
+    assert_eq!(detector.suspect_at(), at(9.5 + 1.5));
 }
 
 #[test]
