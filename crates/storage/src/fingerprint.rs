@@ -4,10 +4,12 @@
 //! A fingerprint is the sum of `xxh3_64(scope)`, seeded with the object's digest, over all objects with live versions. It changes
 //! in the same batch as the objects. Sub-ranges with equal fingerprints hold equal versions, except with a probability of 2⁻⁶⁴.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use annulus_causality::{DecodeError, Object, Reader, put_u8, put_varint};
 use annulus_ring::{PartitionId, PartitionMap, Partitions, Position};
+use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::record::{put_partition, read_partition};
@@ -42,11 +44,28 @@ pub(crate) fn first_position(partition: u32, index: u8, partitions: Partitions) 
     Position((u128::from(first.0) + width * u128::from(index)) as u64)
 }
 
+/// The fingerprint of the first objects of a sub-range, as a scrub has found them.
+#[derive(Clone, Debug)]
+pub(crate) struct Tally {
+    pub(crate) at: SubRange,
+    /// The objects before this key count.
+    pub(crate) next: Bytes,
+    pub(crate) sum: u64,
+}
+
+impl Tally {
+    pub(crate) fn add(&mut self, by: u64) {
+        self.sum = self.sum.wrapping_add(by);
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Fingerprints {
     sums: PartitionMap<[u64; SUB_RANGES]>,
     /// By how much each fingerprint has changed since the last commit.
     changes: BTreeMap<SubRange, u64>,
+    /// It changes with its objects. It is dropped if fingerprints change in any other way, and then the scrub begins the sub-range again.
+    tally: RefCell<Option<Tally>>,
 }
 
 impl Fingerprints {
@@ -55,13 +74,27 @@ impl Fingerprints {
     }
 
     /// An object has changed: replaces what it has added `before` by what it adds `after`.
-    pub(crate) fn change(&mut self, at: SubRange, before: u64, after: u64) {
+    pub(crate) fn change(&mut self, at: SubRange, key: &[u8], before: u64, after: u64) {
         let by = after.wrapping_sub(before);
         if by != 0 {
             self.add(at, by);
             let changes = self.changes.entry(at).or_default();
             *changes = changes.wrapping_add(by);
+            if let Some(tally) = self.tally.get_mut()
+                && tally.at == at
+                && *key < *tally.next
+            {
+                tally.add(by);
+            }
         }
+    }
+
+    pub(crate) fn tally(&self) -> Option<Tally> {
+        self.tally.borrow().clone()
+    }
+
+    pub(crate) fn keep_tally(&self, tally: Tally) {
+        self.tally.replace(Some(tally));
     }
 
     fn add(&mut self, (partition, index): SubRange, by: u64) {
@@ -72,18 +105,20 @@ impl Fingerprints {
     /// Replaces a partition's fingerprints by those that a scan has computed. The caller must write a checkpoint to make them
     /// durable.
     pub(crate) fn set(&mut self, partition: PartitionId, sums: [u64; SUB_RANGES]) {
+        self.forget(partition);
         self.sums.insert(partition, sums);
-        self.changes.retain(|(of, _), _| *of != partition);
     }
 
     /// Removes a partition's fingerprints. The caller must write a checkpoint to make this durable.
     pub(crate) fn forget(&mut self, partition: PartitionId) {
         self.sums.remove(partition);
+        self.tally.get_mut().take_if(|tally| tally.at.0 == partition);
         self.changes.retain(|(of, _), _| *of != partition);
     }
 
     /// Gives each part of a halved partition the fingerprints of its own sub-ranges.
     pub(crate) fn halve(&mut self, partitions: Partitions) {
+        self.tally.take();
         let per_part = sub_ranges(partitions);
         for (whole, sums) in self.sums.take_all() {
             for (part, own) in partitions.overlapping(whole).zip(sums.chunks(per_part)) {

@@ -17,6 +17,7 @@ mod layout;
 mod listing;
 mod named;
 mod recovery;
+mod scrub;
 mod supply;
 mod volume;
 
@@ -41,7 +42,7 @@ pub(crate) use self::keys::SCOPE_OFFSET;
 use self::keys::{object_key, parse_scope, partition_of, position_of};
 pub use self::layout::LayoutError;
 use self::recovery::RecoveringPartitions;
-pub use self::recovery::Scrubbed;
+pub use self::scrub::Scrubbed;
 pub use self::volume::Volume;
 use crate::batch_times::BatchTimes;
 use crate::clocks::Clocks;
@@ -572,7 +573,7 @@ impl<E: Engine> Replica<E> {
             self.staged.put(Space::Object, key.clone(), frame);
         }
         let range = (partition, fingerprint::sub_range_of(position_of(key), self.partitions));
-        self.fingerprints.change(range, prints.0, prints.1);
+        self.fingerprints.change(range, key, prints.0, prints.1);
         match Liveness::of(&after) {
             Liveness::Deleted if changed => self.stage_deleted(key),
             liveness => index::stage(&mut self.staged, key, Liveness::of(&before), liveness),

@@ -17,9 +17,6 @@ const NAME_BYTES: usize = 64;
 /// No more is fetched of one range of objects. What the engine does not keep of it is still in the system's cache.
 const MAX_RANGE_BYTES: usize = 64 << 20;
 
-/// One guess looks at this many sub-ranges at most.
-const MAX_SUB_RANGES: usize = 64;
-
 impl<E: Engine> Replica<E> {
     /// Whether reads have lately waited for the disk. If not, there is nothing to fetch.
     pub fn reads_wait(&self) -> bool {
@@ -60,11 +57,6 @@ impl<E: Engine> Replica<E> {
             .fetch_range(Space::Log, &log::key(from.batch), None, limit * NAME_BYTES)
     }
 
-    /// For [`Replica::scrub`].
-    pub fn fetch_scrub(&self, from: Option<(PartitionId, u8)>, max_bytes: usize) -> Vec<Fetch> {
-        self.fetch_sub_ranges(self.sub_ranges_from(from), max_bytes, |_| true)
-    }
-
     /// For [`Replica::stream`], which reads whole sub-ranges to check them, also those that it skips.
     pub fn fetch_stream(
         &self,
@@ -73,12 +65,22 @@ impl<E: Engine> Replica<E> {
         theirs: &[u64; SUB_RANGES],
         max_bytes: usize,
     ) -> Vec<Fetch> {
-        let is_ahead =
-            |index: &u8| from.is_none_or(|from| *from < self.sub_range_start(partition, usize::from(*index) + 1));
-        let ahead = (0..sub_ranges(self.partitions) as u8).filter(is_ahead);
+        let is_ahead = |index: &usize| from.is_none_or(|from| *from < self.sub_range_start(partition, index + 1));
+        let ahead = (0..sub_ranges(self.partitions)).filter(is_ahead);
         let ours = self.fingerprints(partition);
-        let is_sent = |index: usize| ours[index] != theirs[index];
-        self.fetch_sub_ranges(ahead.map(|index| (partition, index)), max_bytes, is_sent)
+        let (mut fetches, mut sent, mut all) = (Vec::new(), 0, 0);
+        for index in ahead.filter(|index| ours[*index] != 0) {
+            let [from, until] = [index, index + 1].map(|index| self.sub_range_start(partition, index));
+            let more = self.fetch_piece(partition, &from, Some(&until));
+            let bytes: usize = more.iter().map(Fetch::bytes).sum();
+            fetches.extend(more);
+            all += bytes;
+            sent += if ours[index] == theirs[index] { 0 } else { bytes };
+            if sent >= max_bytes || all >= MAX_RANGE_BYTES {
+                break;
+            }
+        }
+        fetches
     }
 
     /// For [`Replica::apply_streamed`].
@@ -86,29 +88,5 @@ impl<E: Engine> Replica<E> {
         let end = self.partition_end(partition);
         self.engine
             .fetch_range(Space::Object, from, until.or(Some(&end)), MAX_RANGE_BYTES)
-    }
-
-    /// Only the sub-ranges for whose index `counts` is true count towards `max_bytes`.
-    fn fetch_sub_ranges(
-        &self,
-        ranges: impl Iterator<Item = (PartitionId, u8)>,
-        max_bytes: usize,
-        counts: impl Fn(usize) -> bool,
-    ) -> Vec<Fetch> {
-        let (mut fetches, mut counted, mut all) = (Vec::new(), 0, 0);
-        let ranges = ranges.map(|(partition, index)| (partition, usize::from(index)));
-        let with_objects = ranges.filter(|(partition, index)| self.fingerprints(*partition)[*index] != 0);
-        for (partition, index) in with_objects.take(MAX_SUB_RANGES) {
-            let [from, until] = [index, index + 1].map(|index| self.sub_range_start(partition, index));
-            let more = self.fetch_piece(partition, &from, Some(&until));
-            let bytes: usize = more.iter().map(Fetch::bytes).sum();
-            fetches.extend(more);
-            all += bytes;
-            counted += if counts(index) { bytes } else { 0 };
-            if counted >= max_bytes || all >= MAX_RANGE_BYTES {
-                break;
-            }
-        }
-        fetches
     }
 }

@@ -63,17 +63,6 @@ impl RecoveringPartitions {
     }
 }
 
-/// The result of one step of a scrub.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Scrubbed {
-    /// Bytes read.
-    pub bytes: usize,
-    /// Where the next step begins. `None` if the scrub is complete.
-    pub next: Option<(PartitionId, u8)>,
-    /// Partitions with damaged or missing records.
-    pub damaged: BTreeSet<PartitionId>,
-}
-
 /// What a scan found: the dots and fingerprints of readable objects, and the keys of damaged ones.
 #[derive(Debug, Default)]
 struct Scan {
@@ -233,39 +222,29 @@ impl<E: Engine> Replica<E> {
         Ok(())
     }
 
-    /// Adds a sub-range's objects to a scan. Returns how many bytes were read.
-    fn scan_sub_range(&self, partition: PartitionId, index: usize, scan: &mut Scan) -> Result<usize, EngineError> {
-        let (from, until) = (
-            self.sub_range_start(partition, index),
-            self.sub_range_start(partition, index + 1),
-        );
+    /// Adds a sub-range's objects to a scan.
+    fn scan_sub_range(&self, partition: PartitionId, index: usize, scan: &mut Scan) -> Result<(), EngineError> {
+        let [from, until] = [index, index + 1].map(|index| self.sub_range_start(partition, index));
         let (frames, _) = self.frames(&from, &until, usize::MAX)?;
-        let bytes = frames.iter().map(|(key, frame)| key.len() + frame.len()).sum();
         frames
             .into_iter()
             .for_each(|(key, frame)| self.scan_record(key, frame, scan));
-        Ok(bytes)
-    }
-
-    /// Whether a sub-range matches its fingerprint, and how many bytes were read.
-    fn matches_fingerprint(&self, partition: PartitionId, index: usize) -> Result<(bool, usize), EngineError> {
-        let mut scan = Scan::default();
-        let bytes = self.scan_sub_range(partition, index, &mut scan)?;
-        let matches_fingerprint = scan.damaged.is_empty() && scan.sums[index] == self.fingerprints(partition)[index];
-        Ok((matches_fingerprint, bytes))
+        Ok(())
     }
 
     /// # Errors
     /// If a sub-range does not match its fingerprint.
     pub(super) fn check_sub_range(&self, partition: PartitionId, index: usize) -> Result<(), EngineError> {
-        match self.matches_fingerprint(partition, index)? {
-            (true, _) => Ok(()),
-            (false, _) => Err(record::damaged(
-                Space::Object,
-                &self.sub_range_start(partition, index),
-                "the records that follow do not match their fingerprint",
-            )),
+        let mut scan = Scan::default();
+        self.scan_sub_range(partition, index, &mut scan)?;
+        if scan.damaged.is_empty() && scan.sums[index] == self.fingerprints(partition)[index] {
+            return Ok(());
         }
+        Err(record::damaged(
+            Space::Object,
+            &self.sub_range_start(partition, index),
+            "the records that follow do not match their fingerprint",
+        ))
     }
 
     fn scan_record(&self, key: Bytes, frame: Bytes, scan: &mut Scan) {
@@ -329,35 +308,6 @@ impl<E: Engine> Replica<E> {
             "The clocks or the log on disk are damaged. All partitions are now recovering from their other owners."
         );
         Ok(())
-    }
-
-    /// Checks sub-ranges against their fingerprints, beginning at `from`, until about `max_bytes` were read.
-    pub fn scrub(&self, from: Option<(PartitionId, u8)>, max_bytes: usize) -> Result<Scrubbed, EngineError> {
-        self.check()?;
-        let mut scrubbed = Scrubbed::default();
-        for (partition, index) in self.sub_ranges_from(from) {
-            if scrubbed.bytes >= max_bytes {
-                scrubbed.next = Some((partition, index));
-                break;
-            }
-            let (matches_fingerprint, bytes) = self.matches_fingerprint(partition, usize::from(index))?;
-            scrubbed.bytes += bytes;
-            if !matches_fingerprint {
-                scrubbed.damaged.insert(partition);
-            }
-        }
-        Ok(scrubbed)
-    }
-
-    /// The sub-ranges of the partitions with data, from this one on.
-    pub(super) fn sub_ranges_from(&self, from: Option<(PartitionId, u8)>) -> impl Iterator<Item = (PartitionId, u8)> {
-        let (first, count) = (from.map(|(partition, _)| partition), sub_ranges(self.partitions) as u8);
-        let partitions = self
-            .clocks
-            .partitions()
-            .filter(move |partition| Some(*partition) >= first);
-        let all = partitions.flat_map(move |partition| (0..count).map(move |index| (partition, index)));
-        all.filter(move |range| Some(*range) >= from)
     }
 }
 

@@ -6,5 +6,6 @@ mod catching_up;
 mod changes;
 mod halving;
 mod replica;
+mod scrub;
 mod stopped;
 mod streams;

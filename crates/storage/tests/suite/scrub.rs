@@ -1,0 +1,100 @@
+//! A scrub in small steps finds what a scrub in one step finds, whatever is written in between.
+
+use std::ops::ControlFlow;
+
+use annulus_causality::{Actor, ConflictPolicy, Timestamp, Version};
+use annulus_ring::{Address, Bucket, Key, Partitions, Placement};
+use annulus_storage::engine::memory::MemoryEngine;
+use annulus_storage::engine::{Batch, Space};
+use annulus_storage::{Engine as _, Replica};
+use bytes::Bytes;
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+/// About eight in each sub-range.
+const KEYS: usize = 500;
+const VALUE_BYTES: usize = 100;
+
+fn partitions() -> Partitions {
+    Partitions::new(4).unwrap()
+}
+
+/// Replaces or deletes a key.
+fn write(replica: &mut Replica<MemoryEngine>, key: usize, has_value: bool) {
+    let (bucket, key) = (Bucket::parse("b").unwrap(), Key::parse(key.to_string()).unwrap());
+    let address = Address::new(bucket, key, Placement::anywhere(3), partitions());
+    let actor = Actor {
+        node: 1,
+        incarnation: 1,
+    };
+    let dot = replica.next_dot(address.partition, actor);
+    let value = Bytes::from_static(&[0; VALUE_BYTES]);
+    let version = has_value.then(|| Version::new(value, None, Vec::new(), Timestamp::default(), None));
+    let before = replica.read(&address).unwrap();
+    let delta = before.write(dot, version, None, ConflictPolicy::LastWriteWins);
+    replica.apply(&address, delta, &[dot].into_iter().collect()).unwrap();
+}
+
+fn filled() -> (MemoryEngine, Replica<MemoryEngine>) {
+    let engine = MemoryEngine::default();
+    let mut replica = Replica::open(engine.clone(), partitions()).unwrap();
+    (0..KEYS).for_each(|key| write(&mut replica, key, true));
+    replica.commit().unwrap();
+    (engine, replica)
+}
+
+/// Does a pass in steps of one record. Returns how many of them have found damage.
+fn scrub_in_steps(replica: &mut Replica<MemoryEngine>, mut between: impl FnMut(&mut Replica<MemoryEngine>)) -> usize {
+    let (mut at, mut found) = (None, 0);
+    loop {
+        let step = replica.scrub(at, 1).unwrap();
+        found += step.damaged.len();
+        at = step.next;
+        if at.is_none() {
+            return found;
+        }
+        between(replica);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(20) })]
+
+    #[test]
+    fn prop_writes_between_steps_are_no_damage(writes in vec((0..KEYS, any::<bool>(), any::<bool>()), 2 * KEYS)) {
+        let mut writes = writes.into_iter();
+        let between = |replica: &mut Replica<_>| {
+            for (key, has_value, commits) in writes.by_ref().take(2) {
+                write(replica, key, has_value);
+                if commits {
+                    replica.commit().unwrap();
+                }
+            }
+        };
+        prop_assert_eq!(scrub_in_steps(&mut filled().1, between), 0);
+    }
+
+    #[test]
+    fn prop_steps_find_a_vanished_record(vanished in 0..KEYS) {
+        let (mut engine, mut replica) = filled();
+        let mut keys = Vec::new();
+        let mut note = |key: &[u8], _: &[u8]| {
+            keys.push(Bytes::copy_from_slice(key));
+            ControlFlow::Continue(())
+        };
+        engine.scan(Space::Object, &[], None, &mut note).unwrap();
+        let mut batch = Batch::new();
+        batch.delete(Space::Object, keys[vanished].clone());
+        engine.apply(batch).unwrap();
+        prop_assert_eq!(scrub_in_steps(&mut replica, |_| {}), 1);
+    }
+}
+
+#[test]
+fn a_step_reads_as_much_as_it_may_and_no_whole_sub_range() {
+    let (mut at, replica, mut steps) = (None, filled().1, 1);
+    while let Some(next) = replica.scrub(at, 1).unwrap().next {
+        (at, steps) = (Some(next), steps + 1);
+    }
+    assert!((KEYS..=KEYS + 1).contains(&steps), "{steps}");
+}
