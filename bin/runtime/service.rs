@@ -3,7 +3,6 @@
 //! Clients may be served on another thread than the node. The two share only the [`RequestQueue`].
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -11,6 +10,7 @@ use annulus_coordinator::{Failure, Outcome, Reply, Request};
 use annulus_http::Telemetry;
 use annulus_node::{ClientId, Input};
 use annulus_security::Security;
+use foldhash::HashMap;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::admission::{Admission, Admitted};

@@ -24,7 +24,7 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 
 use self::cleaning::Cleaning;
-use self::index::{Found, Index};
+use self::index::{Found, HEAD_BYTES, Index, padded};
 use self::log::{Log, Replayed};
 use self::place::{Location, Position};
 use self::recent::Recent;
@@ -209,8 +209,8 @@ impl AppendEngine {
             counted_in: 0,
             since_step: 0,
             recent: Recent::new(options.cache_bytes / 4 * 3),
-            times: ReadTimes::new(SLOW_READ),
-            scan_times: ReadTimes::new(SLOW_READ),
+            times: ReadTimes::of_keys(SLOW_READ),
+            scan_times: ReadTimes::of_scans(SLOW_READ),
         })
     }
 
@@ -242,11 +242,13 @@ impl AppendEngine {
     }
 
     fn write_object(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), EngineError> {
-        let is_apart = match self.index.find(&key) {
+        let cached = self.recent.find(&key);
+        let is_apart = match cached.unwrap_or_else(|| self.index.find(&key)) {
             Found::Apart(None) | Found::Head(None) if value.is_none() => return Ok(()),
             Found::Apart(_) => true,
             Found::Head(None) => false,
-            Found::Head(Some(at)) => match self.read(at, &self.times)? {
+            Found::Head(Some(_)) if cached.is_some() => false,
+            Found::Head(Some(at)) => match self.read(padded(&key), at, &self.times)? {
                 // From now on, the index keeps both keys whole.
                 Some(other) if other.key != key => {
                     if value.is_none() {
@@ -260,16 +262,14 @@ impl AppendEngine {
             },
         };
         let at = self.put(&key, is_apart, value.as_deref())?;
-        if value.is_some() {
-            let head = Head::of_object(is_apart);
-            self.recent.insert(at, Record { head, key, value });
-        }
+        let head = Head::of_object(is_apart);
+        self.recent.insert(at, Record { head, key, value });
         Ok(())
     }
 
     /// Reads a record that the index refers to. `None` if it is damaged.
-    fn read(&self, at: Location, times: &ReadTimes) -> Result<Option<Record>, EngineError> {
-        match self.recent.peek(at) {
+    fn read(&self, head: [u8; HEAD_BYTES], at: Location, times: &ReadTimes) -> Result<Option<Record>, EngineError> {
+        match self.recent.peek(head, at) {
             Some(record) => Ok(Some(record)),
             None => self.read_log(at, times),
         }
@@ -284,8 +284,8 @@ impl AppendEngine {
     }
 
     /// `None` if the record is in memory.
-    fn fetch_at(&self, at: Location, times: &ReadTimes) -> Option<Fetch> {
-        if self.recent.has(at) {
+    fn fetch_at(&self, head: [u8; HEAD_BYTES], at: Location, times: &ReadTimes) -> Option<Fetch> {
+        if self.recent.has(head, at) {
             return None;
         }
         let (segment, read) = (self.log.number_at(at)?, self.log.reader(at)?);
@@ -306,7 +306,7 @@ impl AppendEngine {
         let new = value.map(|_| at);
         if let Some(before) = self.index.set(key, is_apart, new) {
             self.log.release(before);
-            self.recent.remove(before);
+            self.recent.remove(key, before);
         }
         new.map_or(Ok(()), |new| self.log.retain(new))?;
         Ok(at)
@@ -450,15 +450,19 @@ impl Engine for AppendEngine {
         if space != Space::Object {
             return self.small.get(space, key);
         }
+        if let Some(value) = self.recent.get(key) {
+            return Ok(Some(value));
+        }
         let Some(at) = self.index.find(key).location() else {
             return Ok(None);
         };
-        if let Some(record) = self.recent.get(at) {
-            return Ok(record.value.filter(|_| record.key == key));
-        }
-        let record = self.read_log(at, &self.times)?.ok_or_else(|| damaged(key))?;
-        self.recent.insert(at, record.clone());
-        Ok(record.value.filter(|_| record.key == key))
+        let record = match self.recent.take_fetched(at) {
+            Some(record) => record,
+            None => self.read(padded(key), at, &self.times)?.ok_or_else(|| damaged(key))?,
+        };
+        let value = record.value.clone().filter(|_| record.key == key);
+        self.recent.insert(at, record);
+        Ok(value)
     }
 
     fn reads_wait(&self) -> bool {
@@ -467,7 +471,9 @@ impl Engine for AppendEngine {
 
     fn fetch(&self, space: Space, key: &[u8]) -> Option<Fetch> {
         match space {
-            Space::Object if self.times.are_slow() => self.fetch_at(self.index.find(key).location()?, &self.times),
+            Space::Object if self.times.are_slow() && self.recent.find(key).is_none() => {
+                self.fetch_at(padded(key), self.index.find(key).location()?, &self.times)
+            }
             Space::Object => None,
             _ => self.small.fetch(space, key),
         }
@@ -481,12 +487,14 @@ impl Engine for AppendEngine {
             return Vec::new();
         }
         let mut bytes = 0;
-        let places = self.index.range(from, until).map(|(_, at)| at).take_while(|at| {
+        let places = self.index.range(from, until).take_while(|(_, at)| {
             let is_wanted = bytes < max_bytes;
             bytes += at.length();
             is_wanted
         });
-        places.filter_map(|at| self.fetch_at(at, &self.scan_times)).collect()
+        places
+            .filter_map(|(head, at)| self.fetch_at(head, at, &self.scan_times))
+            .collect()
     }
 
     fn keep(&self, Fetched(loaded): Fetched) {
@@ -507,7 +515,7 @@ impl Engine for AppendEngine {
             return self.small.scan(space, from, until, visit);
         }
         for (head, at) in self.index.range(from, until) {
-            let Some(record) = self.read(at, &self.scan_times)? else {
+            let Some(record) = self.read(head, at, &self.scan_times)? else {
                 // The caller sees a damaged record, because no checksum fits to this key and value.
                 let is_inside = head[..] >= *from && until.is_none_or(|until| head[..] < *until);
                 if is_inside && visit(&head, &[]).is_break() {

@@ -19,7 +19,10 @@ pub(super) const SLOW_READ: Duration = Duration::from_micros(50);
 pub(super) const SLOW_LOOKUP: Duration = Duration::from_micros(100);
 pub(super) const SLOW_SEEK: Duration = Duration::from_micros(300);
 
-/// A slow read outweighs this many fast ones.
+/// About the processor time that it takes to have another thread read a record. If reads wait less on average, that would only add to their cost.
+const HANDOVER: Duration = Duration::from_micros(25);
+
+/// A slow read outweighs at most this many fast ones.
 const SLOW_WEIGHT: u32 = 128;
 
 /// After so many fast reads in a row, or so many seconds without a slow one, all slow ones are forgotten.
@@ -98,6 +101,8 @@ pub(super) struct ReadTimes(Arc<Times>);
 #[derive(Debug)]
 struct Times {
     slow: Duration,
+    /// The least number of fast reads that a slow one outweighs.
+    least_weight: u32,
     score: AtomicU32,
     created: Instant,
     /// When the last read was slow, in seconds since `created`.
@@ -125,10 +130,20 @@ fn sleeps() -> Option<i64> {
 }
 
 impl ReadTimes {
-    /// A read that sleeps, and takes longer than `slow`, has waited for the disk.
-    pub(super) fn new(slow: Duration) -> ReadTimes {
+    /// For reads of single keys. One that sleeps, and takes longer than `slow`, has waited for the disk.
+    pub(super) fn of_keys(slow: Duration) -> ReadTimes {
+        ReadTimes::new(slow, 1)
+    }
+
+    /// For scans. One step of them reads many records, so even rare waits add up.
+    pub(super) fn of_scans(slow: Duration) -> ReadTimes {
+        ReadTimes::new(slow, SLOW_WEIGHT)
+    }
+
+    fn new(slow: Duration, least_weight: u32) -> ReadTimes {
         ReadTimes(Arc::new(Times {
             slow,
+            least_weight,
             score: AtomicU32::new(0),
             created: Instant::now(),
             last_slow: AtomicU64::new(0),
@@ -157,15 +172,17 @@ impl ReadTimes {
             .at
             .elapsed()
             .saturating_sub(Duration::from_nanos(bytes as u64 / 2));
-        self.note(took > self.0.slow && begun.sleeps.is_none_or(|before| sleeps() > Some(before)));
+        let has_waited = took > self.0.slow && begun.sleeps.is_none_or(|before| sleeps() > Some(before));
+        self.note(has_waited.then_some(took));
     }
 
     /// If two threads do this at once, one of their reads is not counted.
-    pub(super) fn note(&self, is_slow: bool) {
+    pub(super) fn note(&self, waited: Option<Duration>) {
         let times = &*self.0;
         let score = times.score.load(Ordering::Relaxed);
-        if is_slow {
-            times.score.store(MEMORY.min(score + SLOW_WEIGHT), Ordering::Relaxed);
+        if let Some(waited) = waited {
+            let weight = (waited.div_duration_f32(HANDOVER) as u32).clamp(times.least_weight, SLOW_WEIGHT);
+            times.score.store(MEMORY.min(score + weight), Ordering::Relaxed);
             times
                 .last_slow
                 .store(times.created.elapsed().as_secs(), Ordering::Relaxed);
@@ -186,27 +203,37 @@ impl ReadTimes {
 mod tests {
     use super::*;
 
-    /// The share of reads that the engine's thread does itself, if one of `period` reads is slow.
-    fn share_read_here(period: u32) -> f64 {
-        let times = ReadTimes::new(SLOW_READ);
+    const NETWORK_DISK: Duration = Duration::from_micros(500);
+    const LOCAL_DISK: Duration = Duration::from_micros(100);
+
+    /// The share of reads that the engine's thread does itself, if one of `period` reads waits for this time.
+    fn share_read_here(new: fn(Duration) -> ReadTimes, period: u32, wait: Duration) -> f64 {
+        let times = new(SLOW_READ);
         let is_read_here = |number: &u32| {
             let is_here = !times.are_slow();
-            times.note(number.is_multiple_of(period));
+            times.note(number.is_multiple_of(period).then_some(wait));
             is_here
         };
         (1..=100_000).filter(is_read_here).count() as f64 / 100_000.0
     }
 
     #[test]
-    fn reads_leave_the_thread_if_one_in_a_hundred_is_slow() {
-        assert!(share_read_here(1) < 0.001 && share_read_here(100) < 0.01);
-        assert!(share_read_here(200) > 0.999);
+    fn reads_of_keys_leave_the_thread_if_waiting_costs_more() {
+        let share = |period, wait| share_read_here(ReadTimes::of_keys, period, wait);
+        assert!(share(1, NETWORK_DISK) < 0.001 && share(10, NETWORK_DISK) < 0.01 && share(2, LOCAL_DISK) < 0.01);
+        assert!(share(40, NETWORK_DISK) > 0.999 && share(10, LOCAL_DISK) > 0.999);
+    }
+
+    #[test]
+    fn scans_leave_the_thread_if_one_read_in_a_hundred_is_slow() {
+        let share = |period| share_read_here(ReadTimes::of_scans, period, LOCAL_DISK);
+        assert!(share(1) < 0.001 && share(100) < 0.01 && share(200) > 0.999);
     }
 
     #[test]
     #[cfg(target_os = "linux")]
     fn reads_that_take_long_without_sleeping_have_not_waited_for_the_disk() {
-        let (times, long) = (ReadTimes::new(SLOW_READ), SLOW_READ * 10);
+        let (times, long) = (ReadTimes::of_scans(SLOW_READ), SLOW_READ * 10);
         let work = || {
             let began = Instant::now();
             while began.elapsed() < long {}
@@ -220,10 +247,10 @@ mod tests {
 
     #[test]
     fn reads_come_back_when_the_disk_is_fast_again() {
-        let times = ReadTimes::new(SLOW_READ);
-        (0..100_000).for_each(|_| times.note(true));
+        let times = ReadTimes::of_keys(SLOW_READ);
+        (0..100_000).for_each(|_| times.note(Some(NETWORK_DISK)));
         assert!(times.are_slow());
-        (0..MEMORY).for_each(|_| times.note(false));
+        (0..MEMORY).for_each(|_| times.note(None));
         assert!(!times.are_slow());
     }
 }

@@ -188,8 +188,8 @@ impl FjallEngine {
             options,
             room_checked_at: 0,
             memtables: Memtables::default(),
-            times: ReadTimes::new(SLOW_LOOKUP),
-            scan_times: ReadTimes::new(SLOW_SEEK),
+            times: ReadTimes::of_keys(SLOW_LOOKUP),
+            scan_times: ReadTimes::of_scans(SLOW_SEEK),
         })
     }
 

@@ -145,7 +145,7 @@ impl SledEngine {
             options,
             cut,
             room_checked_at: 0,
-            times: ReadTimes::new(SLOW_LOOKUP),
+            times: ReadTimes::of_keys(SLOW_LOOKUP),
         })
     }
 

@@ -173,6 +173,6 @@ fn join(first: u8, rest: u64) -> [u8; HEAD_BYTES] {
 }
 
 /// The smallest head of a key that is not less than this one.
-fn padded(key: &[u8]) -> [u8; HEAD_BYTES] {
+pub(super) fn padded(key: &[u8]) -> [u8; HEAD_BYTES] {
     std::array::from_fn(|at| key.get(at).copied().unwrap_or(0))
 }

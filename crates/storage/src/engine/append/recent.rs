@@ -1,13 +1,18 @@
 //! A cache of the objects' records that were read, written or fetched lately.
 
 use std::cell::RefCell;
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 
+use bytes::Bytes;
+use foldhash::HashMap;
+use foldhash::fast::RandomState;
 use quick_cache::Weighter;
-use quick_cache::unsync::Cache;
+use quick_cache::unsync::{Cache, DefaultLifecycle};
+use smallvec::SmallVec;
 
+use super::index::{Found, HEAD_BYTES, padded};
 use super::place::Location;
-use super::record::Record;
+use super::record::{HEADER_BYTES, Head, Record};
 
 /// What an entry takes besides its key and value, roughly.
 const ENTRY_BYTES: usize = 200;
@@ -18,13 +23,24 @@ const USUAL_BYTES: u64 = 1 << 10;
 /// Limit of the records that were fetched and not used yet, in addition to the cache.
 const FETCHED_BYTES: usize = 16 << 20;
 
-/// Records by their place in the log. It has only places that the index refers to, because others may get another record.
+/// Keys up to this length need no memory of their own.
+const SHORT_KEY_BYTES: usize = 48;
+
+/// It has only records that the index refers to.
 pub(super) struct Recent {
-    used: RefCell<Cache<Location, Record, Size>>,
+    /// By the head of their key, so a read needs no look at the index. Of keys that share a head, it has one.
+    used: RefCell<Cache<[u8; HEAD_BYTES], Used, Size, RandomState>>,
     fetched: RefCell<Fetched>,
 }
 
-/// Records that were fetched, and that no [`Recent::get`] has asked for yet. They are kept apart, so that scans do not displace what clients use.
+struct Used {
+    key: SmallVec<[u8; SHORT_KEY_BYTES]>,
+    value: Bytes,
+    at: Location,
+    is_apart: bool,
+}
+
+/// Records that were fetched, and that nobody has asked for yet. They are kept apart, so that scans do not displace what clients use.
 #[derive(Default)]
 struct Fetched {
     records: HashMap<Location, Record>,
@@ -48,9 +64,9 @@ fn weight(record: &Record) -> usize {
 #[derive(Clone, Copy, Debug)]
 struct Size;
 
-impl Weighter<Location, Record> for Size {
-    fn weight(&self, _: &Location, record: &Record) -> u64 {
-        weight(record) as u64
+impl Weighter<[u8; HEAD_BYTES], Used> for Size {
+    fn weight(&self, _: &[u8; HEAD_BYTES], used: &Used) -> u64 {
+        (HEADER_BYTES + used.key.len() + used.value.len() + ENTRY_BYTES) as u64
     }
 }
 
@@ -58,33 +74,65 @@ impl Recent {
     /// A cache that takes up to so many bytes.
     pub(super) fn new(bytes: u64) -> Recent {
         let entries = usize::try_from(bytes / USUAL_BYTES).unwrap_or(usize::MAX);
+        let used = Cache::with(
+            entries,
+            bytes,
+            Size,
+            RandomState::default(),
+            DefaultLifecycle::default(),
+        );
         Recent {
-            used: RefCell::new(Cache::with_weighter(entries, bytes, Size)),
+            used: RefCell::new(used),
             fetched: RefCell::default(),
         }
     }
 
-    pub(super) fn get(&self, at: Location) -> Option<Record> {
-        let used = self.used.borrow().get(&at).cloned();
-        used.or_else(|| {
-            let record = self.fetched.borrow_mut().remove(at)?;
-            self.insert(at, record.clone());
-            Some(record)
-        })
+    /// The value of a key that was used lately. This counts as another use.
+    pub(super) fn get(&self, key: &[u8]) -> Option<Bytes> {
+        let cache = self.used.borrow();
+        let used = cache.get(&padded(key)).filter(|used| *used.key == *key)?;
+        Some(used.value.clone())
     }
 
-    /// Like [`Recent::get`], but the record does not count as used.
-    pub(super) fn peek(&self, at: Location) -> Option<Record> {
-        let used = self.used.borrow().peek(&at).cloned();
-        used.or_else(|| self.fetched.borrow().records.get(&at).cloned())
+    /// What the index has for a key that was used lately.
+    pub(super) fn find(&self, key: &[u8]) -> Option<Found> {
+        let cache = self.used.borrow();
+        let used = cache.peek(&padded(key)).filter(|used| *used.key == *key)?;
+        let found = if used.is_apart { Found::Apart } else { Found::Head };
+        Some(found(Some(used.at)))
     }
 
-    pub(super) fn has(&self, at: Location) -> bool {
-        self.used.borrow().contains_key(&at) || self.fetched.borrow().records.contains_key(&at)
+    pub(super) fn take_fetched(&self, at: Location) -> Option<Record> {
+        self.fetched.borrow_mut().remove(at)
     }
 
-    pub(super) fn insert(&self, at: Location, record: Record) {
-        self.used.borrow_mut().insert(at, record);
+    /// The record at this place, whose key has this head. It does not count as used.
+    pub(super) fn peek(&self, head: [u8; HEAD_BYTES], at: Location) -> Option<Record> {
+        match self.used.borrow().peek(&head).filter(|used| used.at == at) {
+            Some(used) => Some(Record {
+                head: Head::of_object(used.is_apart),
+                key: Bytes::copy_from_slice(&used.key),
+                value: Some(used.value.clone()),
+            }),
+            None => self.fetched.borrow().records.get(&at).cloned(),
+        }
+    }
+
+    /// Whether [`Recent::peek`] would find the record.
+    pub(super) fn has(&self, head: [u8; HEAD_BYTES], at: Location) -> bool {
+        self.used.borrow().peek(&head).is_some_and(|used| used.at == at)
+            || self.fetched.borrow().records.contains_key(&at)
+    }
+
+    pub(super) fn insert(&self, at: Location, Record { head, key, value }: Record) {
+        let Some(value) = value else { return };
+        let used = Used {
+            key: SmallVec::from_slice(&key),
+            value,
+            at,
+            is_apart: head.is_apart,
+        };
+        self.used.borrow_mut().insert(padded(&key), used);
     }
 
     pub(super) fn insert_fetched(&self, at: Location, record: Record) {
@@ -99,9 +147,9 @@ impl Recent {
         fetched.records.insert(at, record);
     }
 
-    /// The index no longer refers to this place.
-    pub(super) fn remove(&mut self, at: Location) {
-        self.used.get_mut().remove(&at);
+    /// The index no longer refers to this place of a key.
+    pub(super) fn remove(&mut self, key: &[u8], at: Location) {
+        self.used.get_mut().remove(&padded(key));
         self.fetched.get_mut().remove(at);
     }
 }

@@ -384,7 +384,7 @@ fn slow(place: &Directory) -> AppendEngine {
 }
 
 fn make_slow(engine: &AppendEngine) {
-    (0..8).for_each(|_| engine.times.note(true));
+    (0..8).for_each(|_| engine.times.note(Some(std::time::Duration::from_secs(1))));
 }
 
 #[test]
