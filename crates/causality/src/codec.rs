@@ -39,17 +39,25 @@ impl std::fmt::Display for DecodeErrorKind {
 }
 
 /// Appends one byte.
+#[inline]
 pub fn put_u8(out: &mut Vec<u8>, byte: u8) {
     out.push(byte);
 }
 
 /// Appends an unsigned integer as a LEB128 varint in its shortest form, 1 to 10 bytes.
-pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
+#[inline]
+pub fn put_varint(out: &mut Vec<u8>, value: u64) {
+    if value < 0x80 {
+        out.push(value as u8);
+    } else {
+        put_long_varint(out, value);
     }
-    out.push(value as u8);
+}
+
+fn put_long_varint(out: &mut Vec<u8>, value: u64) {
+    let length = (value.ilog2() / 7 + 1) as usize;
+    // A range says how long it is, so the vector checks its room only once.
+    out.extend((0..length).map(|index| (value >> (7 * index)) as u8 & 0x7f | u8::from(index + 1 < length) << 7));
 }
 
 /// Appends a byte string, prefixed with its length.
@@ -99,6 +107,7 @@ impl Reader {
     }
 
     /// Returns an error if bytes remain.
+    #[inline]
     pub fn finish(&self, what: &'static str) -> Result<(), DecodeError> {
         if self.is_empty() {
             Ok(())
@@ -126,6 +135,7 @@ impl Reader {
     }
 
     /// Reads one byte.
+    #[inline]
     pub fn u8(&mut self, what: &'static str) -> Result<u8, DecodeError> {
         let byte = *self.data.get(self.at).ok_or_else(|| self.truncated(what))?;
         self.at += 1;

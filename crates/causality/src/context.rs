@@ -13,9 +13,8 @@ use crate::run::{Run, Span};
 
 const WHAT: &str = "causal context";
 
-/// So many runs need no memory of their own. Most sets have one or two: the dots of a write, or what an object does not share with its
-/// partition.
-const INLINE_RUNS: usize = 2;
+/// So many runs need no memory of their own. A partition's clock usually has one for each of its three owners.
+const INLINE_RUNS: usize = 3;
 
 /// A set of dots: the writes that a replica has incorporated, that an object descends from, or that a client has seen.
 ///

@@ -38,6 +38,8 @@ impl Span {
 /// is therefore adjacent to the first dot of the next, and runs behave like ranges of integers. No run ends at counter
 /// 0, and none starts at counter 1.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
+// Otherwise a sixth of it would be padding.
+#[repr(Rust, packed(8))]
 pub(crate) struct Run {
     pub(crate) node: u64,
     pub(crate) start: u128,
