@@ -304,7 +304,7 @@ impl Acceptor {
         };
         let from = hello.record.id();
         let (keep_open, replaced) = oneshot::channel();
-        self.inbox.push(Input::Accepted { hello });
+        self.inbox.push(Input::Accepted { hello: Box::new(hello) });
         let (reader, mut writer) = tokio::io::split(socket);
         let mut reading = pin!(self.read_messages(reader, from, (frames, protocol), keep_open));
         tokio::select! {

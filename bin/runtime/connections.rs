@@ -334,7 +334,7 @@ impl Connections {
         } = dialled;
         let name = hello.record.member.name.clone();
         tracing::info!(peer = %name, %address, "link up");
-        self.inbox.push(Input::ConnectionUp { hello });
+        self.inbox.push(Input::ConnectionUp { hello: Box::new(hello) });
         let connections = Rc::clone(self);
         self.spawn(async move {
             let reason = connections.send_until_broken(peer, &connection, socket).await;

@@ -101,7 +101,7 @@ impl Driver<'_> {
     pub(crate) async fn run(mut self, stop: impl Future<Output = ()>) -> Ended {
         let mut stop = std::pin::pin!(stop);
         let mut stopping = false;
-        let mut inputs = Vec::new();
+        let (mut inputs, mut effects) = (Vec::new(), Vec::new());
         let mut disk_checked_at = None;
         let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         loop {
@@ -115,7 +115,7 @@ impl Driver<'_> {
                 inputs.push(Input::Measured(Box::new(measures)));
                 self.record_if_panicked();
             }
-            if let Err(ended) = self.round(&mut inputs) {
+            if let Err(ended) = self.round(&mut inputs, &mut effects) {
                 return ended;
             }
             if stopping && self.requested == self.synced {
@@ -159,7 +159,7 @@ impl Driver<'_> {
     }
 
     /// Processes all inputs, commits their writes to the engine, and executes the effects.
-    fn round(&mut self, inputs: &mut Vec<Input>) -> Result<(), Ended> {
+    fn round(&mut self, inputs: &mut Vec<Input>, effects: &mut Vec<Effect>) -> Result<(), Ended> {
         let now = self.cell.clock.now();
         let mut node = self.cell.node.borrow_mut();
         let count = inputs.len();
@@ -175,7 +175,7 @@ impl Driver<'_> {
             self.published = Arc::clone(node.access());
             self.connections.security.publish(&self.published);
         }
-        let effects = node.take_effects();
+        node.take_effects_into(effects);
         let failure = node.failure().map(|reason| {
             if node.is_engine_damaged() {
                 Ended::Damaged(reason.to_owned())
@@ -185,7 +185,7 @@ impl Driver<'_> {
         });
         let duplicate = node.replaced_by().map(|duplicate| duplicate.peer.clone());
         drop(node);
-        for effect in effects {
+        for effect in effects.drain(..) {
             self.execute(effect)?;
         }
         let took = self.cell.clock.instant().saturating_duration_since(now.monotonic);

@@ -64,7 +64,7 @@ fn gossip(sequence: u64) -> Message {
     };
     Message::Gossip {
         wall_millis: sequence,
-        gossip,
+        gossip: Box::new(gossip),
         silent: Vec::new(),
         consumers_fingerprint: 0,
         is_epoch_confirmed: None,

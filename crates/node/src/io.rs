@@ -52,7 +52,7 @@ pub enum Input {
     /// The connection on which this node sends to a peer is up.
     ConnectionUp {
         /// The peer's side of the handshake.
-        hello: Hello,
+        hello: Box<Hello>,
     },
     /// An attempt to connect to a contact has failed.
     Unreached {
@@ -83,7 +83,7 @@ pub enum Input {
     /// A peer connected to this node and completed the handshake.
     Accepted {
         /// The peer's side of the handshake.
-        hello: Hello,
+        hello: Box<Hello>,
     },
     /// A call to another cluster has ended.
     Called {
@@ -131,10 +131,6 @@ pub struct Measures {
 
 /// Something that the runtime must do for a node.
 #[derive(Debug)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "most effects are messages, and a box would cost each an allocation"
-)]
 pub enum Effect {
     /// Answer a client.
     Reply {

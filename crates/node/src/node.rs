@@ -145,10 +145,17 @@ impl Node {
 
     /// Returns the effects since the last call, in order.
     pub fn take_effects(&mut self) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        self.take_effects_into(&mut effects);
+        effects
+    }
+
+    /// [`Node::take_effects`] into an empty vector, whose memory the node uses for the next ones.
+    pub fn take_effects_into(&mut self, effects: &mut Vec<Effect>) {
         if self.cluster.membership().may_be_quiet() {
             self.with_control(ControlPlane::wake_receivers);
         }
-        self.outbox.take_effects()
+        self.outbox.take_effects(effects);
     }
 
     /// Handles one input. Call [`Node::finish`] after each round of inputs.

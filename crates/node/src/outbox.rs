@@ -19,6 +19,9 @@ use crate::settings::Settings;
 /// The same kind of warning is logged at most once in this time.
 const WARN_AGAIN: Duration = Duration::from_secs(30);
 
+/// A buffer that a burst has grown keeps room for this many effects.
+const KEPT_EFFECTS: usize = 1024;
+
 #[derive(Debug)]
 pub(crate) struct Outbox {
     pub(crate) counters: Counters,
@@ -50,11 +53,11 @@ impl Outbox {
         self.now = now;
     }
 
-    /// Returns the effects since the last call, in order.
-    pub(crate) fn take_effects(&mut self) -> Vec<Effect> {
-        // The next round probably has as many effects, so the buffer need not grow step by step.
-        let next = Vec::with_capacity(self.effects.len());
-        std::mem::replace(&mut self.effects, next)
+    /// Moves the effects since the last call into an empty vector, in order.
+    pub(crate) fn take_effects(&mut self, into: &mut Vec<Effect>) {
+        debug_assert!(into.is_empty());
+        into.shrink_to(KEPT_EFFECTS);
+        std::mem::swap(&mut self.effects, into);
     }
 
     /// The messages among these effects, each with its receiver.

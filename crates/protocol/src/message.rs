@@ -240,7 +240,7 @@ pub enum Message {
         /// The sender's wall clock, in milliseconds since the Unix epoch. Nodes compare their clocks to find a wrong one.
         wall_millis: u64,
         /// The sender's view of the cluster.
-        gossip: Gossip,
+        gossip: Box<Gossip>,
         /// The members of the ring that the sender does not hear.
         silent: Vec<NodeId>,
         /// The fingerprint of the sender's records of consumers.
@@ -320,7 +320,7 @@ pub enum Message {
         result: Result<Known, Refusal>,
     },
     /// Asks an owner to coordinate a client's request.
-    Forward(PeerForward),
+    Forward(Box<PeerForward>),
     /// The answer to a forwarded request.
     Forwarded {
         /// The [`RequestId::number`] of the request.
@@ -348,7 +348,7 @@ pub enum Message {
         /// The receiver answers at this time, even if there was no change.
         deadline: Instant,
         /// What is wanted.
-        pull: Pull,
+        pull: Box<Pull>,
     },
     /// The answer to [`Message::Changes`].
     Changed {

@@ -134,8 +134,13 @@ impl World {
         connection.failures = 0;
         connection.generation = connection.generation.wrapping_add(1);
         connection.last_due = now;
-        self.input(to, Input::Accepted { hello: call });
-        self.input(from, Input::ConnectionUp { hello: answer });
+        self.input(to, Input::Accepted { hello: Box::new(call) });
+        self.input(
+            from,
+            Input::ConnectionUp {
+                hello: Box::new(answer),
+            },
+        );
         true
     }
 

@@ -1,7 +1,7 @@
 //! Records a run as a hash, to compare runs, and optionally as readable lines.
 
 use annulus_coordinator::Reply;
-use annulus_protocol::{Message, PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite};
+use annulus_protocol::{Message, PeerList, PeerRead, PeerRelay, PeerWrite};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::queue::{Nanos, SECOND};
@@ -99,7 +99,7 @@ fn request(message: &Message) -> u64 {
         | Message::ChangesNow { request }
         | Message::Declare { request, .. }
         | Message::Declared { request } => *request,
-        Message::Forward(PeerForward { id, .. }) => id.number,
+        Message::Forward(forward) => forward.id.number,
         Message::Forwarded { number, .. } => *number,
         Message::Hint { sequence, .. } | Message::HintTaken { sequence } => *sequence,
         _ => 0,

@@ -100,7 +100,7 @@ impl ControlPlane {
             Action::Send { to, gossip } => {
                 let message = Message::Gossip {
                     wall_millis: control.cluster.time().own_wall_millis(),
-                    gossip,
+                    gossip: Box::new(gossip),
                     silent: control.cluster.silent_members(),
                     consumers_fingerprint: control.catalog.consumers().fingerprint(),
                     is_epoch_confirmed: Some(control.cluster.is_epoch_confirmed()),

@@ -58,7 +58,7 @@ impl Node {
                 None => self
                     .with_control(|plane, control| plane.overviews.on_read_for_survey(control, request, from, result)),
             },
-            Message::Forward(forward) => data.requests.on_forward(cx, from, forward, Ok(())),
+            Message::Forward(forward) => data.requests.on_forward(cx, from, *forward, Ok(())),
             Message::Forwarded {
                 number,
                 attempt,
@@ -84,7 +84,9 @@ impl Node {
                 request,
                 deadline,
                 pull,
-            } => data.feeds.pull(cx, &mut data.catch_up, (from, request), deadline, pull),
+            } => data
+                .feeds
+                .pull(cx, &mut data.catch_up, (from, request), deadline, *pull),
             Message::Changed { request, result } => data.on_pulled(cx, request, from, result),
             Message::ChangesNow { request } => data.feeds.make_due(cx.cluster, (from, request)),
             Message::Probe {
@@ -159,7 +161,7 @@ impl Node {
                 if has_hints {
                     control.store.note_writes_in_flight(control.cluster);
                 }
-                plane.on_gossip(control, from, gossip);
+                plane.on_gossip(control, from, *gossip);
                 control
                     .cluster
                     .witness_earlier_version(from, is_epoch_confirmed == Some(true));

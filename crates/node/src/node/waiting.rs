@@ -182,7 +182,7 @@ impl Node {
             Input::Message {
                 from,
                 message: Message::Forward(forward),
-            } => data.requests.on_forward(cx, from, forward, Err(failure)),
+            } => data.requests.on_forward(cx, from, *forward, Err(failure)),
             _ => {}
         }
     }

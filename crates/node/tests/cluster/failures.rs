@@ -470,7 +470,7 @@ fn a_forwarded_request_without_a_deadline_ends_after_its_timeout() {
         is_explained: false,
     };
     world.watch.lose.push("Read");
-    world.inject(owners[1], owners[0], Message::Forward(forward));
+    world.inject(owners[1], owners[0], Message::Forward(Box::new(forward)));
     world.advance(SECOND / 2);
     assert_eq!(world.watch.sent.get("Forwarded"), None);
     world.advance(SECOND);

@@ -74,7 +74,7 @@ fn an_overloaded_node_remembers_running_forwards() {
         world.inject(
             other,
             owner,
-            Message::Forward(PeerForward {
+            Message::Forward(Box::new(PeerForward {
                 id: RequestId {
                     origin: other,
                     incarnation: 1,
@@ -87,7 +87,7 @@ fn an_overloaded_node_remembers_running_forwards() {
                 request,
                 declared: None,
                 is_explained: false,
-            }),
+            })),
         );
     }
     world.advance(2 * SECOND);

@@ -10,7 +10,7 @@ use annulus_coordinator::{
     Request, Written,
 };
 use annulus_node::{Effect, Input, Settings};
-use annulus_protocol::{Message, PeerForward, PeerWrite};
+use annulus_protocol::{Message, PeerWrite};
 use annulus_ring::{Address, Bucket, Key, NodeId, NodeName, Partitions, Placement};
 use annulus_storage::Engine;
 use annulus_storage::engine::{Batch, Space};
@@ -51,7 +51,7 @@ impl Watch for Traffic {
                         Message::Write(PeerWrite { request, .. }) | Message::Changes { request, .. } => {
                             self.requests.push((kind, *request))
                         }
-                        Message::Forward(PeerForward { id, .. }) => self.requests.push((kind, id.number)),
+                        Message::Forward(forward) => self.requests.push((kind, forward.id.number)),
                         _ => {}
                     }
                 }

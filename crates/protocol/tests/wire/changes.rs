@@ -61,7 +61,7 @@ pub(crate) fn samples(deadline: Instant, bucket: annulus_ring::Bucket, event: Ke
         Message::Changes {
             request: 6,
             deadline,
-            pull,
+            pull: Box::new(pull),
         },
         Message::Changed {
             request: 6,
@@ -78,7 +78,7 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
         (number(), instant(), pull()).prop_map(|(request, deadline, pull)| Message::Changes {
             request,
             deadline,
-            pull
+            pull: Box::new(pull)
         }),
         (number(), result(pulled())).prop_map(|(request, result)| Message::Changed { request, result }),
         number().prop_map(|request| Message::ChangesNow { request }),

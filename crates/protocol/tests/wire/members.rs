@@ -69,7 +69,7 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
                 )| {
                     Message::Gossip {
                         wall_millis,
-                        gossip,
+                        gossip: Box::new(gossip),
                         silent,
                         consumers_fingerprint,
                         is_epoch_confirmed,

@@ -176,7 +176,7 @@ fn forward() -> Message {
         expires: Some(1_790_000_060_000),
         unused: [Dot::new(actor, 20)].into_iter().collect(),
     }));
-    Message::Forward(PeerForward {
+    Message::Forward(Box::new(PeerForward {
         id: RequestId {
             origin: NodeId(7),
             incarnation: 1 << 20,
@@ -200,7 +200,7 @@ fn forward() -> Message {
         },
         declared: Some((1_790_000_000_000 << 16) | 1),
         is_explained: true,
-    })
+    }))
 }
 
 fn forwarded() -> Message {
@@ -244,7 +244,7 @@ pub(crate) fn messages() -> Vec<Message> {
     let mut messages = vec![
         Message::Gossip {
             wall_millis: 1_800_000_000_000,
-            gossip: gossip(),
+            gossip: Box::new(gossip()),
             silent: vec![NodeId(7)],
             consumers_fingerprint: 0x3344,
             is_epoch_confirmed: Some(true),

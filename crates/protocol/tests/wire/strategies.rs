@@ -599,7 +599,7 @@ fn requests() -> impl Strategy<Value = Message> {
             key_request()
         )
             .prop_map(
-                |((id, attempt), [start_by, deadline], identity, request)| Message::Forward(PeerForward {
+                |((id, attempt), [start_by, deadline], identity, request)| Message::Forward(Box::new(PeerForward {
                     id,
                     attempt,
                     start_by,
@@ -608,7 +608,7 @@ fn requests() -> impl Strategy<Value = Message> {
                     request,
                     declared: Some(u64::from(attempt)),
                     is_explained: attempt % 2 == 0,
-                })
+                }))
             ),
         (number(), any::<u32>(), option::of(reply())).prop_map(|(number, attempt, reply)| Message::Forwarded {
             number,

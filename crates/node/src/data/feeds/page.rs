@@ -214,7 +214,7 @@ impl DataPath {
                 let message = Message::Changes {
                     request: id,
                     deadline: cluster.deadline_for_peer(node, wait_until),
-                    pull,
+                    pull: Box::new(pull),
                 };
                 cx.outbox.send(node, message);
             }

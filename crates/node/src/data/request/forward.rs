@@ -257,7 +257,7 @@ impl Requests {
             cluster.deadline_for_peer(next, failover_at)
         };
         work.failover_at = failover_at;
-        let message = Message::Forward(PeerForward {
+        let message = Message::Forward(Box::new(PeerForward {
             id: RequestId {
                 origin: cluster.me(),
                 incarnation: work.incarnation,
@@ -270,7 +270,7 @@ impl Requests {
             request: work.request.clone(),
             declared: Some(work.declared),
             is_explained: cx.outbox.recorder.is_traced(id),
-        });
+        }));
         cx.outbox.send(next, message);
         self.tasks.keep_until(failover_at, task);
     }

@@ -12,8 +12,8 @@ use annulus_coordinator::{
 };
 use annulus_membership::{Formation, Gossip};
 use annulus_protocol::{
-    Asks, BallotStep, BucketRecord, Caught, CaughtPart, ClosingStep, Delta, Known, Message, PeerForward, PeerList,
-    PeerRead, PeerWrite, Refusal, WireKey,
+    Asks, BallotStep, BucketRecord, Caught, CaughtPart, ClosingStep, Delta, Known, Message, PeerList, PeerRead,
+    PeerWrite, Refusal, WireKey,
 };
 use annulus_ring::{Bucket, Key, NodeId, Topology};
 use base64::Engine as _;
@@ -33,7 +33,7 @@ impl Names {
                 return format!("HintsWanted {}", self.hint_list(to, sequences.iter().copied()));
             }
             Message::HintTaken { sequence } => return format!("HintTaken {}", self.hint(to, *sequence)),
-            Message::Forward(PeerForward { id, .. }) => (id.origin, id.number),
+            Message::Forward(forward) => (forward.id.origin, forward.id.number),
             Message::Forwarded { number, .. } => (to, *number),
             Message::Declare { request, .. }
             | Message::Write(PeerWrite { request, .. })
@@ -110,7 +110,7 @@ impl Names {
                 Ok(Known::Unconfirmed(object)) => format!("{}, unconfirmed", self.object(object)),
                 Err(refusal) => refused(refusal),
             },
-            Message::Forward(PeerForward { request, .. }) => self.key_request(request),
+            Message::Forward(forward) => self.key_request(&forward.request),
             Message::Forwarded { reply, .. } => match reply {
                 Some(reply) => self.reply(reply),
                 None => "not begun: the forward came too late".to_owned(),

@@ -65,8 +65,13 @@ impl<W: Watch> World<W> {
             return false;
         };
         self.up.insert(connection);
-        self.step(connection.1, Input::Accepted { hello: call });
-        self.step(connection.0, Input::ConnectionUp { hello: answer });
+        self.step(connection.1, Input::Accepted { hello: Box::new(call) });
+        self.step(
+            connection.0,
+            Input::ConnectionUp {
+                hello: Box::new(answer),
+            },
+        );
         true
     }
 
