@@ -120,7 +120,14 @@ fn reason(error: Error) -> String {
 }
 
 fn reason_of(problem: &Problem) -> String {
-    format!("{} {}", problem.status, problem.title)
+    let Problem {
+        status, title, detail, ..
+    } = problem;
+    // Other details differ between requests.
+    match (status, detail) {
+        (400, Some(detail)) => format!("{status} {title}: {detail}"),
+        _ => format!("{status} {title}"),
+    }
 }
 
 pub(super) async fn work(load: Arc<Load>, plan: Arc<Plan>, counter: Arc<AtomicU64>, mut random: StdRng) -> Tally {

@@ -9,7 +9,7 @@ mod tally;
 
 use std::{
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -35,6 +35,8 @@ use super::{
 
 /// Put load on a cluster and measure latencies
 ///
+/// It overwrites the keys key-0000000000, key-0000000001 and so on, even for a workload that only reads, and leaves them in the bucket.
+///
 /// Without --rate, the loop is closed: each client sends its next request when the last one is answered.
 ///
 /// With --rate, the loop is open: requests are due at a fixed rate, even if answers are slow. Latencies count from when a
@@ -51,8 +53,8 @@ pub(crate) struct Bench {
     #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
     /// Size of each value, in bytes
-    #[arg(long, default_value_t = 1024, value_name = "BYTES")]
-    value_size: usize,
+    #[arg(long, default_value_t = 1024, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(..=1 << 30))]
+    value_size: u32,
     /// Percentages of PUTs and GETs
     #[arg(long, default_value = "50/50", value_name = "PUT/GET", value_parser = mix)]
     mix: u8,
@@ -65,13 +67,13 @@ pub(crate) struct Bench {
     /// The exponent of the zipf distribution; YCSB uses 0.99
     #[arg(long, default_value_t = 0.99, value_name = "S")]
     skew: f64,
-    /// Requests per second; this selects the open loop
+    /// Operations per second; this selects the open loop
     #[arg(long, value_name = "PER-SECOND")]
     rate: Option<f64>,
     /// Duration of the measurement [default: 10, unless --ops is given]
     #[arg(long, value_name = "N", conflicts_with = "ops")]
     seconds: Option<f64>,
-    /// Number of requests
+    /// Number of operations
     #[arg(long, value_name = "N")]
     ops: Option<u64>,
     /// Do not write every key once before the measurement; GETs of missing keys then count as misses
@@ -83,7 +85,7 @@ pub(crate) struct Bench {
     /// Send each request to an owner of its key, as applications can with the Rust client
     #[arg(long)]
     direct: bool,
-    /// Seed of the random choices; the same seed gives the same requests
+    /// Seed of the random choices; with one client, the same seed gives the same requests
     #[arg(long, default_value_t = 1)]
     seed: u64,
     #[command(flatten)]
@@ -120,7 +122,7 @@ impl Bench {
             options: self.options.options(),
             keys,
             mix,
-            values: load::Values::new(self.value_size, self.seed),
+            values: load::Values::new(self.value_size as usize, self.seed),
         });
         if !self.no_load && mix.has_reads() {
             self.write_every_key(&load).await?;
@@ -159,7 +161,7 @@ impl Bench {
     async fn write_every_key(&self, load: &Arc<Load>) -> Result<(), Failure> {
         let client = self.target.client_with(Client::builder())?;
         let bar = ProgressBar::new(self.keys).with_message("writing every key once");
-        let (mut failed, mut random) = (None, StdRng::seed_from_u64(self.seed));
+        let (failed, mut random) = (OnceLock::new(), StdRng::seed_from_u64(self.seed));
         let work = |index| {
             let (client, load, value) = (client.clone(), Arc::clone(load), load.values.next(&mut random));
             async move {
@@ -175,11 +177,14 @@ impl Bench {
         };
         let done = |result: Result<_, _>| {
             bar.inc(1);
-            failed = failed.take().or(result.err());
+            if let Err(error) = result {
+                failed.get_or_init(|| error);
+            }
         };
-        super::until_interrupted(each(0..self.keys, self.clients as usize, work, done)).await?;
+        let indexes = (0..self.keys).take_while(|_| failed.get().is_none());
+        super::until_interrupted(each(indexes, self.clients as usize, work, done)).await?;
         bar.finish_and_clear();
-        failed.map_or(Ok(()), |error| Err(error.into()))
+        failed.into_inner().map_or(Ok(()), |error| Err(error.into()))
     }
 
     async fn measure(&self, load: Arc<Load>, plan: Arc<Plan>) -> Result<Tally, Failure> {

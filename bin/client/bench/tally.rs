@@ -92,6 +92,7 @@ pub(super) struct Summary {
     rate: Option<f64>,
     seconds: f64,
     operations: u64,
+    /// Without those that have failed.
     operations_per_second: f64,
     put: Latencies,
     get: Latencies,
@@ -137,14 +138,14 @@ impl Summary {
             &tally.read_and_write,
             &tally.failed,
         ];
-        let operations = all.into_iter().map(Histogram::len).sum();
+        let operations: u64 = all.into_iter().map(Histogram::len).sum();
         Self {
             kind: if rate.is_some() { "open" } else { "closed" },
             clients,
             rate,
             seconds: elapsed.as_secs_f64(),
             operations,
-            operations_per_second: operations as f64 / elapsed.as_secs_f64(),
+            operations_per_second: (operations - tally.failures()) as f64 / elapsed.as_secs_f64(),
             put: Latencies::of(&tally.put),
             get: Latencies::of(&tally.get),
             scan: Latencies::of(&tally.scan),
@@ -217,5 +218,14 @@ mod tests {
         );
         assert!((summary.put.mean_ms - 2.0).abs() < 0.01);
         assert_eq!((one.failures(), summary.kind), (0, "closed"));
+    }
+
+    #[test]
+    fn failed_operations_are_no_throughput() {
+        let mut tally = Tally::new();
+        tally.record(Duration::ZERO, Ok(Kind::Put));
+        tally.record(Duration::ZERO, Err("no connection".to_owned()));
+        let summary = Summary::new(&tally, Duration::from_secs(1), 1, None);
+        assert_eq!((summary.operations, summary.operations_per_second), (2, 1.0));
     }
 }

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rand::{Rng, RngExt};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::mix::Workload;
 
-/// A large prime. Multiples of it spread the frequent keys over all names.
-const SCATTER: u128 = 18_446_744_073_709_551_557;
+/// YCSB draws from this many ranks, and hashes them onto the keys. So about half of all requests are spread evenly.
+const RANKS: u64 = 10_000_000_000;
 
 /// How often each key is chosen.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -22,7 +23,7 @@ pub enum Distribution {
 enum Choice {
     Uniform,
     Zipf(Zipf),
-    /// Frequent keys are no neighbours, so their scans do not overlap.
+    /// Frequent keys have random places among all others.
     Scattered(Zipf),
     /// The newest key is the most frequent one.
     Latest(Zipf),
@@ -56,7 +57,7 @@ impl Keys {
     pub fn of(workload: Workload, count: u64, skew: f64) -> Self {
         match workload {
             Workload::D => Self::with(Choice::Latest(Zipf::new(count, skew)), count),
-            _ => Self::with(Choice::Scattered(Zipf::new(count, skew)), count),
+            _ => Self::with(Choice::Scattered(Zipf::new(RANKS, skew)), count),
         }
     }
 
@@ -70,7 +71,7 @@ impl Keys {
         match &self.choice {
             Choice::Uniform => random.random_range(0..self.count),
             Choice::Zipf(zipf) => zipf.next(random) - 1,
-            Choice::Scattered(zipf) => (u128::from(zipf.next(random)) * SCATTER % u128::from(self.count)) as u64,
+            Choice::Scattered(zipf) => xxh3_64(&zipf.next(random).to_le_bytes()) % self.count,
             Choice::Latest(zipf) => {
                 let inserts = self.inserts();
                 let written = inserts.open.first().copied().unwrap_or(self.count + inserts.begun);
@@ -225,6 +226,16 @@ mod tests {
         let (keys, mut random) = (Keys::of(Workload::A, 30, 0.99), StdRng::seed_from_u64(7));
         let drawn: BTreeSet<u64> = (0..10_000).map(|_| keys.next(&mut random)).collect();
         assert!(drawn.into_iter().eq(0..30));
+    }
+
+    /// YCSB divides by 26.469, the sum of the weights of all its ranks.
+    #[test]
+    fn the_most_frequent_key_has_the_share_that_it_has_in_ycsb() {
+        let (keys, mut random) = (Keys::of(Workload::A, 100_000, 0.99), StdRng::seed_from_u64(7));
+        let mut drawn = vec![0_u32; 100_000];
+        (0..100_000).for_each(|_| drawn[keys.next(&mut random) as usize] += 1);
+        let most = drawn.into_iter().fold(0, u32::max);
+        assert!((3600..3950).contains(&most), "{most}");
     }
 
     #[test]

@@ -53,7 +53,7 @@ impl Mix {
         Mix { read, write, writes }
     }
 
-    /// That of a workload.
+    /// The mix of a workload.
     pub fn of(workload: Workload) -> Mix {
         let (read, write, writes) = match workload {
             Workload::A => (Operation::Get, Operation::Put, 50),
