@@ -38,7 +38,7 @@ impl Span {
 /// is therefore adjacent to the first dot of the next, and runs behave like ranges of integers. No run ends at counter
 /// 0, and none starts at counter 1.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-// Otherwise a sixth of it would be padding.
+// The alignment of `u128` would pad its 40 bytes to 48.
 #[repr(Rust, packed(8))]
 pub(crate) struct Run {
     pub(crate) node: u64,

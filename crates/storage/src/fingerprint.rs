@@ -64,7 +64,7 @@ pub(crate) struct Fingerprints {
     sums: PartitionMap<[u64; SUB_RANGES]>,
     /// By how much each fingerprint has changed since the last commit.
     changes: BTreeMap<SubRange, u64>,
-    /// It changes with its objects. It is dropped if fingerprints change in any other way, and then the scrub begins the sub-range again.
+    /// Writes to the keys that it covers update it. If fingerprints change in any other way, it is dropped, and the scrub begins the sub-range again.
     tally: RefCell<Option<Tally>>,
 }
 
@@ -89,8 +89,12 @@ impl Fingerprints {
         }
     }
 
-    pub(crate) fn tally(&self) -> Option<Tally> {
-        self.tally.borrow().clone()
+    pub(crate) fn tally(&self, at: Option<SubRange>) -> Option<Tally> {
+        self.tally.borrow().clone().filter(|tally| Some(tally.at) == at)
+    }
+
+    pub(crate) fn take_tally(&self, at: Option<SubRange>) -> Option<Tally> {
+        self.tally.borrow_mut().take_if(|tally| Some(tally.at) == at)
     }
 
     pub(crate) fn keep_tally(&self, tally: Tally) {

@@ -291,11 +291,13 @@ impl<E: Engine> Replica<E> {
         {
             from = starts.get(index + 1).unwrap_or(&end).clone();
         }
-        // End the piece where the next equal sub-range begins.
+        // End the piece where the next equal sub-range begins. On a slow disk, only a piece that begins a sub-range enters others, because
+        // nothing else is fetched for it.
+        let stays = self.reads_wait() && starts.binary_search(&from).is_err();
         let next = starts
             .iter()
             .enumerate()
-            .find(|(index, start)| **start > from && is_equal(*index));
+            .find(|(index, start)| **start > from && (stays || is_equal(*index)));
         let limit = next.map_or(&end, |(_, start)| start);
         let (frames, stopped) = self.frames(&from, limit, max_bytes)?;
         let until = stopped.unwrap_or_else(|| limit.clone());
@@ -313,8 +315,8 @@ impl<E: Engine> Replica<E> {
                 object: self.with_known(partition, &key, object),
             });
         }
-        // Check for lost records, which the receiver would take for deletes. If a sub-range is sent in several pieces, each piece
-        // checks all of it.
+        // Check for lost records, which the receiver would take for deletes. If a sub-range is sent in several pieces, the first
+        // one checks all of it.
         let first = starts.partition_point(|start| *start < from);
         for index in (first..starts.len()).take_while(|index| starts[*index] < until) {
             let is_whole = *starts.get(index + 1).unwrap_or(&end) <= until;

@@ -57,7 +57,7 @@ impl<E: Engine> Replica<E> {
             .fetch_range(Space::Log, &log::key(from.batch), None, limit * NAME_BYTES)
     }
 
-    /// For [`Replica::stream`], which reads whole sub-ranges to check them, also those that it skips.
+    /// For [`Replica::stream`], which reads a whole sub-range when it enters or skips it.
     pub fn fetch_stream(
         &self,
         partition: PartitionId,
@@ -65,12 +65,20 @@ impl<E: Engine> Replica<E> {
         theirs: &[u64; SUB_RANGES],
         max_bytes: usize,
     ) -> Vec<Fetch> {
-        let is_ahead = |index: &usize| from.is_none_or(|from| *from < self.sub_range_start(partition, index + 1));
-        let ahead = (0..sub_ranges(self.partitions)).filter(is_ahead);
+        let start_of = |index| self.sub_range_start(partition, index);
+        let ahead =
+            (0..sub_ranges(self.partitions)).filter(|index| from.is_none_or(|from| *from < start_of(index + 1)));
+        if let (Some(from), Some(index)) = (from, ahead.clone().next())
+            && start_of(index) < *from
+        {
+            // Engines count their own bytes too.
+            let (until, bytes) = (start_of(index + 1), max_bytes.saturating_mul(2));
+            return self.engine.fetch_range(Space::Object, from, Some(&until), bytes);
+        }
         let ours = self.fingerprints(partition);
         let (mut fetches, mut sent, mut all) = (Vec::new(), 0, 0);
         for index in ahead.filter(|index| ours[*index] != 0) {
-            let [from, until] = [index, index + 1].map(|index| self.sub_range_start(partition, index));
+            let [from, until] = [index, index + 1].map(start_of);
             let more = self.fetch_piece(partition, &from, Some(&until));
             let bytes: usize = more.iter().map(Fetch::bytes).sum();
             fetches.extend(more);

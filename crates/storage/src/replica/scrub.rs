@@ -29,12 +29,16 @@ impl<E: Engine> Replica<E> {
     pub fn scrub(&self, from: Option<(PartitionId, u8)>, max_bytes: usize) -> Result<Scrubbed, EngineError> {
         self.check()?;
         let mut scrubbed = Scrubbed::default();
+        let mut kept = self.fingerprints.take_tally(from);
+        // A step that goes on in a sub-range enters no other, because nothing else is fetched for it.
+        let stays = kept.is_some();
         for at @ (partition, index) in self.sub_ranges_from(from) {
-            if scrubbed.bytes >= max_bytes {
+            if scrubbed.bytes >= max_bytes || (stays && Some(at) != from) {
                 scrubbed.next = Some(at);
                 break;
             }
-            let (mut tally, until) = self.rest_of(at, from);
+            let [next, until] = self.bounds_of(at);
+            let mut tally = kept.take().unwrap_or(Tally { at, next, sum: 0 });
             let (frames, stopped) = self.frames(&tally.next, &until, max_bytes - scrubbed.bytes)?;
             for (key, frame) in frames {
                 scrubbed.bytes += key.len() + frame.len();
@@ -59,10 +63,14 @@ impl<E: Engine> Replica<E> {
     pub fn fetch_scrub(&self, from: Option<(PartitionId, u8)>, max_bytes: usize) -> Vec<Fetch> {
         // Engines count their own bytes too.
         let (mut fetches, mut left) = (Vec::new(), max_bytes.saturating_mul(2));
+        if let Some(tally) = self.fingerprints.tally(from) {
+            let [_, until] = self.bounds_of(tally.at);
+            return self.engine.fetch_range(Space::Object, &tally.next, Some(&until), left);
+        }
         let has_objects = |(partition, index): &SubRange| self.fingerprints(*partition)[usize::from(*index)] != 0;
         for at in self.sub_ranges_from(from).filter(has_objects).take(MAX_SUB_RANGES) {
-            let (tally, until) = self.rest_of(at, from);
-            let more = self.engine.fetch_range(Space::Object, &tally.next, Some(&until), left);
+            let [start, until] = self.bounds_of(at);
+            let more = self.engine.fetch_range(Space::Object, &start, Some(&until), left);
             left = left.saturating_sub(more.iter().map(Fetch::bytes).sum());
             fetches.extend(more);
             if left == 0 {
@@ -72,14 +80,9 @@ impl<E: Engine> Replica<E> {
         fetches
     }
 
-    /// What earlier steps have checked of a sub-range, and its end.
-    fn rest_of(&self, at @ (partition, index): SubRange, from: Option<SubRange>) -> (Tally, Bytes) {
-        let [next, until] = [0, 1].map(|more| self.sub_range_start(partition, usize::from(index) + more));
-        let kept = self
-            .fingerprints
-            .tally()
-            .filter(|kept| kept.at == at && from == Some(at));
-        (kept.unwrap_or(Tally { at, next, sum: 0 }), until)
+    /// The smallest key of a sub-range, and the smallest one after it.
+    fn bounds_of(&self, (partition, index): SubRange) -> [Bytes; 2] {
+        [0, 1].map(|more| self.sub_range_start(partition, usize::from(index) + more))
     }
 
     /// The sub-ranges of the partitions with data, from this one on.

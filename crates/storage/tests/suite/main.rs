@@ -4,6 +4,7 @@
 mod buckets;
 mod catching_up;
 mod changes;
+mod fetching;
 mod halving;
 mod replica;
 mod scrub;

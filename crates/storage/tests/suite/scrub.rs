@@ -19,10 +19,14 @@ fn partitions() -> Partitions {
     Partitions::new(4).unwrap()
 }
 
+fn address(key: usize) -> Address {
+    let (bucket, key) = (Bucket::parse("b").unwrap(), Key::parse(key.to_string()).unwrap());
+    Address::new(bucket, key, Placement::anywhere(3), partitions())
+}
+
 /// Replaces or deletes a key.
 fn write(replica: &mut Replica<MemoryEngine>, key: usize, has_value: bool) {
-    let (bucket, key) = (Bucket::parse("b").unwrap(), Key::parse(key.to_string()).unwrap());
-    let address = Address::new(bucket, key, Placement::anywhere(3), partitions());
+    let address = address(key);
     let actor = Actor {
         node: 1,
         incarnation: 1,
@@ -97,4 +101,24 @@ fn a_step_reads_as_much_as_it_may_and_no_whole_sub_range() {
         (at, steps) = (Some(next), steps + 1);
     }
     assert!((KEYS..=KEYS + 1).contains(&steps), "{steps}");
+}
+
+#[test]
+fn each_pass_reads_all_of_the_only_sub_range_that_takes_two_steps() {
+    let mut replica = Replica::open(MemoryEngine::default(), partitions()).unwrap();
+    let sub_range = |key: usize| address(key).position.0 >> 58;
+    let (one, two) = (1, (2..).find(|key| sub_range(*key) == sub_range(1)).unwrap());
+    let before = (0..).find(|key| sub_range(*key) + 1 == sub_range(1)).unwrap();
+    [before, one, two]
+        .into_iter()
+        .for_each(|key| write(&mut replica, key, true));
+    replica.commit().unwrap();
+    let pass = || {
+        let first = replica.scrub(None, 1).unwrap();
+        let steps = std::iter::successors(Some(first), |step| {
+            step.next.map(|at| replica.scrub(Some(at), 1).unwrap())
+        });
+        steps.filter(|step| step.bytes > 0).count()
+    };
+    assert_eq!([pass(), pass()], [3, 3]);
 }

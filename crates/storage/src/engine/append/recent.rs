@@ -26,9 +26,9 @@ const FETCHED_BYTES: usize = 16 << 20;
 /// Keys up to this length need no memory of their own.
 const SHORT_KEY_BYTES: usize = 48;
 
-/// It has only records that the index refers to.
+/// Holds only records that the index refers to.
 pub(super) struct Recent {
-    /// By the head of their key, so a read needs no look at the index. Of keys that share a head, it has one.
+    /// By the head of their key, so a read needs no look at the index. It holds at most one key for each head.
     used: RefCell<Cache<[u8; HEAD_BYTES], Used, Size, RandomState>>,
     fetched: RefCell<Fetched>,
 }
@@ -124,13 +124,15 @@ impl Recent {
             || self.fetched.borrow().records.contains_key(&at)
     }
 
-    pub(super) fn insert(&self, at: Location, Record { head, key, value }: Record) {
-        let Some(value) = value else { return };
+    pub(super) fn insert(&self, at: Location, record: Record) {
+        let (key, Some(value)) = (record.key, record.value) else {
+            return;
+        };
         let used = Used {
             key: SmallVec::from_slice(&key),
             value,
             at,
-            is_apart: head.is_apart,
+            is_apart: record.head.is_apart,
         };
         self.used.borrow_mut().insert(padded(&key), used);
     }
