@@ -47,10 +47,7 @@ pub(crate) fn smoke() -> Result<(), String> {
 /// For so few runs, link-time optimisation costs more time than it saves.
 pub(crate) fn for_smoke(arguments: &[&str]) -> Command {
     let mut command = command(Build::WithMutants, arguments.iter().copied());
-    command.envs([
-        ("CARGO_PROFILE_SIM_LTO", "off"),
-        ("CARGO_PROFILE_SIM_CODEGEN_UNITS", "16"),
-    ]);
+    command.env("CARGO_PROFILE_SIM_LTO", "off");
     command
 }
 
