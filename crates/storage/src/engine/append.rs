@@ -590,7 +590,7 @@ fn damaged(key: &[u8]) -> EngineError {
     EngineError::Damaged {
         space: Space::Object,
         key: Bytes::copy_from_slice(key),
-        detail: "its record in the log is damaged or unreadable".to_owned(),
+        detail: "its record in the log is damaged".to_owned(),
     }
 }
 

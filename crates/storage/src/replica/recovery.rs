@@ -178,11 +178,11 @@ impl<E: Engine> Replica<E> {
         let lost = self.lost.get_mut().extract_if(.., |key| is_here(key));
         lost.for_each(|key| self.staged.delete(Space::Index, index::scope_of(&key)));
         self.reset_to(partition, scan);
-        self.rebuild_indexes(partition)?;
         self.unchecked.add(partition);
         self.recovering.set(partition, true);
         self.stage_recovering();
-        Ok(())
+        // Last, because it can fail, and a partition whose clock was reduced must recover.
+        self.rebuild_indexes(partition)
     }
 
     /// Keeps the partition's clock as a known range for each intact sub-range, before the clock is reduced.

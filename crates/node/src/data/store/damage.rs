@@ -138,7 +138,10 @@ impl Store {
         let last = self.replica.last_counter(partition, cluster.actor());
         self.recovery.damaged.insert(partition, last);
         if let Err(error) = self.replica.recover(partition) {
-            return self.on_unreadable(outbox, "recover", &error);
+            self.on_unreadable(outbox, "recover", &error);
+            if !self.replica.is_recovering(partition) {
+                return;
+            }
         }
         outbox.counters.recoveries += 1;
         self.recovery.begun.push((partition, Cause::Damage));

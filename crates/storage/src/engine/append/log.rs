@@ -499,7 +499,10 @@ impl Log {
         Ok(())
     }
 
-    /// Reads a record. `Ok(None)` if it is damaged, or if the disk cannot read it.
+    /// Reads a record. `Ok(None)` if it is damaged.
+    ///
+    /// # Errors
+    /// If the disk fails. That is no damage: damaged records are deleted, but the disk may return this one later.
     pub(super) fn read(&self, at: Location) -> Result<Option<Record>, EngineError> {
         let pending = (at.slot() == self.current && at.offset() >= self.end.offset)
             .then(|| (at.offset() - self.end.offset) as usize);
@@ -509,15 +512,9 @@ impl Log {
             return Ok(record::parse(&Bytes::copy_from_slice(bytes), seed));
         }
         let segment = self.segment(at.slot())?;
-        let read = read_record(
-            &segment.file,
-            at,
-            seed_of(self.salt, segment.number),
-            vec![0; at.length()],
-        );
-        let read =
-            read.inspect_err(|error| tracing::warn!("Reading the log failed: {error}. The record counts as damaged."));
-        Ok(read.ok().flatten())
+        let seed = seed_of(self.salt, segment.number);
+        read_record(&segment.file, at, seed, vec![0; at.length()])
+            .map_err(|error| EngineError::from_io("reading the log", &error))
     }
 
     /// A function that reads a record into a buffer, on any thread.

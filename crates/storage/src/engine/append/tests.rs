@@ -261,7 +261,7 @@ fn values_are_never_taken_for_batches() {
 }
 
 #[test]
-fn an_unreadable_record_can_be_replaced() {
+fn a_failed_read_is_no_damage() {
     let place = Directory::empty();
     let mut engine = uncached(&place);
     put(&mut engine, b"the first key", b"value");
@@ -270,6 +270,22 @@ fn an_unreadable_record_can_be_replaced() {
         .open(place.engine().join("0.segment"))
         .unwrap();
     engine.log.replace_file(write_only);
+    let read = engine.get(Space::Object, b"the first key");
+    assert!(matches!(read, Err(EngineError::Io { .. })), "{read:?}");
+    let scan = engine.scan(Space::Object, &[], None, &mut |_, _| {
+        panic!("the scan must not show a record")
+    });
+    assert!(matches!(scan, Err(EngineError::Io { .. })), "{scan:?}");
+    drop(engine);
+    assert_eq!(value(&place.open(), b"the first key"), Some(b"value".to_vec()));
+}
+
+#[test]
+fn a_damaged_record_can_be_replaced() {
+    let place = Directory::empty();
+    let mut engine = uncached(&place);
+    put(&mut engine, b"the first key", b"value");
+    engine.log.replace_file(tempfile::tempfile().unwrap());
     assert!(engine.get(Space::Object, b"the first key").unwrap_err().is_damage());
     put(&mut engine, b"the first key", b"again");
     engine.room().unwrap();
