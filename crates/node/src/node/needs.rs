@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_coordinator::{Action, KeyRequest, MAX_PAGE, Request, Transaction};
-use annulus_protocol::{Caught, CaughtPart, Message, WireKey, Wish};
+use annulus_protocol::{Caught, CaughtPart, Message, Question, WireKey, Wish};
 use annulus_ring::{Address, Bucket, Key, NodeId};
 use annulus_storage::Fetch;
 
@@ -94,6 +94,7 @@ impl Node {
                 let reads = Reads::Listing(&list.bucket, (&list.start).max(&list.prefix), list.limit);
                 Some(Need::new(Lane::Listings(self.cluster.me()), reads))
             }
+            Request::ExplainKey(bucket, key) => self.address_of(bucket, key).map(Need::of_key),
             Request::WithRights(both) => self.need_of_request(number, &both.1),
             Request::Explained(request) => self.need_of_request(number, request),
             _ => None,
@@ -110,6 +111,10 @@ impl Node {
                 .until(relay.write.deadline)
                 .holding(relay.write.delta.object.value_bytes()),
             Message::Read(read) => Need::of_key(address(&read.at)?).until(read.deadline),
+            Message::Inspect {
+                question: Question::Key(at),
+                ..
+            } => Need::of_key(address(at)?),
             Message::Forward(forward) => self.need_of_key(&forward.request)?.until(forward.start_by),
             Message::List(list) => {
                 let reads = Reads::Listing(&list.bucket, (&list.start).max(&list.prefix), list.limit as usize);
@@ -145,9 +150,13 @@ impl Node {
         })
     }
 
+    fn address_of(&self, bucket: &Bucket, key: &Key) -> Option<Address> {
+        let placement = self.catalog.bucket_config(&self.cluster, bucket).placement;
+        self.cluster.address(bucket, key, placement).ok()
+    }
+
     fn need_of_key<'a>(&self, request: &KeyRequest) -> Option<Need<'a>> {
-        let placement = self.catalog.bucket_config(&self.cluster, &request.bucket).placement;
-        let address = self.cluster.address(&request.bucket, &request.key, placement).ok()?;
+        let address = self.address_of(&request.bucket, &request.key)?;
         Some(Need::of_key(address).holding(written_bytes(&request.operation)))
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use annulus_coordinator::{Answer, Failure, Level, Operation, Options, Outcome, Request, Since};
+use annulus_ring::{Bucket, Key};
 
 use crate::testbed::{MINUTE, SECOND, World, id, on_key, put, values, within};
 use crate::{feeds, ring_changes};
@@ -52,6 +53,17 @@ fn reads_overwrites_and_deletes_fetch_their_key_on_every_node() {
         world.delete(id("n3"), &key, all()).unwrap();
         assert!(world.get(id("n4"), &key, all()).unwrap().versions.is_empty());
     }
+}
+
+#[test]
+fn an_explanation_fetches_its_key_on_every_node() {
+    let mut world = cluster(3);
+    world.fill("old", all());
+    world.evict_all();
+    let request = Request::ExplainKey(Bucket::parse("b").unwrap(), Key::parse("k0").unwrap());
+    let client = world.send(id("n1"), request);
+    world.advance(SECOND / 10);
+    assert!(matches!(world.reply(client), Some(Ok(Answer::Explanation(_)))));
 }
 
 #[test]
