@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use crate::programs;
+
 /// The tests in `crates/node/tests/cluster/costs.rs`, with the budget for one request in thousands of instructions. All nodes together,
 /// without HTTP, sockets and disks.
 const BUDGETS: [(&str, u64); 3] = [
@@ -60,7 +62,7 @@ pub(crate) fn check(root: &Path) -> Result<(), String> {
         }
     }
     if wrong.is_empty() {
-        Ok(())
+        count_processes(root)
     } else {
         Err(format!(
             "the instruction counts of {} are above their budgets, or more than {SLACK} % below. Find out why. If the change is intended, \
@@ -68,6 +70,20 @@ pub(crate) fn check(root: &Path) -> Result<(), String> {
             wrong.join(" and ")
         ))
     }
+}
+
+/// The same for whole processes, with HTTP, sockets and the disk.
+fn count_processes(root: &Path) -> Result<(), String> {
+    crate::run(
+        Command::new("cargo")
+            .args(programs::BUILD)
+            .env("CARGO_INCREMENTAL", "0"),
+    )?;
+    crate::run(
+        Command::new("scripts/bench")
+            .arg("count")
+            .envs(programs::environment(root)),
+    )
 }
 
 fn test_program(root: &Path) -> Result<PathBuf, String> {

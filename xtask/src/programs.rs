@@ -30,12 +30,21 @@ pub(crate) const JUDGE: &str = "--features=annulus-checker/porcupine";
 pub(crate) fn build(root: &Path) -> Result<PathBuf, String> {
     crate::cargo(&BUILD)?;
     crate::cargo(&["build", "--quiet", "--workspace", "--bin=annulus-faults", JUDGE])?;
+    Ok(folder(root))
+}
+
+fn folder(root: &Path) -> PathBuf {
     let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
-    Ok(root.join(target).join("debug"))
+    root.join(target).join("debug")
+}
+
+/// The environment in which a command finds the programs.
+pub(crate) fn environment(root: &Path) -> [(&'static str, PathBuf); 4] {
+    VARIABLES.map(|(variable, program)| (variable, folder(root).join(program)))
 }
 
 /// Runs a command that needs the programs.
 pub(crate) fn run_with(root: &Path, command: &mut Command) -> Result<(), String> {
-    let folder = build(root)?;
-    crate::run(command.envs(VARIABLES.map(|(variable, program)| (variable, folder.join(program)))))
+    build(root)?;
+    crate::run(command.envs(environment(root)))
 }

@@ -22,9 +22,17 @@ const COUNTED: [&str; 4] = ["instructions", "cache misses", "allocations", "syst
 type Counts = [f64; COUNTED.len()];
 
 /// For a release build. The program must have its symbols, or no allocations are counted.
+#[cfg(not(debug_assertions))]
 const BUDGETS: [(Operation, &str, Counts); 2] = [
     (Operation::Write, "PUT", [302_000.0, 24_800.0, 150.0, 58.0]),
     (Operation::Read, "GET", [100_000.0, 9900.0, 44.0, 12.5]),
+];
+
+/// For the program that the tests have built, without incremental compilation.
+#[cfg(debug_assertions)]
+const BUDGETS: [(Operation, &str, Counts); 2] = [
+    (Operation::Write, "PUT", [524_000.0, 39_200.0, 127.0, 59.0]),
+    (Operation::Read, "GET", [176_000.0, 15_600.0, 40.5, 12.4]),
 ];
 
 /// A count must not be below this share of its budget. A larger budget would hide the next change.
@@ -54,7 +62,9 @@ pub(crate) async fn check(system: &'static System, program: &Path, directory: &P
             .args(&CALLGRIND[1..])
             .arg(program)
             .args(arguments)
-            .arg("--partitions=16");
+            .arg("--partitions=16")
+            // A pass would count for whichever requests it meets.
+            .arg("--scrub-rate=0");
         command
     };
     let mut servers = Servers::start_with(system, command, directory)?;
