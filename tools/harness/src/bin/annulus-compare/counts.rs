@@ -24,8 +24,8 @@ type Counts = [f64; COUNTED.len()];
 /// For a release build. The program must have its symbols, or no allocations are counted.
 #[cfg(not(debug_assertions))]
 const BUDGETS: [(Operation, &str, Counts); 2] = [
-    (Operation::Write, "PUT", [302_000.0, 24_800.0, 150.0, 58.0]),
-    (Operation::Read, "GET", [100_000.0, 9900.0, 44.0, 12.5]),
+    (Operation::Write, "PUT", [300_000.0, 24_500.0, 123.0, 58.0]),
+    (Operation::Read, "GET", [100_000.0, 9800.0, 40.0, 12.5]),
 ];
 
 /// For the program that the tests have built, without incremental compilation.
