@@ -56,7 +56,7 @@ pub fn put_varint(out: &mut Vec<u8>, value: u64) {
 
 fn put_long_varint(out: &mut Vec<u8>, value: u64) {
     let length = (value.ilog2() / 7 + 1) as usize;
-    // A range says how long it is, so the vector checks its room only once.
+    // The length is known, so the vector checks its capacity only once.
     out.extend((0..length).map(|index| (value >> (7 * index)) as u8 & 0x7f | u8::from(index + 1 < length) << 7));
 }
 

@@ -19,7 +19,7 @@ pub(super) const SLOW_READ: Duration = Duration::from_micros(50);
 pub(super) const SLOW_LOOKUP: Duration = Duration::from_micros(100);
 pub(super) const SLOW_SEEK: Duration = Duration::from_micros(300);
 
-/// About the processor time that it takes to have another thread read a record. If reads wait less on average, that would only add to their cost.
+/// About the processor time that it takes to have another thread read a record. Reads that wait less on average are cheaper without it.
 const HANDOVER: Duration = Duration::from_micros(25);
 
 /// A slow read outweighs at most this many fast ones.

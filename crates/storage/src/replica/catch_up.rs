@@ -291,8 +291,8 @@ impl<E: Engine> Replica<E> {
         {
             from = starts.get(index + 1).unwrap_or(&end).clone();
         }
-        // End the piece where the next equal sub-range begins. On a slow disk, only a piece that begins a sub-range enters others, because
-        // nothing else is fetched for it.
+        // End the piece where the next equal sub-range begins. On a slow disk, a piece that begins inside a sub-range also ends
+        // there, because only that sub-range was fetched.
         let stays = self.reads_wait() && starts.binary_search(&from).is_err();
         let next = starts
             .iter()

@@ -71,7 +71,7 @@ impl<E: Engine> Replica<E> {
         if let (Some(from), Some(index)) = (from, ahead.clone().next())
             && start_of(index) < *from
         {
-            // Engines count their own bytes too.
+            // Twice as much, because engines also count the headers of records.
             let (until, bytes) = (start_of(index + 1), max_bytes.saturating_mul(2));
             return self.engine.fetch_range(Space::Object, from, Some(&until), bytes);
         }

@@ -181,7 +181,7 @@ impl<E: Engine> Replica<E> {
         self.unchecked.add(partition);
         self.recovering.set(partition, true);
         self.stage_recovering();
-        // Last, because it can fail, and a partition whose clock was reduced must recover.
+        // This comes last. Even if it fails, the partition must recover, because its clock was reduced.
         self.rebuild_indexes(partition)
     }
 

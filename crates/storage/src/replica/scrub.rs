@@ -30,7 +30,7 @@ impl<E: Engine> Replica<E> {
         self.check()?;
         let mut scrubbed = Scrubbed::default();
         let mut kept = self.fingerprints.take_tally(from);
-        // A step that goes on in a sub-range enters no other, because nothing else is fetched for it.
+        // A step that begins inside a sub-range also ends there, because only that sub-range was fetched.
         let stays = kept.is_some();
         for at @ (partition, index) in self.sub_ranges_from(from) {
             if scrubbed.bytes >= max_bytes || (stays && Some(at) != from) {
@@ -61,7 +61,7 @@ impl<E: Engine> Replica<E> {
 
     /// Says what [`Replica::scrub`] will read.
     pub fn fetch_scrub(&self, from: Option<(PartitionId, u8)>, max_bytes: usize) -> Vec<Fetch> {
-        // Engines count their own bytes too.
+        // Twice as much, because engines also count the headers of records.
         let (mut fetches, mut left) = (Vec::new(), max_bytes.saturating_mul(2));
         if let Some(tally) = self.fingerprints.tally(from) {
             let [_, until] = self.bounds_of(tally.at);

@@ -64,7 +64,7 @@ pub(crate) async fn check(system: &'static System, program: &Path, directory: &P
             .arg(program)
             .args(arguments)
             .arg("--partitions=16")
-            // A pass would count for whichever requests it meets.
+            // The work of a scrub would be counted as that of the requests.
             .arg("--scrub-rate=0");
         command
     };
