@@ -56,8 +56,37 @@ pub fn put_varint(out: &mut Vec<u8>, value: u64) {
 
 fn put_long_varint(out: &mut Vec<u8>, value: u64) {
     let length = (value.ilog2() / 7 + 1) as usize;
-    // The length is known, so the vector checks its capacity only once.
-    out.extend((0..length).map(|index| (value >> (7 * index)) as u8 & 0x7f | u8::from(index + 1 < length) << 7));
+    let groups = u128::from(spread(value)) | u128::from(value >> 56 & 0x7f) << 64 | u128::from(value >> 63) << 72;
+    let marks = u128::from_ne_bytes([0x80; 16]) >> (8 * (17 - length));
+    // A copy of constant length needs no loop.
+    let end = out.len() + length;
+    out.extend_from_slice(&(groups | marks).to_le_bytes()[..MAX_VARINT_BYTES]);
+    out.truncate(end);
+}
+
+/// Gives each of the first eight groups of seven bits a byte of its own. IDs, incarnations and timestamps all have about so many.
+const fn spread(value: u64) -> u64 {
+    let halves = value & 0x0fff_ffff | (value & 0x00ff_ffff_f000_0000) << 4;
+    let quarters = halves & 0x0000_3fff_0000_3fff | (halves & 0x0fff_c000_0fff_c000) << 2;
+    quarters & 0x007f_007f_007f_007f | (quarters & 0x3f80_3f80_3f80_3f80) << 1
+}
+
+/// The reverse of [`spread`]. It ignores the highest bit of each byte.
+const fn gather(bytes: u64) -> u64 {
+    let quarters = bytes & 0x007f_007f_007f_007f | (bytes & 0x7f00_7f00_7f00_7f00) >> 1;
+    let halves = quarters & 0x0000_3fff_0000_3fff | (quarters & 0x3fff_0000_3fff_0000) >> 2;
+    halves & 0x0fff_ffff | (halves & 0x0fff_ffff_0000_0000) >> 4
+}
+
+/// Puts a varint in place of the byte at `at`.
+pub(crate) fn replace_by_varint(out: &mut Vec<u8>, at: usize, value: u64) {
+    if value < 0x80 {
+        out[at] = value as u8;
+    } else {
+        let mut varint = Vec::new();
+        put_long_varint(&mut varint, value);
+        out.splice(at..=at, varint);
+    }
 }
 
 /// Appends a byte string, prefixed with its length.
@@ -155,25 +184,29 @@ impl Reader {
     }
 
     fn long_varint(&mut self, what: &'static str) -> Result<u64, DecodeError> {
-        let mut value = 0u64;
-        for (index, &byte) in self.data[self.at..].iter().take(MAX_VARINT_BYTES).enumerate() {
-            let group = u64::from(byte & 0x7f);
-            let shift = 7 * index as u32;
-            // The tenth group holds only one bit. A final group of zero means that a shorter form exists.
-            if (shift == 63 && group > 1) || (byte == 0 && index > 0) {
-                return Err(self.malformed(what));
-            }
-            value |= group << shift;
-            if byte < 0x80 {
-                self.at += index + 1;
-                return Ok(value);
-            }
+        let rest = &self.data[self.at..];
+        let word = match rest.first_chunk() {
+            Some(bytes) => u128::from_le_bytes(*bytes),
+            // Missing bytes say that the varint goes on.
+            None => rest.iter().rfold(u128::MAX, |word, byte| word << 8 | u128::from(*byte)),
+        };
+        let length = (!word & u128::from_ne_bytes([0x80; 16])).trailing_zeros() as usize / 8 + 1;
+        if length > MAX_VARINT_BYTES {
+            let is_cut_off = rest.len() < MAX_VARINT_BYTES;
+            return Err(if is_cut_off {
+                self.truncated(what)
+            } else {
+                self.malformed(what)
+            });
         }
-        if self.remaining() < MAX_VARINT_BYTES {
-            Err(self.truncated(what))
-        } else {
-            Err(self.malformed(what))
+        // The tenth group holds only one bit. A final group of zero means that a shorter form exists.
+        let last = rest[length - 1];
+        if (length == MAX_VARINT_BYTES && last > 1) || (last == 0 && length > 1) {
+            return Err(self.malformed(what));
         }
+        let word = word & u128::MAX >> (8 * (16 - length));
+        self.at += length;
+        Ok(gather(word as u64) | ((word >> 64) as u64 & 0x7f) << 56 | ((word >> 72) as u64) << 63)
     }
 
     /// Reads the number of items that follow, each at least `least_bytes` long. The result is safe to use as a
@@ -218,10 +251,15 @@ impl Reader {
 
     /// Reads a length-prefixed UTF-8 string.
     pub fn string(&mut self, what: &'static str) -> Result<String, DecodeError> {
+        self.parse(what, |text| Some(text.to_owned()))
+    }
+
+    /// Reads a length-prefixed UTF-8 string without copying it. It is malformed if `parse` returns `None`.
+    pub fn parse<T>(&mut self, what: &'static str, parse: impl FnOnce(&str) -> Option<T>) -> Result<T, DecodeError> {
         let length = self.count(1, what)?;
-        let text = std::str::from_utf8(&self.data[self.at..self.at + length]).map_err(|_| self.malformed(what))?;
-        let text = text.to_owned();
+        let text = std::str::from_utf8(&self.data[self.at..self.at + length]);
+        let parsed = text.ok().and_then(parse).ok_or_else(|| self.malformed(what))?;
         self.at += length;
-        Ok(text)
+        Ok(parsed)
     }
 }

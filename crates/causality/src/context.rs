@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 
 use smallvec::SmallVec;
 
-use crate::codec::{DecodeError, Reader, put_varint};
+use crate::codec::{DecodeError, Reader, put_varint, replace_by_varint};
 use crate::dot::{Actor, Dot};
 use crate::run::{Run, Span};
 
@@ -44,7 +44,7 @@ const INLINE_RUNS: usize = 3;
 /// rest.union(&seen);
 /// assert_eq!(rest, closed);
 /// ```
-#[derive(Clone, Default, PartialEq, Eq, Hash)]
+#[derive(Default, PartialEq, Eq, Hash)]
 pub struct CausalContext {
     /// Ascending, with a gap between any two neighbours.
     runs: SmallVec<[Run; INLINE_RUNS]>,
@@ -104,7 +104,7 @@ impl CausalContext {
     /// Adds all dots of `other`.
     pub fn union(&mut self, other: &Self) {
         if self.is_empty() {
-            return self.runs.clone_from(&other.runs);
+            return self.runs.extend_from_slice(&other.runs);
         }
         let known = self.runs.len();
         let mut position = other.runs.first().map_or(0, |run| self.first_touching_or_after(run));
@@ -238,9 +238,12 @@ impl CausalContext {
     /// Appends the encoding: one entry for each open actor and one for each closed span. Each entry is stored relative
     /// to the previous one, which keeps clocks small: they contain the finished incarnations of every node for ever.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.entries().count() as u64);
+        // To count the entries first would take almost as long as to encode them.
+        let (start, mut count) = (out.len(), 0);
+        out.push(0);
         let mut previous: Option<Actor> = None;
         for entry in self.entries() {
+            count += 1;
             let (first, last) = (entry.first.first_actor(), entry.first.last_actor());
             put_varint(out, first.node - previous.map_or(0, |previous| previous.node));
             put_varint(
@@ -258,6 +261,7 @@ impl CausalContext {
             }
             previous = Some(last);
         }
+        replace_by_varint(out, start, count);
     }
 
     /// Reads the encoding of [`CausalContext::encode`]. A non-canonical encoding is an error.
@@ -405,6 +409,15 @@ impl CausalContext {
             end: run.end.min(bound.end),
             ..bound
         })
+    }
+}
+
+impl Clone for CausalContext {
+    /// The derived method would copy the runs one by one.
+    fn clone(&self) -> Self {
+        Self {
+            runs: SmallVec::from_slice(&self.runs),
+        }
     }
 }
 

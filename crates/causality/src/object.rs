@@ -233,6 +233,20 @@ impl Object {
         joined
     }
 
+    /// [`Object::join_stripped`] with a filled delta, for a caller that keeps this object. The usual delta replaces all versions, and then
+    /// nothing is copied.
+    pub fn joined_with(&self, my_clock: &CausalContext, delta: Self) -> Self {
+        let is_replaced = |(dot, version): &(Dot, Version)| delta.context.contains(*dot) && version.birth.is_none();
+        let is_new = |dot| !self.context.contains(dot) && !my_clock.contains(dot) && self.dots().all(|own| own != dot);
+        let is_linked = self.replaced.is_some() || delta.replaced.is_some();
+        if !is_linked && delta.versions.len() <= 1 && self.versions.iter().all(is_replaced) && delta.dots().all(is_new)
+        {
+            delta.covering(&self.context)
+        } else {
+            self.clone().join_stripped(my_clock, delta, &CausalContext::new())
+        }
+    }
+
     /// The delta of one write, to be stored here and sent to the other owners. A `version` of `None` deletes. `self` is
     /// all that the coordinator knows of the key, filled.
     ///

@@ -62,20 +62,24 @@ impl TokenKey {
 
     /// Creates a token for a context. It is valid only for this scope, `bucket ‖ 0 ‖ key`.
     pub fn seal(&self, key_scope: &[u8], context: &CausalContext) -> String {
-        let mut content = Vec::with_capacity(USUAL_CONTEXT_BYTES);
-        context.encode(&mut content);
-        self.seal_bytes(key_scope, &content)
+        self.seal_with(key_scope, USUAL_CONTEXT_BYTES, |out| context.encode(out))
     }
 
     /// Creates a token for any content. It is valid only for this scope. [`sealed_bytes`] returns how much content fits
     /// into a token of a given length.
     pub fn seal_bytes(&self, scope: &[u8], content: &[u8]) -> String {
-        let mut token = Vec::with_capacity(1 + content.len() + CODE_BYTES);
-        token.push(FORMAT);
-        token.extend_from_slice(content);
-        let code = self.code(scope, &token);
-        token.extend_from_slice(&code);
-        URL_SAFE_NO_PAD.encode(token)
+        self.seal_with(scope, content.len(), |out| out.extend_from_slice(content))
+    }
+
+    /// `put_content` appends about `size` bytes.
+    fn seal_with(&self, scope: &[u8], size: usize, put_content: impl FnOnce(&mut Vec<u8>)) -> String {
+        let mut bytes = begin_with(scope, 1 + size + CODE_BYTES);
+        let token_at = bytes.len();
+        bytes.push(FORMAT);
+        put_content(&mut bytes);
+        let code = self.code(&bytes);
+        bytes.extend_from_slice(&code);
+        URL_SAFE_NO_PAD.encode(&bytes[token_at..])
     }
 
     /// Returns the context in a token that [`TokenKey::seal`] created for this scope.
@@ -102,22 +106,27 @@ impl TokenKey {
             return Err(TokenError::Malformed);
         }
         let code = token.split_off(token.len() - CODE_BYTES);
-        if !equal_in_constant_time(&code, &self.code(scope, &token)) {
+        let mut hashed = begin_with(scope, token.len());
+        hashed.extend_from_slice(&token);
+        if !equal_in_constant_time(&code, &self.code(&hashed)) {
             return Err(TokenError::Forged);
         }
         Ok(Bytes::from(token).slice(1..))
     }
 
-    /// Hashes the scope after its length, so that the boundary between scope and content is unambiguous.
-    fn code(&self, scope: &[u8], format_and_content: &[u8]) -> [u8; CODE_BYTES] {
-        let mut hasher = blake3::Hasher::new_keyed(&self.0);
-        hasher.update(&(scope.len() as u64).to_be_bytes());
-        hasher.update(scope);
-        hasher.update(format_and_content);
-        let mut code = [0; CODE_BYTES];
-        hasher.finalize_xof().fill(&mut code);
-        code
+    /// `hashed` is what [`begin_with`] returns, then the format byte and the content.
+    fn code(&self, hashed: &[u8]) -> [u8; CODE_BYTES] {
+        let hash = blake3::keyed_hash(&self.0, hashed);
+        std::array::from_fn(|at| hash.as_bytes()[at])
     }
+}
+
+/// The scope after its length, so that the boundary between scope and content is unambiguous. It has room for so many more bytes.
+fn begin_with(scope: &[u8], room: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(size_of::<u64>() + scope.len() + room);
+    bytes.extend_from_slice(&(scope.len() as u64).to_be_bytes());
+    bytes.extend_from_slice(scope);
+    bytes
 }
 
 /// How many bytes of content fit into a token of `token_bytes` characters.

@@ -60,6 +60,26 @@ fn whole<T>(bytes: &[u8], decode: impl FnOnce(&mut Reader) -> Result<T, DecodeEr
     Ok(value)
 }
 
+/// LEB128, one group after the other.
+fn naive_varint(mut number: u64) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    while number >= 0x80 {
+        bytes.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    bytes.push(number as u8);
+    bytes
+}
+
+/// The number whose encoding these bytes begin with.
+fn naive_number(bytes: &[u8]) -> Option<u64> {
+    let groups = &bytes[..=bytes.iter().position(|byte| *byte < 0x80)?];
+    let number = groups
+        .iter()
+        .rfold(0, |number, byte| number << 7 | u64::from(byte & 0x7f));
+    (naive_varint(number) == groups).then_some(number)
+}
+
 /// Bytes that decode without an error must equal the encoding of the decoded value.
 macro_rules! assert_refused_or_canonical {
     ($bytes:expr, $($type:ty),*) => {
@@ -81,6 +101,23 @@ proptest! {
         prop_assert_eq!(whole(&bytes, CausalContext::decode), Ok(object.context().clone()));
         let bytes = encoded(|out| put_varint(out, number));
         prop_assert_eq!(whole(&bytes, |reader| reader.varint("number")), Ok(number));
+    }
+
+    #[test]
+    fn varints_are_written_as_by_a_naive_encoder(number in number()) {
+        prop_assert_eq!(encoded(|out| put_varint(out, number)), naive_varint(number));
+    }
+
+    #[test]
+    fn varints_are_read_as_by_a_naive_decoder(
+        start in prop::collection::vec(0x80..=0xff_u8, 0..12),
+        rest in prop::collection::vec(prop_oneof![0..3_u8, any::<u8>()], 0..18),
+    ) {
+        let bytes = [start, rest].concat();
+        let mut reader = Reader::new(bytes.clone().into());
+        let number = reader.varint("number").ok();
+        prop_assert_eq!(number, naive_number(&bytes));
+        prop_assert_eq!(reader.offset(), number.map_or(0, |number| naive_varint(number).len()));
     }
 
     #[test]
@@ -183,6 +220,18 @@ fn count_larger_than_the_input_is_refused() {
         whole(&exceptions, CausalContext::decode).unwrap_err().kind,
         DecodeErrorKind::Truncated
     );
+}
+
+#[test]
+fn a_context_begins_with_its_number_of_entries() {
+    for nodes in [1, 127, 128, 20_000] {
+        let first_dot = |node| Dot::new(Actor { node, incarnation: 1 }, 1);
+        let context: CausalContext = (0..nodes).map(first_dot).collect();
+        let mut bytes = vec![7];
+        context.encode(&mut bytes);
+        assert!(bytes[1..].starts_with(&naive_varint(nodes)));
+        assert_eq!(whole(&bytes[1..], CausalContext::decode), Ok(context));
+    }
 }
 
 #[test]

@@ -18,7 +18,12 @@ fn version_of(dot: Dot) -> Version {
 
 /// A filled object with a few dots. Each dot is unknown, replaced or live.
 fn filled() -> impl Strategy<Value = Object> {
-    prop::collection::vec(0..3u8, 3 * 4).prop_map(|states| {
+    filled_with(3 * 4)
+}
+
+/// The same with only so many of the dots.
+fn filled_with(dots: usize) -> impl Strategy<Value = Object> {
+    prop::collection::vec(0..3u8, dots).prop_map(|states| {
         let dots = (0..3).flat_map(|node| (1..=4).map(move |counter| dot(node, counter)));
         let (mut versions, mut context) = (Vec::new(), CausalContext::new());
         for (dot, state) in dots.zip(states) {
@@ -95,6 +100,14 @@ proptest! {
         let filled = a.filled(&mine).join(b.filled(&theirs)).strip(&both);
         let stripped = a.strip(&mine).join_stripped(&mine, b.strip(&theirs), &theirs).strip(&both);
         prop_assert_eq!(stripped, filled);
+    }
+
+    #[test]
+    fn a_delta_joins_like_any_object(stored in filled_with(2), delta in filled_with(3), more in filled_with(3)) {
+        let clock: CausalContext = stored.dots().chain(more.dots()).collect();
+        let stored = stored.strip(&clock);
+        let joined = stored.joined_with(&clock, delta.clone());
+        prop_assert_eq!(joined, stored.join_stripped(&clock, delta, &CausalContext::new()));
     }
 
     #[test]
