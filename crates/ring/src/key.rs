@@ -1,10 +1,10 @@
 //! Names of buckets and keys. Both are validated when they are created, so a [`Bucket`] or [`Key`] is always valid.
 
 use std::fmt;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use smol_str::SmolStr;
 
 use crate::name::{self, NameFlaw};
 
@@ -21,7 +21,7 @@ pub const MAX_KEY_BYTES: usize = 1024;
 /// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Bucket(Arc<str>);
+pub struct Bucket(SmolStr);
 
 /// Why a bucket name is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,6 +36,7 @@ impl Bucket {
     }
 
     /// The name as text.
+    #[inline]
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -90,6 +91,7 @@ impl Key {
     }
 
     /// The key's bytes.
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }

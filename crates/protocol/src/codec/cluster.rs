@@ -40,11 +40,7 @@ impl Wire for Bucket {
     }
 
     fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
-        let name = reader.bytes(what)?;
-        std::str::from_utf8(&name)
-            .ok()
-            .and_then(|name| Self::parse(name).ok())
-            .ok_or_else(|| reader.malformed(what))
+        reader.parse(what, |name| Self::parse(name).ok())
     }
 }
 
