@@ -19,8 +19,9 @@ pub const MAX_HANDSHAKE_BYTES: u32 = 4 << 10;
 /// The size of the header before each payload.
 pub const FRAME_HEADER_BYTES: usize = 12;
 
-/// Buffers are allocated in blocks of this size, so that one system call reads many small frames.
-const BLOCK_BYTES: usize = 64 << 10;
+/// Buffers are allocated in blocks of this size, so that one system call reads many small frames. The allocator would return blocks of more than
+/// 64 KiB to the system, and each new one would cost page faults.
+const BLOCK_BYTES: usize = 32 << 10;
 
 /// A new block is allocated when the current one has less free space than this.
 const LEAST_ROOM_BYTES: usize = 4 << 10;
