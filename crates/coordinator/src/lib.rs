@@ -54,7 +54,7 @@ pub use link::{
     LinkView, MAX_SOURCE_ADDRESSES, SourceCredentials, Verified,
 };
 pub use patch::{BucketPatch, Patch};
-pub use quorum::{Quorum, Verdict};
+pub use quorum::{PerOwner, Quorum, Verdict};
 pub use read::{ReadRound, ReadStep, ReadVerdict};
 pub use recording::{EventKind, RecordedEvent, Recording};
 pub use region::RegionView;

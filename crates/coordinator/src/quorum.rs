@@ -5,6 +5,10 @@
 
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::NodeId;
+use smallvec::SmallVec;
+
+/// A list with one item for each owner of a key. With the usual number of owners, it needs no memory of its own.
+pub type PerOwner<T> = SmallVec<[T; 3]>;
 
 /// Whether enough nodes have answered. `Unreachable` lets a request fail before its deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +48,7 @@ type Groups = u32;
 /// The owners of a key, and which of them have answered.
 #[derive(Clone, Debug)]
 pub struct Quorum {
-    seats: Vec<Seat>,
+    seats: PerOwner<Seat>,
     /// How many owners of the first group must answer.
     required: u8,
     /// The same for each further group. Usually there is none.
@@ -55,7 +59,7 @@ impl Quorum {
     /// A quorum of one group, in which no owner has been asked. `required` must be between 1 and the number of replicas.
     pub fn new(owners: &[NodeId], required: u8) -> Quorum {
         let mut quorum = Quorum {
-            seats: Vec::with_capacity(owners.len()),
+            seats: PerOwner::new(),
             required,
             required_further: Vec::new(),
         };

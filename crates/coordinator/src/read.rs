@@ -4,8 +4,9 @@
 use annulus_causality::{CausalContext, ConflictPolicy, Dot, Object};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::NodeId;
+use smallvec::SmallVec;
 
-use crate::{FurtherOwners, Mode, Participants, Quorum, Spread, Verdict};
+use crate::{FurtherOwners, Mode, Participants, PerOwner, Quorum, Spread, Verdict};
 
 /// An action that the caller of a read round must carry out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,12 +55,12 @@ pub struct ReadRound {
     seen: CausalContext,
     /// The digest of the coordinator's own object, which is sent to the owners. `None` if it has none.
     local_digest: Option<u64>,
-    local_dots: Vec<Dot>,
+    local_dots: SmallVec<[Dot; 1]>,
     /// Owners that reported the same digest.
-    same: Vec<NodeId>,
+    same: PerOwner<NodeId>,
     whole: Vec<NodeId>,
     /// The owners that have answered, each with the digest of its object.
-    known: Vec<(NodeId, u64)>,
+    known: PerOwner<(NodeId, u64)>,
     /// Fallbacks whose hints are awaited.
     hints: Vec<NodeId>,
     /// Owners that were asked again. The quorum already counts their first answer.
@@ -92,7 +93,7 @@ impl ReadRound {
             let away = group.iter().filter(|(_, reachable)| !**reachable);
             away.for_each(|(owner, _)| quorum.exclude(*owner));
         }
-        let mut known = Vec::with_capacity(who.owners.len());
+        let mut known = PerOwner::new();
         let local_digest = local.as_ref().map(Object::digest);
         let local_dots = local.iter().flat_map(Object::dots).collect();
         // The coordinator may be an owner in another region than the client's.
@@ -130,7 +131,7 @@ impl ReadRound {
             seen,
             local_digest,
             local_dots,
-            same: Vec::new(),
+            same: PerOwner::new(),
             whole: Vec::new(),
             known,
             hints,
