@@ -35,6 +35,8 @@ mutants! {
     /// An owner with an equal digest is not asked again, although another replica returned a version that the digest did not
     /// cover.
     SameMeansNothingSeen,
+    /// An owner confirms the digest that a key had before it was written.
+    DigestOutlivesWrite,
     /// A restarted node keeps its old incarnation, and so allocates the same dots twice.
     IncarnationReused,
     /// Every coordinator that executes a forwarded write allocates a new dot for it.

@@ -42,7 +42,10 @@ const ENGINE_LOCKS: [&str; 3] = ["lock", "db", "small/lock"];
 #[derive(Clone, Debug)]
 pub struct Place {
     path: PathBuf,
-    opened: Arc<File>,
+    /// While it is open, no other directory can get its numbers.
+    _opened: Arc<File>,
+    /// The numbers of its device and inode.
+    identity: (u64, u64),
 }
 
 impl Place {
@@ -50,7 +53,8 @@ impl Place {
         let opened = File::open(path).map_err(io_error("opening", path))?;
         Ok(Place {
             path: path.to_owned(),
-            opened: Arc::new(opened),
+            identity: identify(&opened.metadata().map_err(io_error("checking", path))?),
+            _opened: Arc::new(opened),
         })
     }
 
@@ -62,10 +66,8 @@ impl Place {
         let away = || DirectoryError::Away {
             path: self.path.clone(),
         };
-        let identify = |found: &Metadata| (found.dev(), found.ino());
-        let opened = self.opened.metadata().map_err(io_error("checking", &self.path))?;
         match fs::metadata(&self.path) {
-            Ok(found) if identify(&found) == identify(&opened) => Ok(()),
+            Ok(found) if identify(&found) == self.identity => Ok(()),
             Ok(_) => Err(away()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(away()),
             Err(error) => Err(io_error("checking", &self.path)(error)),
@@ -80,6 +82,10 @@ impl Place {
             place: self.clone(),
         })
     }
+}
+
+fn identify(directory: &Metadata) -> (u64, u64) {
+    (directory.dev(), directory.ino())
 }
 
 struct SyncerInPlace {

@@ -16,6 +16,7 @@
 mod batch_set;
 mod batch_times;
 mod clocks;
+mod digests;
 pub mod directory;
 pub mod engine;
 mod fingerprint;

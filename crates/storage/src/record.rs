@@ -5,10 +5,10 @@
 
 use annulus_causality::{DecodeError, Reader, put_u8, put_varint};
 use annulus_ring::{PartitionId, Placement};
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::engine::{EngineError, Space};
+use crate::engine::{Engine, EngineError, Space};
 
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 9;
@@ -26,14 +26,27 @@ pub(crate) fn seal_sized(space: Space, key: &[u8], size: usize, encode: impl FnO
     let sum = checksum(space, key, &frame[HEADER_BYTES..]);
     frame[1..HEADER_BYTES].copy_from_slice(&sum.to_le_bytes());
     // A cache may keep the frame for long.
-    frame.shrink_to_fit();
+    if frame.capacity() > 2 * frame.len() {
+        frame.shrink_to_fit();
+    }
     frame.into()
 }
 
 /// Checks a frame and returns its payload without copying.
-pub(crate) fn open(space: Space, key: &[u8], frame: Bytes) -> Result<Bytes, EngineError> {
+pub(crate) fn open(space: Space, key: &[u8], mut frame: Bytes) -> Result<Bytes, EngineError> {
     check(space, key, &frame)?;
-    Ok(frame.slice(HEADER_BYTES..))
+    frame.advance(HEADER_BYTES);
+    Ok(frame)
+}
+
+/// The payload of a record in the engine.
+pub(crate) fn read(engine: &impl Engine, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    let frame = engine.get_checked(space, key, &|frame| check(space, key, frame))?;
+    let payload = |mut frame: Bytes| {
+        frame.advance(HEADER_BYTES.min(frame.len()));
+        frame
+    };
+    Ok(frame.map(payload))
 }
 
 /// [`open`] for a borrowed frame.

@@ -30,6 +30,7 @@ use annulus_causality::{Actor, CausalContext, Dot, Object, Span, Timestamp};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Address, Halving, PartitionId, Partitions};
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::catch_up::Stream;
 pub use self::catch_up::{StreamRequest, Streamed, StreamedPart, Supplied, Supply};
@@ -39,13 +40,14 @@ pub use self::expiry::Expiring;
 pub use self::groups::{GroupEntry, GroupState, StoredGroup};
 use self::index_check::Unchecked;
 pub(crate) use self::keys::SCOPE_OFFSET;
-use self::keys::{object_key, parse_scope, partition_of, position_of};
+use self::keys::{borrowed_object_key, object_key, parse_scope, partition_of, position_of};
 pub use self::layout::LayoutError;
 use self::recovery::RecoveringPartitions;
 pub use self::scrub::Scrubbed;
 pub use self::volume::Volume;
 use crate::batch_times::BatchTimes;
 use crate::clocks::Clocks;
+use crate::digests::{Digests, Print};
 use crate::engine::{Engine, EngineError, EngineSize, Space, Stored, Syncer};
 use crate::fingerprint::{self, Fingerprints};
 use crate::hints::Hints;
@@ -220,8 +222,10 @@ pub struct Replica<E> {
     lost: RefCell<BTreeSet<Bytes>>,
     /// Keys of damaged hints, until they are dropped.
     damaged_hints: RefCell<BTreeSet<Bytes>>,
-    /// The last object read, as stored: a coordinator reads a key before it writes it.
+    /// What [`Replica::read_to_write`] has read last, as it is stored.
     recent: RefCell<Option<(Bytes, Object)>>,
+    /// Only [`Replica::stage_record`] changes objects, so that no digest outlives its object.
+    digests: Digests,
 }
 
 impl<E: Engine> Replica<E> {
@@ -261,6 +265,7 @@ impl<E: Engine> Replica<E> {
             lost: RefCell::default(),
             damaged_hints: RefCell::default(),
             recent: RefCell::new(None),
+            digests: Digests::default(),
         };
         replica.reload()?;
         Ok(replica)
@@ -277,6 +282,7 @@ impl<E: Engine> Replica<E> {
         self.staged.clear();
         self.has_recovering_changed = false;
         self.recent.take();
+        self.digests = Digests::default();
         self.log = LogWriter::default();
         self.streams.clear();
         let loaded = self
@@ -363,15 +369,45 @@ impl<E: Engine> Replica<E> {
     /// clock.
     pub fn read(&self, address: &Address) -> Result<Object, EngineError> {
         self.check()?;
+        let key = borrowed_object_key(address);
+        Ok(self.fill(address.partition, &key, self.stored(&key)?))
+    }
+
+    /// [`Replica::read`] for a key that is written next. Then the write need not read it again.
+    pub fn read_to_write(&self, address: &Address) -> Result<Object, EngineError> {
+        self.check()?;
         let key = object_key(address);
         let object = self.stored(&key)?;
-        let filled = if planted(Mutant::NotFilled) {
-            object.filled(&CausalContext::new())
-        } else {
-            object.filled(&self.known(address.partition, &key))
-        };
+        let filled = self.fill(address.partition, &key, object.clone());
         self.recent.replace(Some((key, object)));
         Ok(filled)
+    }
+
+    fn fill(&self, partition: PartitionId, key: &[u8], stored: Object) -> Object {
+        if planted(Mutant::NotFilled) {
+            stored.fill(&CausalContext::new())
+        } else {
+            stored.fill(&self.known(partition, key))
+        }
+    }
+
+    /// Whether the key's object is known to have this [digest](Object::digest). Never reads the record, so `false` proves nothing.
+    pub fn remembers_digest(&self, address: &Address, digest: u64) -> bool {
+        let key = borrowed_object_key(address);
+        self.failed.is_none() && print(&key, digest).is_some_and(|print| self.digests.has(address.position, print))
+    }
+
+    /// [`Replica::read`], after which the replica [remembers](Replica::remembers_digest) the object's digest for a while.
+    pub fn read_to_compare(&mut self, address: &Address) -> Result<Object, EngineError> {
+        let object = self.read(address)?;
+        self.remember_digest(&borrowed_object_key(address), &object);
+        Ok(object)
+    }
+
+    fn remember_digest(&mut self, key: &[u8], object: &Object) {
+        if let Some(print) = print(key, object.digest()) {
+            self.digests.remember(position_of(key), print);
+        }
     }
 
     /// The dots incorporated for this key: the partition's clock, and what [`KnownRanges`] adds to it.
@@ -525,7 +561,7 @@ impl<E: Engine> Replica<E> {
     fn joined(&self, partition: PartitionId, key: &Bytes, delta: Object) -> Result<(Object, Object), EngineError> {
         let before = self.stored(key)?;
         let known = self.known(partition, key);
-        let joined = before.clone().join_stripped(&known, delta, &CausalContext::new());
+        let joined = before.joined_with(&known, delta);
         Ok((before, joined))
     }
 
@@ -565,12 +601,15 @@ impl<E: Engine> Replica<E> {
             !before.dots().eq(after.dots()) || unchanged != *after.context() || before.replaced() != after.replaced();
         if after.is_absent() || (planted(Mutant::DeleteDroppedEarly) && after.versions().is_empty()) {
             if was_record {
-                self.staged.delete(Space::Object, key.clone());
+                self.stage_record(key.clone(), None);
             }
         } else if changed {
             let sizes = after.versions().iter().map(|(_, version)| version.value.len() + 64);
             let frame = record::seal_sized(Space::Object, key, 64 + sizes.sum::<usize>(), |out| after.encode(out));
-            self.staged.put(Space::Object, key.clone(), frame);
+            self.stage_record(key.clone(), Some(frame));
+            if !planted(Mutant::DigestOutlivesWrite) {
+                self.remember_digest(key, &after);
+            }
         }
         let range = (partition, fingerprint::sub_range_of(position_of(key), self.partitions));
         self.fingerprints.change(range, key, prints.0, prints.1);
@@ -580,6 +619,19 @@ impl<E: Engine> Replica<E> {
         }
         expiry::stage(&mut self.staged, key, first_expiry, &after);
         changed
+    }
+
+    /// Stages the record of an object; `None` deletes it. Forgets what was remembered of the object.
+    fn stage_record(&mut self, key: Bytes, frame: Option<Bytes>) {
+        self.recent.take();
+        // The key of a damaged record may be too short.
+        if key.len() >= SCOPE_OFFSET && !planted(Mutant::DigestOutlivesWrite) {
+            self.digests.forget(position_of(&key));
+        }
+        match frame {
+            Some(frame) => self.staged.put(Space::Object, key, frame),
+            None => self.staged.delete(Space::Object, key),
+        }
     }
 
     /// Allocates a dot for a new write. No dot is allocated twice, even if its write was never stored.
@@ -667,6 +719,10 @@ impl<E: Engine> Replica<E> {
             partitions: self.clocks.len(),
         }
     }
+}
+
+fn print(key: &[u8], digest: u64) -> Option<Print> {
+    Print::new(xxh3_64_with_seed(key, digest))
 }
 
 fn check_plausible(dots: &CausalContext) -> Result<(), ApplyError> {

@@ -55,8 +55,10 @@ impl Staged {
 
     /// Reads a record's payload as it will be after the commit.
     pub(crate) fn read(&self, engine: &impl Engine, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let frame = self.read_frame(engine, space, key)?;
-        frame.map(|frame| record::open(space, key, frame)).transpose()
+        match self.space(space).get(key) {
+            Some(staged) => staged.clone().map(|frame| record::open(space, key, frame)).transpose(),
+            None => record::read(engine, space, key),
+        }
     }
 
     /// As [`Staged::read`], but does not check the record.

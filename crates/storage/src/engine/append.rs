@@ -34,7 +34,8 @@ use super::create::create_atomically;
 use super::fetch::{Fetch, Fetched, ReadTimes, SLOW_READ};
 use super::fjall::{FjallEngine, FjallOptions};
 use super::{
-    Batch, Engine, EngineError, EngineSize, Operation, Space, Stored, Syncer, Visit, check_free, wait_for_release,
+    Batch, Check, Engine, EngineError, EngineSize, Operation, Space, Stored, Syncer, Visit, check_free, checked,
+    wait_for_release,
 };
 
 /// The directory of the database for small records.
@@ -254,7 +255,7 @@ impl AppendEngine {
                     if value.is_none() {
                         return Ok(());
                     }
-                    self.put(&other.key, true, other.value.as_deref())?;
+                    self.put_again(&other.key, true, other.value.as_deref())?;
                     true
                 }
                 // The record is damaged. It almost certainly belongs to this key, because keys hardly ever share their first nine bytes.
@@ -263,8 +264,26 @@ impl AppendEngine {
         };
         let at = self.put(&key, is_apart, value.as_deref())?;
         let head = Head::of_object(is_apart);
-        self.recent.insert(at, Record { head, key, value });
+        self.recent.replace(at, Record { head, key, value });
         Ok(())
+    }
+
+    /// Only what has passed a check enters the cache.
+    fn read_object(&self, key: &[u8], check: Option<&Check<'_>>) -> Result<Option<Bytes>, EngineError> {
+        if let Some(value) = self.recent.get(key) {
+            return Ok(Some(value));
+        }
+        let Some(at) = self.index.find(key).location() else {
+            return Ok(None);
+        };
+        let record = self.read(padded(key), at, &self.times)?.ok_or_else(|| damaged(key))?;
+        let value = record.value.clone().filter(|_| record.key == key);
+        if let (Some(value), Some(check)) = (&value, check) {
+            check(value)?;
+            self.recent.take_fetched(at);
+            self.recent.replace(at, record);
+        }
+        Ok(value)
     }
 
     /// Reads a record that the index refers to. `None` if it is damaged.
@@ -299,14 +318,20 @@ impl AppendEngine {
         }))
     }
 
-    /// Adds an object's record to the batch, and changes the index.
+    /// Gives a record another place in the log.
+    fn put_again(&mut self, key: &Bytes, is_apart: bool, value: Option<&[u8]>) -> Result<(), EngineError> {
+        self.recent.remove(key);
+        self.put(key, is_apart, value).map(drop)
+    }
+
+    /// Adds an object's record to the batch, and changes the index. The caller must replace or remove the key in the cache.
     fn put(&mut self, key: &Bytes, is_apart: bool, value: Option<&[u8]>) -> Result<Location, EngineError> {
         let head = Head::of_object(is_apart);
         let at = self.log.add(head, key, value);
         let new = value.map(|_| at);
         if let Some(before) = self.index.set(key, is_apart, new) {
             self.log.release(before);
-            self.recent.remove(key, before);
+            self.recent.take_fetched(before);
         }
         new.map_or(Ok(()), |new| self.log.retain(new))?;
         Ok(at)
@@ -341,7 +366,7 @@ impl AppendEngine {
                 };
                 if head.space == Space::Object && found == Some(at) {
                     bytes = bytes.saturating_sub(at.length());
-                    self.put(&detached(&key), is_apart, value.as_deref())?;
+                    self.put_again(&detached(&key), is_apart, value.as_deref())?;
                 }
             }
         }
@@ -447,22 +472,17 @@ impl AppendEngine {
 
 impl Engine for AppendEngine {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        if space != Space::Object {
-            return self.small.get(space, key);
+        match space {
+            Space::Object => self.read_object(key, None),
+            _ => self.small.get(space, key),
         }
-        if let Some(value) = self.recent.get(key) {
-            return Ok(Some(value));
+    }
+
+    fn get_checked(&self, space: Space, key: &[u8], check: &Check<'_>) -> Result<Option<Bytes>, EngineError> {
+        match space {
+            Space::Object => self.read_object(key, Some(check)),
+            _ => checked(self.small.get(space, key)?, check),
         }
-        let Some(at) = self.index.find(key).location() else {
-            return Ok(None);
-        };
-        let record = match self.recent.take_fetched(at) {
-            Some(record) => record,
-            None => self.read(padded(key), at, &self.times)?.ok_or_else(|| damaged(key))?,
-        };
-        let value = record.value.clone().filter(|_| record.key == key);
-        self.recent.insert(at, record);
-        Ok(value)
     }
 
     fn reads_wait(&self) -> bool {

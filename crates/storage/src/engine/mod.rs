@@ -215,6 +215,12 @@ pub trait Engine: Send {
     /// Reads a record's value.
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
+    /// [`Engine::get`] for a value that must pass a check. It need not be checked again while it stays in memory, nor if it has stayed there since
+    /// it was applied.
+    fn get_checked(&self, space: Space, key: &[u8], check: &Check<'_>) -> Result<Option<Bytes>, EngineError> {
+        checked(self.get(space, key)?, check)
+    }
+
     /// Whether reads have lately waited for the disk. Then it is worth the time to call [`Engine::fetch`].
     fn reads_wait(&self) -> bool {
         false
@@ -271,9 +277,20 @@ impl fmt::Debug for dyn Engine {
     }
 }
 
+/// Says whether a value is damaged.
+pub type Check<'a> = dyn Fn(&[u8]) -> Result<(), EngineError> + 'a;
+
+fn checked(value: Option<Bytes>, check: &Check<'_>) -> Result<Option<Bytes>, EngineError> {
+    value.map(|value| check(&value).map(|()| value)).transpose()
+}
+
 impl Engine for Box<dyn Engine> {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         (**self).get(space, key)
+    }
+
+    fn get_checked(&self, space: Space, key: &[u8], check: &Check<'_>) -> Result<Option<Bytes>, EngineError> {
+        (**self).get_checked(space, key, check)
     }
 
     fn reads_wait(&self) -> bool {

@@ -396,7 +396,6 @@ impl<E: Engine> Replica<E> {
         let end = until.clone().unwrap_or_else(|| self.partition_end(partition));
         let joined = self.join_piece(partition, part, &end)?;
         self.incorporate_all(partition, &joined);
-        self.recent.take();
         if !clock.is_subset(self.clocks.get(partition)) {
             let known = KnownRange {
                 from: start,

@@ -84,13 +84,12 @@ impl<E: Engine> Replica<E> {
         mut budget: usize,
     ) -> Result<(Option<Bytes>, usize), EngineError> {
         let (frames, stopped) = self.frames(from, until, budget)?;
-        self.recent.take();
         for (key, frame) in frames {
             budget = budget.saturating_sub(key.len() + frame.len());
             let expires = read_object(&key, frame).ok().and_then(|object| object.first_expiry());
             expiry::stage(&mut self.staged, &key, expires, &Object::default());
             index::stage(&mut self.staged, &key, Liveness::Forever, Liveness::Absent);
-            self.staged.delete(Space::Object, key);
+            self.stage_record(key, None);
         }
         Ok((stopped, budget))
     }

@@ -2,20 +2,26 @@
 
 use annulus_ring::{Address, Bucket, Key, PartitionId, Partitions, Placement, Position};
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 /// In an object's key, the placement (1 byte) and the position (8 bytes) come before `bucket ‖ 0 ‖ key`.
 pub(crate) const SCOPE_OFFSET: usize = 9;
 
 /// Objects are ordered by position, so that each partition is one range of keys, whatever the number of partitions.
 pub(super) fn object_key(address: &Address) -> Bytes {
-    let (bucket, key) = (address.bucket.as_str().as_bytes(), address.key.as_bytes());
-    let mut out = Vec::with_capacity(SCOPE_OFFSET + bucket.len() + 1 + key.len());
+    Bytes::copy_from_slice(&borrowed_object_key(address))
+}
+
+/// [`object_key`] for a caller that does not keep it. A key of usual length needs no memory of its own.
+#[inline]
+pub(super) fn borrowed_object_key(address: &Address) -> SmallVec<[u8; 96]> {
+    let mut out = SmallVec::new();
     out.push(address.partition.placement.number());
     out.extend_from_slice(&address.position.0.to_be_bytes());
-    out.extend_from_slice(bucket);
+    out.extend_from_slice(address.bucket.as_str().as_bytes());
     out.push(0);
-    out.extend_from_slice(key);
-    out.into()
+    out.extend_from_slice(address.key.as_bytes());
+    out
 }
 
 pub(super) fn position_of(object_key: &[u8]) -> Position {

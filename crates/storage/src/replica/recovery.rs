@@ -262,9 +262,8 @@ impl<E: Engine> Replica<E> {
     fn reset_to(&mut self, partition: PartitionId, scan: Scan) {
         for key in scan.damaged {
             self.staged.delete(Space::Index, index::scope_of(&key));
-            self.staged.delete(Space::Object, key);
+            self.stage_record(key, None);
         }
-        self.recent.take();
         self.streams.remove(&partition);
         self.log_index.forget(partition);
         self.clocks.set(partition, scan.dots);

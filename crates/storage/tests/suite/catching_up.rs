@@ -77,6 +77,8 @@ struct Side {
     streams_from: Option<usize>,
     /// What that replica had incorporated without a live version when the stream began.
     gone: Vec<(usize, Dot)>,
+    /// The digests that any of its objects has had.
+    digests: BTreeSet<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -130,6 +132,7 @@ impl Side {
             answer: None,
             streams_from: None,
             gone: Vec::new(),
+            digests: BTreeSet::new(),
         }
     }
 
@@ -175,6 +178,16 @@ impl Side {
             self.recover();
             self.replica.read(address).unwrap()
         })
+    }
+
+    /// Checks that the replica confirms no digest but the present one.
+    fn check_digests(&mut self, address: &Address, shown: &Object) {
+        self.digests.insert(shown.digest());
+        for &digest in self.digests.iter().filter(|digest| **digest != shown.digest()) {
+            assert!(!self.replica.remembers_digest(address, digest));
+        }
+        self.replica.read_to_compare(address).unwrap();
+        assert!(self.replica.remembers_digest(address, shown.digest()));
     }
 
     /// Repairs a lost record that only a read can find, because the index still lists its key.
@@ -451,6 +464,7 @@ impl World {
     fn check(&mut self, at: usize) {
         for (key, address) in self.addresses.iter().enumerate() {
             let shown = self.sides[at].read(address);
+            self.sides[at].check_digests(address, &shown);
             let of_key = || self.twin.sent.iter().filter(|sent| sent.key == key);
             for (dot, version) in shown.versions() {
                 let is_written = of_key().any(|sent| sent.dot == *dot);

@@ -210,6 +210,22 @@ fn a_partition_that_is_discarded_loses_its_clock_first() {
     assert_eq!(left.unwrap(), None);
 }
 
+#[test]
+fn the_digest_of_a_discarded_object_is_forgotten() {
+    let (mut replica, address) = (replica(), address_of("k"));
+    let version = Version::new("v".into(), None, Vec::new(), Timestamp::default(), None);
+    let put = Object::default().write(dot(1, 1), Some(version), None, ConflictPolicy::Siblings);
+    let digest = put.digest();
+    replica
+        .apply(&address, put, &[dot(1, 1)].into_iter().collect())
+        .unwrap();
+    replica.commit().unwrap();
+    assert!(replica.remembers_digest(&address, digest));
+    replica.forget(address.partition);
+    assert_eq!(replica.discard(Bytes::new(), |_| false, usize::MAX).unwrap(), None);
+    assert!(!replica.remembers_digest(&address, digest));
+}
+
 /// The node may still be deleting the objects that it had before. Some of the deletes may not be committed yet.
 #[test]
 fn a_partition_that_comes_back_while_it_is_discarded_is_complete() {

@@ -26,7 +26,7 @@ const FETCHED_BYTES: usize = 16 << 20;
 /// Keys up to this length need no memory of their own.
 const SHORT_KEY_BYTES: usize = 48;
 
-/// Holds only records that the index refers to.
+/// Holds only records that the index refers to. Those in `used` were written in this run, or have passed their check.
 pub(super) struct Recent {
     /// By the head of their key, so a read needs no look at the index. It holds at most one key for each head.
     used: RefCell<Cache<[u8; HEAD_BYTES], Used, Size, RandomState>>,
@@ -124,9 +124,11 @@ impl Recent {
             || self.fetched.borrow().records.contains_key(&at)
     }
 
-    pub(super) fn insert(&self, at: Location, record: Record) {
-        let (key, Some(value)) = (record.key, record.value) else {
-            return;
+    /// This is the key's record now.
+    pub(super) fn replace(&self, at: Location, record: Record) {
+        let key = record.key;
+        let Some(value) = record.value else {
+            return self.remove(&key);
         };
         let used = Used {
             key: SmallVec::from_slice(&key),
@@ -149,9 +151,7 @@ impl Recent {
         fetched.records.insert(at, record);
     }
 
-    /// The index no longer refers to this place of a key.
-    pub(super) fn remove(&mut self, key: &[u8], at: Location) {
-        self.used.get_mut().remove(&padded(key));
-        self.fetched.get_mut().remove(at);
+    pub(super) fn remove(&self, key: &[u8]) {
+        self.used.borrow_mut().remove(&padded(key));
     }
 }

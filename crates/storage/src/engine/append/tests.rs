@@ -369,6 +369,21 @@ fn a_damaged_record_is_never_absent() {
 }
 
 #[test]
+fn a_value_from_the_disk_is_checked_until_it_has_passed() {
+    let (place, key) = (Directory::empty(), b"the first key");
+    let mut engine = place.open();
+    let fails = |engine: &AppendEngine| engine.get_checked(Space::Object, key, &|_| Err(damaged(key))).is_err();
+    put(&mut engine, key, b"value");
+    assert!(!fails(&engine), "it has never left the memory");
+    drop(engine);
+    let engine = place.open();
+    assert!(value(&engine, key).is_some());
+    assert!(fails(&engine) && fails(&engine));
+    assert!(engine.get_checked(Space::Object, key, &|_| Ok(())).is_ok());
+    assert!(!fails(&engine));
+}
+
+#[test]
 fn missing_and_altered_files_are_errors() {
     for (name, is_removed) in [
         ("snapshot", true),

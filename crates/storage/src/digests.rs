@@ -1,0 +1,51 @@
+//! Remembers the digests of objects that were used lately. So an owner can confirm a coordinator's digest without reading the record, which is
+//! in main memory at best, and else on disk.
+
+use annulus_ring::Position;
+
+const FEWEST_SLOTS: usize = 1 << 6;
+
+/// They take 8 MiB.
+const MOST_SLOTS: usize = 1 << 20;
+
+/// Stands for a key and the digest of its object. Different ones are equal with a probability of 2⁻⁶⁴.
+pub(crate) type Print = std::num::NonZeroU64;
+
+/// A table with one slot for each key. Keys that share a slot displace each other.
+#[derive(Debug, Default)]
+pub(crate) struct Digests {
+    /// Empty, or a power of two. An empty slot holds 0.
+    slots: Vec<u64>,
+    /// The number of slots that are not empty.
+    filled: usize,
+}
+
+impl Digests {
+    pub(crate) fn has(&self, position: Position, print: Print) -> bool {
+        self.slots.get(self.slot(position)) == Some(&print.get())
+    }
+
+    pub(crate) fn remember(&mut self, position: Position, print: Print) {
+        if self.filled >= self.slots.len() / 4 && self.slots.len() < MOST_SLOTS {
+            // A print does not say where it belongs in the larger table, so all are forgotten.
+            self.slots = vec![0; (4 * self.slots.len()).clamp(FEWEST_SLOTS, MOST_SLOTS)];
+            self.filled = 0;
+        }
+        let slot = self.slot(position);
+        self.filled += usize::from(self.slots[slot] == 0);
+        self.slots[slot] = print.get();
+    }
+
+    pub(crate) fn forget(&mut self, position: Position) {
+        let slot = self.slot(position);
+        if let Some(slot) = self.slots.get_mut(slot) {
+            self.filled -= usize::from(*slot != 0);
+            *slot = 0;
+        }
+    }
+
+    /// By the last bits of the position, because the first ones say which nodes own the key.
+    fn slot(&self, position: Position) -> usize {
+        position.0 as usize & self.slots.len().wrapping_sub(1)
+    }
+}
