@@ -28,6 +28,8 @@ pub(crate) struct Outbox {
     pub(crate) recorder: Recorder,
     /// The effects since they were last taken.
     effects: Vec<Effect>,
+    /// Who gets the last message among them.
+    last_receiver: Option<NodeId>,
     /// When each kind of warning was logged last.
     warned: BTreeMap<&'static str, Instant>,
     me: NodeId,
@@ -42,6 +44,7 @@ impl Outbox {
             counters: Counters::default(),
             recorder: Recorder::with_bytes(settings.recorder_bytes),
             effects: Vec::new(),
+            last_receiver: None,
             warned: BTreeMap::new(),
             me: NodeId::of(&settings.name),
             now,
@@ -58,6 +61,12 @@ impl Outbox {
         debug_assert!(into.is_empty());
         into.shrink_to(KEPT_EFFECTS);
         std::mem::swap(&mut self.effects, into);
+        self.last_receiver = None;
+    }
+
+    /// Whether this peer gets the last message among these effects.
+    pub(crate) fn is_last_receiver(&self, peer: NodeId) -> bool {
+        self.last_receiver == Some(peer)
     }
 
     /// The messages among these effects, each with its receiver.
@@ -81,6 +90,7 @@ impl Outbox {
     pub(crate) fn send(&mut self, to: NodeId, message: Message) {
         self.record_message(EventKind::Sent, to, &message);
         self.effects.push(Effect::Send { to, message });
+        self.last_receiver = Some(to);
     }
 
     pub(crate) fn log(&mut self, severity: Severity, text: String) {

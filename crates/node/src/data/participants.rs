@@ -2,7 +2,7 @@
 
 pub(crate) mod regional;
 
-use annulus_coordinator::{FurtherOwners, Mode, Participants};
+use annulus_coordinator::{FurtherOwners, Mode, Participants, PerOwner};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Address, NodeId, PartitionId, Ring};
 use rand::rngs::StdRng;
@@ -12,6 +12,7 @@ use self::regional::regional_participants;
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
 use crate::cluster::distance::Distance;
+use crate::data::Context;
 use crate::data::request::options::ResolvedOptions;
 use crate::data::store::Store;
 use crate::data::store::late::Penalty;
@@ -37,9 +38,11 @@ pub(super) fn participants(
     who
 }
 
-/// The same for a read. Near owners come first.
-pub(super) fn readers(cluster: &Cluster, store: &Store, address: &Address, options: &ResolvedOptions) -> RequestNodes {
-    let order = |owner| reading_order(cluster, store, owner);
+/// The same for a read. Near owners come first. Among equals, one that gets a message in this round anyway does: a write to a socket costs
+/// both nodes far more than another message in it.
+pub(super) fn readers(cx: &Context<'_>, address: &Address, options: &ResolvedOptions) -> RequestNodes {
+    let (cluster, store) = (cx.cluster, &*cx.store);
+    let order = |owner| (reading_order(cluster, store, owner), !cx.outbox.is_last_receiver(owner));
     if address.partition.placement.is_regional() {
         return regional_participants(cluster, store, address, options, Stores::Nothing, false, order);
     }
@@ -93,7 +96,7 @@ fn in_order<K: Ord>(
     let others = formed.topology.other_ring();
     let others = others.map_or(&[][..], |ring| ring.preference_list(address.partition).owners);
     let answers = |owner: &NodeId| can_take_part(cluster, store, address.partition, mode, stores, *owner);
-    let mut owners = list.owners.to_vec();
+    let mut owners = PerOwner::from_slice(list.owners);
     owners.sort_by_key(|owner| order(*owner));
     let reachable = owners.iter().map(answers).collect();
     let fallbacks = list
@@ -129,8 +132,8 @@ pub(super) fn shuffled(rng: &mut StdRng, mut nodes: Vec<NodeId>) -> Vec<NodeId> 
 #[derive(Debug)]
 pub(crate) struct RequestNodes {
     pub(crate) me: NodeId,
-    pub(crate) owners: Vec<NodeId>,
-    pub(crate) reachable: Vec<bool>,
+    pub(crate) owners: PerOwner<NodeId>,
+    pub(crate) reachable: PerOwner<bool>,
     pub(crate) fallbacks: Vec<NodeId>,
     /// See [`Participants::is_beside_owner`].
     is_beside_owner: bool,
@@ -144,8 +147,8 @@ impl RequestNodes {
     fn none(me: NodeId) -> RequestNodes {
         RequestNodes {
             me,
-            owners: Vec::new(),
-            reachable: Vec::new(),
+            owners: PerOwner::new(),
+            reachable: PerOwner::new(),
             fallbacks: Vec::new(),
             is_beside_owner: false,
             further: Vec::new(),

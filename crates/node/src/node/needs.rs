@@ -10,6 +10,7 @@ use annulus_storage::Fetch;
 
 use super::Node;
 use super::lanes::Lane;
+use crate::data::request::read::is_surely_same;
 use crate::data::request::traffic::written_bytes;
 use crate::io::{Input, Priority};
 
@@ -110,7 +111,15 @@ impl Node {
             Message::Relay(relay) => Need::of_key(address(&relay.write.delta.at)?)
                 .until(relay.write.deadline)
                 .holding(relay.write.delta.object.value_bytes()),
-            Message::Read(read) => Need::of_key(address(&read.at)?).until(read.deadline),
+            Message::Read(read) => {
+                let address = address(&read.at)?;
+                let need = if is_surely_same(&self.cluster, &self.store, &address, read) {
+                    Need::new(Lane::Key(address.position), Reads::Nothing)
+                } else {
+                    Need::of_key(address)
+                };
+                need.until(read.deadline)
+            }
             Message::Inspect {
                 question: Question::Key(at),
                 ..

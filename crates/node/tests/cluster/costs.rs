@@ -5,7 +5,10 @@
 use std::collections::BTreeMap;
 
 use allocation_counter::measure;
+use annulus_causality::Instant;
 use annulus_coordinator::{Operation, Options, Request};
+use annulus_node::Input;
+use annulus_protocol::Message;
 use annulus_ring::NodeId;
 
 use crate::testbed::{World, on_key, put};
@@ -79,6 +82,24 @@ fn an_explained_write_that_is_forwarded() {
 fn an_explained_read() {
     let get = Request::Explained(Box::new(on_key("b", "k", Operation::Get, Options::default())));
     costs(1, &get, &[("Read", 1), ("ReadDone", 1)], 0, 33);
+}
+
+#[test]
+fn a_read_asks_the_owner_that_gets_a_message_anyway() {
+    let mut world = World::formed(3);
+    let (owners, _) = world.preference("k");
+    world.put(owners[0], "k", "v", None, Options::default()).unwrap();
+    for (receiver, other) in [(1, 2), (2, 1)] {
+        world.pause(owners[other]);
+        let echo = Input::Message {
+            from: owners[receiver],
+            message: Message::Echo { sent: Instant::ZERO },
+        };
+        let client = world.send_after(owners[0], echo, on_key("b", "k", Operation::Get, Options::default()));
+        world.settle();
+        assert!(world.reply(client).unwrap().is_ok());
+        world.resume(owners[other]);
+    }
 }
 
 #[test]

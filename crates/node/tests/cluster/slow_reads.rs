@@ -56,6 +56,17 @@ fn reads_overwrites_and_deletes_fetch_their_key_on_every_node() {
 }
 
 #[test]
+fn owners_confirm_a_digest_that_they_remember_without_their_disks() {
+    let mut world = cluster(3);
+    world.put(id("n1"), "k", "old", None, all()).unwrap();
+    world.put(id("n1"), "k", "new", None, all()).unwrap();
+    world.advance(2 * SECOND);
+    world.evict_all();
+    world.stuck_reads.extend([id("n2"), id("n3")]);
+    assert_eq!(values(&world.get(id("n1"), "k", all()).unwrap()), ["new"]);
+}
+
+#[test]
 fn an_explanation_fetches_its_key_on_every_node() {
     let mut world = cluster(3);
     world.fill("old", all());

@@ -114,8 +114,8 @@ pub(super) fn regional_participants<K: Ord>(
     });
     let mut who = RequestNodes {
         me: cluster.me(),
-        owners: main.owners,
-        reachable: main.reachable,
+        owners: main.owners.into(),
+        reachable: main.reachable.into(),
         fallbacks: fallbacks.collect(),
         is_beside_owner: false,
         further,

@@ -36,6 +36,17 @@ struct ResolvedRequest {
     options: ResolvedOptions,
 }
 
+impl ResolvedRequest {
+    fn of_client(request: KeyRequest, address: Address, options: ResolvedOptions) -> ResolvedRequest {
+        ResolvedRequest {
+            request,
+            forwarded: None,
+            address,
+            options,
+        }
+    }
+}
+
 impl Requests {
     /// Coordinates a request about a key, or forwards it to a node that can.
     pub(crate) fn start_key(&mut self, cx: &mut Context<'_>, requester: Requester, request: KeyRequest) {
@@ -75,8 +86,13 @@ impl Requests {
         }
         let stores = Stores::by(&request.operation);
         let is_read = request.operation == Operation::Get;
-        let who = if is_read && address.partition.placement.is_regional() {
-            readers(cluster, cx.store, &address, &options)
+        let is_regional = address.partition.placement.is_regional();
+        if is_read && !is_regional && cluster.owns(address.partition) && !cx.store.is_recovering(address.partition) {
+            // This saves finding the other owners twice.
+            return self.try_coordinate(cx, requester, ResolvedRequest::of_client(request, address, options));
+        }
+        let who = if is_read && is_regional {
+            readers(cx, &address, &options)
         } else {
             participants(cluster, cx.store, &address, &options, stores)
         };
@@ -90,13 +106,7 @@ impl Requests {
             write_coordinators(cluster, cx.store, &who, &address, options.mode, stores)?
         };
         if reads_here || candidates.first() == Some(&cluster.me()) {
-            let resolved = ResolvedRequest {
-                request,
-                forwarded: None,
-                address,
-                options,
-            };
-            return self.try_coordinate(cx, requester, resolved);
+            return self.try_coordinate(cx, requester, ResolvedRequest::of_client(request, address, options));
         }
         // Check the token before forwarding.
         if let Operation::Write { token: Some(token), .. } | Operation::Change { token: Some(token), .. } =

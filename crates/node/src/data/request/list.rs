@@ -438,7 +438,7 @@ fn merge_parts(cx: &Context<'_>, work: &mut ListWork) -> Vec<(usize, Key)> {
             // The owners in the other ring of a change have the key too.
             nodes.retain(|node| who.owners.contains(node) || !who.is_further(*node));
         }
-        let owners = who.map(|who| who.owners);
+        let owners = who.map(|who| who.owners.into_vec());
         let expected = owners
             .iter()
             .flatten()

@@ -83,12 +83,7 @@ impl Behaviour for Task<ReadWork> {
         if pause.is_some_and(|pause| pause.restart_if_over(now.monotonic)) {
             // An owner in another region may know what the session has seen there.
             let reads = Counted::All;
-            let who = readers(
-                cx.cluster,
-                cx.store,
-                &work.address,
-                &ResolvedOptions { reads, ..work.options },
-            );
+            let who = readers(cx, &work.address, &ResolvedOptions { reads, ..work.options });
             let local = known_here(cx, &work.address);
             work.round.ask_again(&who.as_participants(), local, &mut steps);
             cx.outbox.counters.session_rounds += 1;
@@ -218,7 +213,7 @@ impl Requests {
             seen,
             then,
         } = read;
-        let who = readers(cluster, cx.store, &address, &options);
+        let who = readers(cx, &address, &options);
         let known = known_here(cx, &address);
         let required = required_near(cluster, cluster.me(), address.partition, &options);
         let (local, unconfirmed) = if cx
@@ -585,11 +580,12 @@ fn known_to_peer(cx: &mut Context<'_>, request: &PeerRead) -> Result<Known, Refu
     let cluster = cx.cluster;
     let address = cx.store.address_of(cluster, &request.at).ok_or(Refusal::NotOwner)?;
     cluster.check_epoch(request.epoch)?;
-    let (r, counted) = match request.asks {
-        Asks::Object { r } => (r, Counted::All),
-        Asks::ObjectInRegion { r } => (r, Counted::Region),
-        Asks::Hints => return hints_of(cx, &address),
+    let Some((r, counted)) = quorum_of(request) else {
+        return hints_of(cx, &address);
     };
+    if is_surely_same(cluster, cx.store, &address, request) {
+        return Ok(Known::Same);
+    }
     let object = own_copy(cluster, cx.store, cx.outbox, &address)?;
     if !cx.store.has_caught_up_with(cluster, address.partition, r, counted) {
         Ok(Known::Unconfirmed(object))
@@ -600,6 +596,36 @@ fn known_to_peer(cx: &mut Context<'_>, request: &PeerRead) -> Result<Known, Refu
     }
 }
 
+/// How many owners the read needs, and which of them count. `None` if it asks for hints.
+fn quorum_of(request: &PeerRead) -> Option<(u8, Counted)> {
+    match request.asks {
+        Asks::Object { r } => Some((r, Counted::All)),
+        Asks::ObjectInRegion { r } => Some((r, Counted::Region)),
+        Asks::Hints => None,
+    }
+}
+
+/// Whether this node can answer [`Known::Same`] without reading its record.
+pub(crate) fn is_surely_same(cluster: &Cluster, store: &Store, address: &Address, request: &PeerRead) -> bool {
+    let (Some(digest), Some((r, counted))) = (request.digest, quorum_of(request)) else {
+        return false;
+    };
+    store.remembers_digest(address, digest)
+        && check_shown(cluster, store, address).is_ok()
+        && store.has_caught_up_with(cluster, address.partition, r, counted)
+}
+
+/// Whether others may see this node's copy of a key.
+fn check_shown(cluster: &Cluster, store: &Store, address: &Address) -> Result<(), Refusal> {
+    if !cluster.holds(address.partition) {
+        Err(Refusal::NotOwner)
+    } else if store.is_recovering(address.partition) {
+        Err(Refusal::Recovering)
+    } else {
+        Ok(())
+    }
+}
+
 /// The object that this node shows to others.
 pub(crate) fn own_copy(
     cluster: &Cluster,
@@ -607,20 +633,18 @@ pub(crate) fn own_copy(
     outbox: &mut Outbox,
     address: &Address,
 ) -> Result<Object, Refusal> {
-    if !cluster.holds(address.partition) {
-        return Err(Refusal::NotOwner);
-    }
-    if store.is_recovering(address.partition) {
-        return Err(Refusal::Recovering);
-    }
-    store.read_stored(address).map_err(|error| {
+    check_shown(cluster, store, address)?;
+    store.read_to_compare(address).map_err(|error| {
         store.on_damaged_record(cluster, outbox, address.partition, &error);
         Refusal::Damaged
     })
 }
 
 fn etag(shown: &[Version]) -> u128 {
-    annulus_causality::etag(&shown.iter().collect::<Vec<_>>())
+    match shown {
+        [only] => annulus_causality::etag(&[only]),
+        _ => annulus_causality::etag(&Vec::from_iter(shown)),
+    }
 }
 
 /// `None` if the key has no value.

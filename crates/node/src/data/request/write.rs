@@ -269,7 +269,7 @@ pub(super) fn plan_write(
 /// What this node knows of a key: an owner reads its object, a fallback its hints.
 pub(super) fn known_of_key(cx: &mut Context<'_>, address: &Address, plan: &WritePlan) -> Result<Object, Failure> {
     if plan.who.is_owner() {
-        let stored = cx.store.read_stored(address);
+        let stored = cx.store.read_to_write(address);
         stored.map_err(|error| {
             cx.store
                 .on_damaged_record(cx.cluster, cx.outbox, address.partition, &error)
@@ -286,10 +286,12 @@ fn prepare(
     store: &mut Store,
     mut write: NewWrite,
     plan: &WritePlan,
-    known: Object,
+    mut known: Object,
 ) -> Result<PreparedWrite, Failure> {
     let names_what_it_replaces = write.names_what_it_replaces();
-    let known = known.join(write.found.take().unwrap_or_default());
+    if let Some(found) = write.found.take() {
+        known = known.join(found);
+    }
     write.forwarded = write.forwarded.filter(|_| !planted(Mutant::DotForEachAttempt));
     let in_session = write.seen.is_some();
     let (delta, seen) = match write.forwarded.as_deref() {

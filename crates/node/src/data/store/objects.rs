@@ -58,7 +58,27 @@ impl Store {
 
     /// What this node has stored of a key: its object, and hints for itself.
     pub(crate) fn read_stored(&self, address: &Address) -> Result<Object, EngineError> {
-        let object = self.replica.read(address)?;
+        self.with_own_hints(address, self.replica.read(address)?)
+    }
+
+    /// See [`Replica::read_to_write`](annulus_storage::Replica::read_to_write).
+    pub(crate) fn read_to_write(&self, address: &Address) -> Result<Object, EngineError> {
+        self.with_own_hints(address, self.replica.read_to_write(address)?)
+    }
+
+    /// See [`Replica::read_to_compare`](annulus_storage::Replica::read_to_compare).
+    pub(crate) fn read_to_compare(&mut self, address: &Address) -> Result<Object, EngineError> {
+        let object = self.replica.read_to_compare(address)?;
+        self.with_own_hints(address, object)
+    }
+
+    /// Whether [`Store::read_stored`] is known to return an object with this digest.
+    pub(crate) fn remembers_digest(&self, address: &Address, digest: u64) -> bool {
+        !self.has_own_hints && self.replica.remembers_digest(address, digest)
+    }
+
+    #[inline]
+    fn with_own_hints(&self, address: &Address, object: Object) -> Result<Object, EngineError> {
         if self.has_own_hints {
             Ok(object.join(self.replica.hinted(address)?))
         } else {

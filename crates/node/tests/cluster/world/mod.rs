@@ -194,6 +194,18 @@ impl<W: Watch> World<W> {
         id.0
     }
 
+    /// [`World::send`] in the same round as another input.
+    pub(crate) fn send_after(&mut self, node: NodeId, first: Input, request: Request) -> u64 {
+        self.clients += 1;
+        let id = ClientId(self.clients);
+        self.run(node, |node, now| {
+            node.step(now, first);
+            node.step(now, Input::Client { id, request });
+        });
+        self.follow_up();
+        id.0
+    }
+
     /// Makes a request that the node answers at once by itself.
     pub(crate) fn look(&mut self, node: NodeId, request: Request) -> Reply {
         self.step(node, Input::Client { id: LOOKING, request });
