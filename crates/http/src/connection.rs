@@ -23,6 +23,9 @@ use crate::{
     problem::{HEADERS_TOO_LARGE, MALFORMED_REQUEST, Problem, URI_TOO_LONG},
 };
 
+/// A response of up to this size is copied into one buffer, because `send` costs the system less than `writev`.
+const COPIED_BYTES: usize = 2 << 10;
+
 /// A stream that records its reads and writes in an [`Activity`].
 #[derive(Debug)]
 pub(crate) struct Socket {
@@ -158,7 +161,17 @@ impl AsyncWrite for Socket {
             self.refuse(slices.first().map_or(&[], |first| first));
             return Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()));
         }
-        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+        let stream = Pin::new(&mut self.stream);
+        let written = match slices {
+            [only] => stream.poll_write(cx, only),
+            [head, body] if head.len() + body.len() <= COPIED_BYTES => {
+                let mut both = [0; COPIED_BYTES];
+                both[..head.len()].copy_from_slice(head);
+                both[head.len()..][..body.len()].copy_from_slice(body);
+                stream.poll_write(cx, &both[..head.len() + body.len()])
+            }
+            _ => stream.poll_write_vectored(cx, slices),
+        };
         note_write(&self.activity, written)
     }
 

@@ -1,6 +1,7 @@
 //! Builds responses: their bodies, which are sent without copying them, and their `Annulus-*` headers.
 
 use std::{
+    cell::RefCell,
     convert::Infallible,
     io::Write as _,
     pin::Pin,
@@ -11,7 +12,7 @@ use std::{
 use annulus_causality::{Count, Timestamp, Version, revision_of};
 use annulus_coordinator::is_forever;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, request::Parts};
 use http_body::{Frame, SizeHint};
 use serde::Serialize;
 
@@ -80,10 +81,28 @@ impl http_body::Body for Body {
 /// Enough for a value with a little metadata. The table of headers is built again each time that it grows.
 const USUAL_HEADERS: usize = 12;
 
+/// A thread keeps at most so many tables for later responses.
+const MOST_SPARE_TABLES: usize = 64;
+
+thread_local! {
+    /// Empty tables of headers. hyper parses each request into the table of the previous response, so one table can serve both for ever.
+    static SPARE_TABLES: RefCell<Vec<HeaderMap>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Drops the head of a request, so that hyper can use the connection's read buffer again, and a response the table of headers.
+pub(crate) fn recycle(head: Parts) {
+    let mut table = head.headers;
+    if (USUAL_HEADERS..=2 * USUAL_HEADERS).contains(&table.capacity()) {
+        table.clear();
+        SPARE_TABLES.with_borrow_mut(|spare| spare.extend((spare.len() < MOST_SPARE_TABLES).then_some(table)));
+    }
+}
+
 pub(crate) fn new(status: StatusCode, body: Body) -> Response {
     let mut response = Response::new(body);
     *response.status_mut() = status;
-    *response.headers_mut() = HeaderMap::with_capacity(USUAL_HEADERS);
+    let spare = SPARE_TABLES.with_borrow_mut(Vec::pop);
+    *response.headers_mut() = spare.unwrap_or_else(|| HeaderMap::with_capacity(USUAL_HEADERS));
     response
 }
 

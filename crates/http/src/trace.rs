@@ -44,7 +44,7 @@ pub(crate) struct Trace {
 #[derive(Debug)]
 struct Current {
     began: Instant,
-    id: HeaderValue,
+    id: Id,
     parent: Option<TraceParent>,
     trace_state: Option<String>,
     method: Method,
@@ -63,8 +63,29 @@ struct Current {
     steps: Vec<Step>,
 }
 
+#[derive(Debug)]
+enum Id {
+    /// From a client or proxy.
+    Given(HeaderValue),
+    /// Hexadecimal digits.
+    Own([u8; 16]),
+}
+
+impl Id {
+    fn to_header(&self) -> HeaderValue {
+        match self {
+            Id::Given(id) => id.clone(),
+            Id::Own(digits) => HeaderValue::from_bytes(digits).expect("hexadecimal digits"),
+        }
+    }
+
+    fn to_text(&self) -> String {
+        self.to_header().to_str().unwrap_or_default().to_owned()
+    }
+}
+
 impl Current {
-    fn new(began: Instant, id: HeaderValue) -> Current {
+    fn new(began: Instant, id: Id) -> Current {
         Current {
             began,
             id,
@@ -110,7 +131,7 @@ impl Default for Trace {
         Trace {
             seed: RandomState::new().hash_one(0),
             requests: Cell::new(0),
-            current: RefCell::new(Current::new(Instant::now(), HeaderValue::from_static(""))),
+            current: RefCell::new(Current::new(Instant::now(), Id::Given(HeaderValue::from_static("")))),
         }
     }
 }
@@ -118,7 +139,7 @@ impl Default for Trace {
 impl Trace {
     /// A new request has arrived.
     pub(crate) fn begin(&self, head: &Parts, began: Instant) {
-        let id = request_id_from_client(head).unwrap_or_else(|| self.new_id());
+        let id = request_id_from_client(head).map_or_else(|| self.new_id(), Id::Given);
         self.current.replace(Current {
             parent: TraceParent::of(&head.headers),
             method: head.method.clone(),
@@ -126,16 +147,16 @@ impl Trace {
         });
     }
 
-    fn new_id(&self) -> HeaderValue {
+    fn new_id(&self) -> Id {
         self.requests.set(self.requests.get() + 1);
         let number = xxh3_64_with_seed(&self.requests.get().to_le_bytes(), self.seed);
         let mut digits = [0; 16];
         write_hexadecimal(&number.to_be_bytes(), &mut digits);
-        HeaderValue::from_bytes(&digits).expect("hexadecimal digits")
+        Id::Own(digits)
     }
 
     pub(crate) fn id(&self) -> String {
-        self.current.borrow().id.to_str().unwrap_or_default().to_owned()
+        self.current.borrow().id.to_text()
     }
 
     /// The request is admitted, and this is what it is about.
@@ -193,7 +214,7 @@ impl<S: Service> Connection<S> {
     /// Adds the request's ID and steps to its response, and reports the request if it was slow or traced.
     pub(crate) fn finish_trace(&self, response: &mut Response, took: Duration) {
         let (telemetry, mut current) = (&self.server.telemetry, self.trace.current.borrow_mut());
-        response.headers_mut().insert(REQUEST_ID, current.id.clone());
+        response.headers_mut().insert(REQUEST_ID, current.id.to_header());
         let is_slow = telemetry.slow.is_some_and(|slow| took >= slow) && !current.has_waited && current.is_about_data;
         // The rest of a batch or stream is served after this.
         let is_followed = std::mem::take(&mut current.is_followed);
@@ -220,7 +241,7 @@ impl<S: Service> Connection<S> {
             return;
         }
         let request = Finished {
-            id: current.id.to_str().unwrap_or_default().to_owned(),
+            id: current.id.to_text(),
             parent: current.parent,
             trace_state: current.trace_state.take(),
             method: current.method.clone(),

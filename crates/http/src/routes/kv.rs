@@ -41,8 +41,7 @@ pub(crate) async fn read<S: Service>(
         options,
         wanted,
     };
-    // The head refers to the connection's read buffer. hyper can reuse the buffer once the head is dropped.
-    drop(head);
+    response::recycle(head);
     match wait {
         None => read.answer(connection, bucket, key).await,
         Some(wait) => Box::pin(wait::until_changed(connection, (bucket, key), read, wait, entered)).await,
@@ -296,7 +295,7 @@ pub(crate) async fn put<S: Service>(
     let content_type = headers::content_type(&head.headers)?;
     let meta = headers::meta(&head.headers)?;
     let keyed = Keyed::of(&head);
-    drop(head);
+    response::recycle(head);
     let server = &connection.server;
     let (value, _held) = body.read(server.limits.max_value_bytes, &server.gate).await?;
     let idempotency = match keyed {
@@ -341,7 +340,7 @@ pub(crate) async fn delete<S: Service>(
     let token = headers::context(&head.headers)?;
     let session = Session::of(&head.headers)?;
     let keyed = Keyed::of(&head);
-    drop(head);
+    response::recycle(head);
     let idempotency = match keyed {
         Some(keyed) => Box::pin(keyed.complete(connection, (&bucket, key.as_bytes()), b"")).await?,
         None => None,
