@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::process::ExitCode;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -106,7 +106,9 @@ fn serve(config: &Config, on_ready: impl FnOnce(&str) + 'static) -> Result<(), S
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(system("starting the runtime"))?;
     let local = LocalSet::new();
-    let served = local.block_on(&runtime, async {
+    let config = config.clone();
+    let serving = async move {
+        let config = &config;
         let signals = Signals::listen().map_err(system("listening for signals"))?;
         let directory = DataDirectory::open(&config.data_dir, config.name.as_str())?;
         let engine = EngineKind::choose(config.engine, &directory)?;
@@ -116,7 +118,10 @@ fn serve(config: &Config, on_ready: impl FnOnce(&str) + 'static) -> Result<(), S
         Server::new(config, engine, directory, &http, peer)?
             .run(http, signals, on_ready)
             .await
-    });
+    };
+    // The future of `block_on` is polled whenever any task is woken, and a task only when it is woken itself.
+    let served = local.block_on(&runtime, local.spawn_local(serving));
+    let served = served.unwrap_or_else(|error| resume_unwind(error.into_panic()));
     drop(local);
     // Dropping the runtime would wait for name servers that do not answer.
     runtime.shutdown_background();

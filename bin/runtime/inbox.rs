@@ -21,8 +21,11 @@ pub(crate) struct Inbox {
 
 impl Inbox {
     pub(crate) fn push(&self, input: Input) {
-        self.inputs.borrow_mut().push(input);
-        self.arrived.notify_one();
+        let mut inputs = self.inputs.borrow_mut();
+        if inputs.is_empty() {
+            self.arrived.notify_one();
+        }
+        inputs.push(input);
     }
 
     /// Adds a peer's message, which took this many bytes on the wire.

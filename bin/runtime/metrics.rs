@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use annulus_metrics::Text;
 use annulus_node::MetricsSnapshot;
+use foldhash::HashMap;
 use tokio::sync::mpsc;
 
 use super::NodeView;
@@ -40,7 +41,7 @@ pub(crate) struct Counters {
     /// 1 while a damaged engine that was set aside is in the data directory.
     pub(crate) set_aside: Cell<u64>,
     /// Bytes queued for peers, by kind of message.
-    pub(crate) sent: RefCell<BTreeMap<&'static str, u64>>,
+    sent: RefCell<HashMap<&'static str, u64>>,
     pub(crate) cross_region: Rc<CrossRegionTraffic>,
     pub(crate) syncs: Arc<SyncCounters>,
 }
@@ -187,7 +188,7 @@ impl Gauges {
         text.gauge("process_open_files", "Open file descriptors.")
             .value(process.open_files);
         let mut bytes_sent = text.counter("link_bytes_sent_total", "Bytes queued for peers, by kind of message.");
-        for (kind, bytes) in &*sent.borrow() {
+        for (kind, bytes) in BTreeMap::from_iter(&*sent.borrow()) {
             bytes_sent.labelled(&[("kind", kind)], bytes);
         }
         render_cross_region(cross_region, &mut text);

@@ -49,7 +49,9 @@ impl Outbox {
             return Err(OutboxError::Full { waiting: before });
         }
         append_frame(&mut waiting, |out| message.encode(out, protocol))?;
-        self.filled.notify_one();
+        if length == 0 {
+            self.filled.notify_one();
+        }
         Ok(waiting.len() - length)
     }
 

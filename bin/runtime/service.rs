@@ -204,8 +204,10 @@ impl Service {
             writes: policy.writes,
             _admitted: (!policy.waits).then(|| self.admission.begin()),
         };
+        if requests.is_empty() {
+            self.queue.arrived.notify_one();
+        }
         requests.push((request, waiting));
-        self.queue.arrived.notify_one();
         Ok(answered)
     }
 }
