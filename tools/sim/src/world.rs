@@ -499,8 +499,13 @@ impl World {
         if first {
             self.run_timers(node);
         }
-        for input in held {
-            self.input(node, input);
+        // It takes many of them in one round.
+        let mut held = held.into_iter();
+        while held.len() > 0 {
+            let round = Vec::from_iter(held.by_ref().take(self.rng.random_range(1..=16)));
+            self.drive(node, |state, now| {
+                round.into_iter().for_each(|input| state.step(now, input))
+            });
         }
         self.run_timers(node);
     }
