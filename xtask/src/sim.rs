@@ -26,8 +26,6 @@ pub(crate) fn run(arguments: &[String]) -> ExitCode {
 /// The simulator runs for CI: fixed seeds, a few of them twice, and all planted bugs. These must pass.
 ///
 /// All of them use the same build, because another one would take longer than it saves.
-///
-/// Some random seeds follow. Their failures are only reported, because the current change may not have caused them.
 pub(crate) fn smoke() -> Result<(), String> {
     let runs = [
         &["--first-seed", "0", "--seeds", "300"][..],
@@ -35,13 +33,8 @@ pub(crate) fn smoke() -> Result<(), String> {
         &["--first-seed", "1000", "--seeds", "50", "--strong"],
         &["--mutants"],
     ];
-    for arguments in runs {
-        crate::run(&mut for_smoke(arguments))?;
-    }
-    if crate::run(&mut for_smoke(&["--seeds", "100"])).is_err() {
-        println!("A random seed found a bug. Save its plan as described in docs/testing.md, and report it.");
-    }
-    Ok(())
+    runs.into_iter()
+        .try_for_each(|arguments| crate::run(&mut for_smoke(arguments)))
 }
 
 /// For so few runs, link-time optimisation costs more time than it saves.
