@@ -119,7 +119,7 @@ fn serve(config: &Config, on_ready: impl FnOnce(&str) + 'static) -> Result<(), S
             .run(http, signals, on_ready)
             .await
     };
-    // The future of `block_on` is polled whenever any task is woken, and a task only when it is woken itself.
+    // It runs as a task, because `block_on` polls its own future whenever any task is woken. Nothing aborts the task, so an error is a panic.
     let served = local.block_on(&runtime, local.spawn_local(serving));
     let served = served.unwrap_or_else(|error| resume_unwind(error.into_panic()));
     drop(local);

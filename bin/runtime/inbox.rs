@@ -22,6 +22,7 @@ pub(crate) struct Inbox {
 impl Inbox {
     pub(crate) fn push(&self, input: Input) {
         let mut inputs = self.inputs.borrow_mut();
+        // The driver takes all inputs when it wakes up, so only the first must wake it.
         if inputs.is_empty() {
             self.arrived.notify_one();
         }

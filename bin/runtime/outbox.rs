@@ -49,6 +49,7 @@ impl Outbox {
             return Err(OutboxError::Full { waiting: before });
         }
         append_frame(&mut waiting, |out| message.encode(out, protocol))?;
+        // The writer takes all messages when it wakes up, so only the first must wake it.
         if length == 0 {
             self.filled.notify_one();
         }

@@ -204,6 +204,7 @@ impl Service {
             writes: policy.writes,
             _admitted: (!policy.waits).then(|| self.admission.begin()),
         };
+        // The driver takes all requests when it wakes up, so only the first must wake it.
         if requests.is_empty() {
             self.queue.arrived.notify_one();
         }

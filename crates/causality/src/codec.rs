@@ -64,7 +64,7 @@ fn put_long_varint(out: &mut Vec<u8>, value: u64) {
     out.truncate(end);
 }
 
-/// Gives each of the first eight groups of seven bits a byte of its own. IDs, incarnations and timestamps all have about so many.
+/// Gives each of the first eight groups of seven bits a byte of its own. IDs, incarnations and timestamps need about eight groups.
 const fn spread(value: u64) -> u64 {
     let halves = value & 0x0fff_ffff | (value & 0x00ff_ffff_f000_0000) << 4;
     let quarters = halves & 0x0000_3fff_0000_3fff | (halves & 0x0fff_c000_0fff_c000) << 2;
@@ -79,7 +79,7 @@ const fn gather(bytes: u64) -> u64 {
 }
 
 /// Puts a varint in place of the byte at `at`.
-pub(crate) fn replace_by_varint(out: &mut Vec<u8>, at: usize, value: u64) {
+pub(crate) fn replace_with_varint(out: &mut Vec<u8>, at: usize, value: u64) {
     if value < 0x80 {
         out[at] = value as u8;
     } else {
@@ -187,7 +187,7 @@ impl Reader {
         let rest = &self.data[self.at..];
         let word = match rest.first_chunk() {
             Some(bytes) => u128::from_le_bytes(*bytes),
-            // Missing bytes say that the varint goes on.
+            // Pads with continuation bytes, so that a truncated varint has no end.
             None => rest.iter().rfold(u128::MAX, |word, byte| word << 8 | u128::from(*byte)),
         };
         let length = (!word & u128::from_ne_bytes([0x80; 16])).trailing_zeros() as usize / 8 + 1;
@@ -251,11 +251,15 @@ impl Reader {
 
     /// Reads a length-prefixed UTF-8 string.
     pub fn string(&mut self, what: &'static str) -> Result<String, DecodeError> {
-        self.parse(what, |text| Some(text.to_owned()))
+        self.parse_string(what, |text| Some(text.to_owned()))
     }
 
     /// Reads a length-prefixed UTF-8 string without copying it. It is malformed if `parse` returns `None`.
-    pub fn parse<T>(&mut self, what: &'static str, parse: impl FnOnce(&str) -> Option<T>) -> Result<T, DecodeError> {
+    pub fn parse_string<T>(
+        &mut self,
+        what: &'static str,
+        parse: impl FnOnce(&str) -> Option<T>,
+    ) -> Result<T, DecodeError> {
         let length = self.count(1, what)?;
         let text = std::str::from_utf8(&self.data[self.at..self.at + length]);
         let parsed = text.ok().and_then(parse).ok_or_else(|| self.malformed(what))?;

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 
 use smallvec::SmallVec;
 
-use crate::codec::{DecodeError, Reader, put_varint, replace_by_varint};
+use crate::codec::{DecodeError, Reader, put_varint, replace_with_varint};
 use crate::dot::{Actor, Dot};
 use crate::run::{Run, Span};
 
@@ -261,7 +261,7 @@ impl CausalContext {
             }
             previous = Some(last);
         }
-        replace_by_varint(out, start, count);
+        replace_with_varint(out, start, count);
     }
 
     /// Reads the encoding of [`CausalContext::encode`]. A non-canonical encoding is an error.

@@ -73,7 +73,7 @@ impl TokenKey {
 
     /// `put_content` appends about `size` bytes.
     fn seal_with(&self, scope: &[u8], size: usize, put_content: impl FnOnce(&mut Vec<u8>)) -> String {
-        let mut bytes = begin_with(scope, 1 + size + CODE_BYTES);
+        let mut bytes = scope_prefix(scope, 1 + size + CODE_BYTES);
         let token_at = bytes.len();
         bytes.push(FORMAT);
         put_content(&mut bytes);
@@ -106,7 +106,7 @@ impl TokenKey {
             return Err(TokenError::Malformed);
         }
         let code = token.split_off(token.len() - CODE_BYTES);
-        let mut hashed = begin_with(scope, token.len());
+        let mut hashed = scope_prefix(scope, token.len());
         hashed.extend_from_slice(&token);
         if !equal_in_constant_time(&code, &self.code(&hashed)) {
             return Err(TokenError::Forged);
@@ -114,15 +114,15 @@ impl TokenKey {
         Ok(Bytes::from(token).slice(1..))
     }
 
-    /// `hashed` is what [`begin_with`] returns, then the format byte and the content.
+    /// `hashed` is what [`scope_prefix`] returns, then the format byte and the content.
     fn code(&self, hashed: &[u8]) -> [u8; CODE_BYTES] {
         let hash = blake3::keyed_hash(&self.0, hashed);
         std::array::from_fn(|at| hash.as_bytes()[at])
     }
 }
 
-/// The scope after its length, so that the boundary between scope and content is unambiguous. It has room for so many more bytes.
-fn begin_with(scope: &[u8], room: usize) -> Vec<u8> {
+/// The scope's length and the scope, with capacity for `room` more bytes. The length makes the boundary to the content unambiguous.
+fn scope_prefix(scope: &[u8], room: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(size_of::<u64>() + scope.len() + room);
     bytes.extend_from_slice(&(scope.len() as u64).to_be_bytes());
     bytes.extend_from_slice(scope);

@@ -290,7 +290,8 @@ impl Object {
     /// A node that did not know the bucket's declaration yet may have taken a value of another type. A set shows it as an element. A counter or a map
     /// hides it only if there is something else to show.
     pub fn shown(&self, wall_ms: u64, policy: ConflictPolicy) -> Vec<Version> {
-        if let ([(_, only)], false) = (&self.versions[..], policy.is_typed())
+        if !policy.is_typed()
+            && let [(_, only)] = &self.versions[..]
             && only.expires.is_none()
         {
             return vec![only.clone()];

@@ -1,4 +1,4 @@
-//! Builds responses: their bodies, which are sent without copying them, and their `Annulus-*` headers.
+//! Builds responses: their bodies and their `Annulus-*` headers.
 
 use std::{
     cell::RefCell,
@@ -81,27 +81,29 @@ impl http_body::Body for Body {
 /// Enough for a value with a little metadata. The table of headers is built again each time that it grows.
 const USUAL_HEADERS: usize = 12;
 
-/// A thread keeps at most so many tables for later responses.
-const MOST_SPARE_TABLES: usize = 64;
+/// A thread keeps at most so many header maps for later responses.
+const MOST_SPARE_MAPS: usize = 64;
 
 thread_local! {
-    /// Empty tables of headers. hyper parses each request into the table of the previous response, so one table can serve both for ever.
-    static SPARE_TABLES: RefCell<Vec<HeaderMap>> = const { RefCell::new(Vec::new()) };
+    /// Empty header maps. hyper parses a request into the map of the previous response, so returning it here saves an allocation.
+    static SPARE_MAPS: RefCell<Vec<HeaderMap>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Drops the head of a request, so that hyper can use the connection's read buffer again, and a response the table of headers.
+/// Drops a request's head, so that hyper can reuse the read buffer. Keeps its header map for a later response.
 pub(crate) fn recycle(head: Parts) {
-    let mut table = head.headers;
-    if (USUAL_HEADERS..=2 * USUAL_HEADERS).contains(&table.capacity()) {
-        table.clear();
-        SPARE_TABLES.with_borrow_mut(|spare| spare.extend((spare.len() < MOST_SPARE_TABLES).then_some(table)));
-    }
+    let mut map = head.headers;
+    SPARE_MAPS.with_borrow_mut(|spare| {
+        if spare.len() < MOST_SPARE_MAPS && (USUAL_HEADERS..=2 * USUAL_HEADERS).contains(&map.capacity()) {
+            map.clear();
+            spare.push(map);
+        }
+    });
 }
 
 pub(crate) fn new(status: StatusCode, body: Body) -> Response {
     let mut response = Response::new(body);
     *response.status_mut() = status;
-    let spare = SPARE_TABLES.with_borrow_mut(Vec::pop);
+    let spare = SPARE_MAPS.with_borrow_mut(Vec::pop);
     *response.headers_mut() = spare.unwrap_or_else(|| HeaderMap::with_capacity(USUAL_HEADERS));
     response
 }

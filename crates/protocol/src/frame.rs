@@ -19,8 +19,8 @@ pub const MAX_HANDSHAKE_BYTES: u32 = 4 << 10;
 /// The size of the header before each payload.
 pub const FRAME_HEADER_BYTES: usize = 12;
 
-/// Buffers are allocated in blocks of this size, so that one system call reads many small frames. The allocator would return blocks of more than
-/// 64 KiB to the system, and each new one would cost page faults.
+/// Buffers are allocated in blocks of this size, so that one system call reads many small frames. A block also holds the unread rest of the previous
+/// one. Together they should stay within 64 KiB: the allocator returns larger blocks to the system, and each new one costs page faults.
 const BLOCK_BYTES: usize = 32 << 10;
 
 /// A new block is allocated when the current one has less free space than this.

@@ -1,7 +1,7 @@
-//! Remembers the digests of objects that were used lately. So an owner can confirm a coordinator's digest without reading the record, which is
-//! in main memory at best, and else on disk.
+//! Remembers the digests of objects that were used lately, so that an owner can confirm a coordinator's digest without reading the record.
 
 use annulus_ring::Position;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const FEWEST_SLOTS: usize = 1 << 6;
 
@@ -9,9 +9,13 @@ const FEWEST_SLOTS: usize = 1 << 6;
 const MOST_SLOTS: usize = 1 << 20;
 
 /// Stands for a key and the digest of its object. Different ones are equal with a probability of 2⁻⁶⁴.
-pub(crate) type Print = std::num::NonZeroU64;
+pub(crate) type Tag = std::num::NonZeroU64;
 
-/// A table with one slot for each key. Keys that share a slot displace each other.
+pub(crate) fn tag_of(key: &[u8], digest: u64) -> Option<Tag> {
+    Tag::new(xxh3_64_with_seed(key, digest))
+}
+
+/// A direct-mapped table: keys that map to the same slot displace each other.
 #[derive(Debug, Default)]
 pub(crate) struct Digests {
     /// Empty, or a power of two. An empty slot holds 0.
@@ -21,19 +25,19 @@ pub(crate) struct Digests {
 }
 
 impl Digests {
-    pub(crate) fn has(&self, position: Position, print: Print) -> bool {
-        self.slots.get(self.slot(position)) == Some(&print.get())
+    pub(crate) fn has(&self, position: Position, tag: Tag) -> bool {
+        self.slots.get(self.slot(position)) == Some(&tag.get())
     }
 
-    pub(crate) fn remember(&mut self, position: Position, print: Print) {
+    pub(crate) fn remember(&mut self, position: Position, tag: Tag) {
         if self.filled >= self.slots.len() / 4 && self.slots.len() < MOST_SLOTS {
-            // A print does not say where it belongs in the larger table, so all are forgotten.
+            // A tag does not say where it belongs in the larger table, so all are forgotten.
             self.slots = vec![0; (4 * self.slots.len()).clamp(FEWEST_SLOTS, MOST_SLOTS)];
             self.filled = 0;
         }
         let slot = self.slot(position);
         self.filled += usize::from(self.slots[slot] == 0);
-        self.slots[slot] = print.get();
+        self.slots[slot] = tag.get();
     }
 
     pub(crate) fn forget(&mut self, position: Position) {

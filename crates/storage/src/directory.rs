@@ -42,7 +42,7 @@ const ENGINE_LOCKS: [&str; 3] = ["lock", "db", "small/lock"];
 #[derive(Clone, Debug)]
 pub struct Place {
     path: PathBuf,
-    /// While it is open, no other directory can get its numbers.
+    /// Kept open, so that no other directory can get the number of its inode.
     _opened: Arc<File>,
     /// The numbers of its device and inode.
     identity: (u64, u64),

@@ -25,7 +25,7 @@ pub(crate) fn seal_sized(space: Space, key: &[u8], size: usize, encode: impl FnO
     encode(&mut frame);
     let sum = checksum(space, key, &frame[HEADER_BYTES..]);
     frame[1..HEADER_BYTES].copy_from_slice(&sum.to_le_bytes());
-    // A cache may keep the frame for long.
+    // A cache may keep the frame for long. The allocator does not shrink a block that is at least half full.
     if frame.capacity() > 2 * frame.len() {
         frame.shrink_to_fit();
     }

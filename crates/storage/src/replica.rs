@@ -30,7 +30,6 @@ use annulus_causality::{Actor, CausalContext, Dot, Object, Span, Timestamp};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Address, Halving, PartitionId, Partitions};
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::catch_up::Stream;
 pub use self::catch_up::{StreamRequest, Streamed, StreamedPart, Supplied, Supply};
@@ -40,14 +39,14 @@ pub use self::expiry::Expiring;
 pub use self::groups::{GroupEntry, GroupState, StoredGroup};
 use self::index_check::Unchecked;
 pub(crate) use self::keys::SCOPE_OFFSET;
-use self::keys::{borrowed_object_key, object_key, parse_scope, partition_of, position_of};
+use self::keys::{inline_object_key, object_key, parse_scope, partition_of, position_of};
 pub use self::layout::LayoutError;
 use self::recovery::RecoveringPartitions;
 pub use self::scrub::Scrubbed;
 pub use self::volume::Volume;
 use crate::batch_times::BatchTimes;
 use crate::clocks::Clocks;
-use crate::digests::{Digests, Print};
+use crate::digests::{Digests, tag_of};
 use crate::engine::{Engine, EngineError, EngineSize, Space, Stored, Syncer};
 use crate::fingerprint::{self, Fingerprints};
 use crate::hints::Hints;
@@ -224,7 +223,7 @@ pub struct Replica<E> {
     damaged_hints: RefCell<BTreeSet<Bytes>>,
     /// What [`Replica::read_to_write`] has read last, as it is stored.
     recent: RefCell<Option<(Bytes, Object)>>,
-    /// Only [`Replica::stage_record`] changes objects, so that no digest outlives its object.
+    /// Every change of an object must go through [`Replica::stage_record`], which forgets its digest.
     digests: Digests,
 }
 
@@ -369,7 +368,7 @@ impl<E: Engine> Replica<E> {
     /// clock.
     pub fn read(&self, address: &Address) -> Result<Object, EngineError> {
         self.check()?;
-        let key = borrowed_object_key(address);
+        let key = inline_object_key(address);
         Ok(self.fill(address.partition, &key, self.stored(&key)?))
     }
 
@@ -393,20 +392,20 @@ impl<E: Engine> Replica<E> {
 
     /// Whether the key's object is known to have this [digest](Object::digest). Never reads the record, so `false` proves nothing.
     pub fn remembers_digest(&self, address: &Address, digest: u64) -> bool {
-        let key = borrowed_object_key(address);
-        self.failed.is_none() && print(&key, digest).is_some_and(|print| self.digests.has(address.position, print))
+        let key = inline_object_key(address);
+        self.failed.is_none() && tag_of(&key, digest).is_some_and(|tag| self.digests.has(address.position, tag))
     }
 
     /// [`Replica::read`], after which the replica [remembers](Replica::remembers_digest) the object's digest for a while.
     pub fn read_to_compare(&mut self, address: &Address) -> Result<Object, EngineError> {
         let object = self.read(address)?;
-        self.remember_digest(&borrowed_object_key(address), &object);
+        self.remember_digest(&inline_object_key(address), &object);
         Ok(object)
     }
 
     fn remember_digest(&mut self, key: &[u8], object: &Object) {
-        if let Some(print) = print(key, object.digest()) {
-            self.digests.remember(position_of(key), print);
+        if let Some(tag) = tag_of(key, object.digest()) {
+            self.digests.remember(position_of(key), tag);
         }
     }
 
@@ -719,10 +718,6 @@ impl<E: Engine> Replica<E> {
             partitions: self.clocks.len(),
         }
     }
-}
-
-fn print(key: &[u8], digest: u64) -> Option<Print> {
-    Print::new(xxh3_64_with_seed(key, digest))
 }
 
 fn check_plausible(dots: &CausalContext) -> Result<(), ApplyError> {

@@ -499,7 +499,7 @@ impl World {
         if first {
             self.run_timers(node);
         }
-        // It takes many of them in one round.
+        // It handles many waiting inputs in one round.
         let mut held = held.into_iter();
         while held.len() > 0 {
             let round = Vec::from_iter(held.by_ref().take(self.rng.random_range(1..=16)));

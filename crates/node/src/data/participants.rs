@@ -38,8 +38,8 @@ pub(super) fn participants(
     who
 }
 
-/// The same for a read. Near owners come first. Among equals, one that gets a message in this round anyway does: a write to a socket costs
-/// both nodes far more than another message in it.
+/// The same for a read. Near owners come first. Among equally near ones, the receiver of the last queued message does, because both messages
+/// then share one write to a socket.
 pub(super) fn readers(cx: &Context<'_>, address: &Address, options: &ResolvedOptions) -> RequestNodes {
     let (cluster, store) = (cx.cluster, &*cx.store);
     let order = |owner| (reading_order(cluster, store, owner), !cx.outbox.is_last_receiver(owner));

@@ -40,7 +40,7 @@ impl Wire for Bucket {
     }
 
     fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
-        reader.parse(what, |name| Self::parse(name).ok())
+        reader.parse_string(what, |name| Self::parse(name).ok())
     }
 }
 

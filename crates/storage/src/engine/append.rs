@@ -268,7 +268,7 @@ impl AppendEngine {
         Ok(())
     }
 
-    /// Only what has passed a check enters the cache.
+    /// Reads an object's record. Caches it only if `check` is given and passes.
     fn read_object(&self, key: &[u8], check: Option<&Check<'_>>) -> Result<Option<Bytes>, EngineError> {
         if let Some(value) = self.recent.get(key) {
             return Ok(Some(value));
@@ -280,7 +280,7 @@ impl AppendEngine {
         let value = record.value.clone().filter(|_| record.key == key);
         if let (Some(value), Some(check)) = (&value, check) {
             check(value)?;
-            self.recent.take_fetched(at);
+            self.recent.remove_fetched(at);
             self.recent.replace(at, record);
         }
         Ok(value)
@@ -331,7 +331,7 @@ impl AppendEngine {
         let new = value.map(|_| at);
         if let Some(before) = self.index.set(key, is_apart, new) {
             self.log.release(before);
-            self.recent.take_fetched(before);
+            self.recent.remove_fetched(before);
         }
         new.map_or(Ok(()), |new| self.log.retain(new))?;
         Ok(at)

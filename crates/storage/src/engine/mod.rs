@@ -215,8 +215,7 @@ pub trait Engine: Send {
     /// Reads a record's value.
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
-    /// [`Engine::get`] for a value that must pass a check. It need not be checked again while it stays in memory, nor if it has stayed there since
-    /// it was applied.
+    /// Like [`Engine::get`], but fails if `check` rejects the value. An engine may skip the check for a cached value that it has written or checked.
     fn get_checked(&self, space: Space, key: &[u8], check: &Check<'_>) -> Result<Option<Bytes>, EngineError> {
         checked(self.get(space, key)?, check)
     }

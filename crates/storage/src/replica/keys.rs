@@ -9,12 +9,12 @@ pub(crate) const SCOPE_OFFSET: usize = 9;
 
 /// Objects are ordered by position, so that each partition is one range of keys, whatever the number of partitions.
 pub(super) fn object_key(address: &Address) -> Bytes {
-    Bytes::copy_from_slice(&borrowed_object_key(address))
+    Bytes::copy_from_slice(&inline_object_key(address))
 }
 
 /// [`object_key`] for a caller that does not keep it. A key of usual length needs no memory of its own.
 #[inline]
-pub(super) fn borrowed_object_key(address: &Address) -> SmallVec<[u8; 96]> {
+pub(super) fn inline_object_key(address: &Address) -> SmallVec<[u8; 96]> {
     let mut out = SmallVec::new();
     out.push(address.partition.placement.number());
     out.extend_from_slice(&address.position.0.to_be_bytes());

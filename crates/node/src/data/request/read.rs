@@ -611,12 +611,12 @@ pub(crate) fn is_surely_same(cluster: &Cluster, store: &Store, address: &Address
         return false;
     };
     store.remembers_digest(address, digest)
-        && check_shown(cluster, store, address).is_ok()
+        && check_readable(cluster, store, address).is_ok()
         && store.has_caught_up_with(cluster, address.partition, r, counted)
 }
 
 /// Whether others may see this node's copy of a key.
-fn check_shown(cluster: &Cluster, store: &Store, address: &Address) -> Result<(), Refusal> {
+fn check_readable(cluster: &Cluster, store: &Store, address: &Address) -> Result<(), Refusal> {
     if !cluster.holds(address.partition) {
         Err(Refusal::NotOwner)
     } else if store.is_recovering(address.partition) {
@@ -633,7 +633,7 @@ pub(crate) fn own_copy(
     outbox: &mut Outbox,
     address: &Address,
 ) -> Result<Object, Refusal> {
-    check_shown(cluster, store, address)?;
+    check_readable(cluster, store, address)?;
     store.read_to_compare(address).map_err(|error| {
         store.on_damaged_record(cluster, outbox, address.partition, &error);
         Refusal::Damaged

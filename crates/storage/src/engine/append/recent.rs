@@ -50,10 +50,8 @@ struct Fetched {
 }
 
 impl Fetched {
-    fn remove(&mut self, at: Location) -> Option<Record> {
-        let record = self.records.remove(&at)?;
-        self.bytes -= weight(&record);
-        Some(record)
+    fn remove(&mut self, at: Location) {
+        self.bytes -= self.records.remove(&at).as_ref().map_or(0, weight);
     }
 }
 
@@ -102,8 +100,8 @@ impl Recent {
         Some(found(Some(used.at)))
     }
 
-    pub(super) fn take_fetched(&self, at: Location) -> Option<Record> {
-        self.fetched.borrow_mut().remove(at)
+    pub(super) fn remove_fetched(&self, at: Location) {
+        self.fetched.borrow_mut().remove(at);
     }
 
     /// The record at this place, whose key has this head. It does not count as used.
