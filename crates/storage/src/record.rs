@@ -25,11 +25,12 @@ pub(crate) fn seal_sized(space: Space, key: &[u8], size: usize, encode: impl FnO
     encode(&mut frame);
     let sum = checksum(space, key, &frame[HEADER_BYTES..]);
     frame[1..HEADER_BYTES].copy_from_slice(&sum.to_le_bytes());
-    // A cache may keep the frame for long. The allocator does not shrink a block that is at least half full.
-    if frame.capacity() > 2 * frame.len() {
-        frame.shrink_to_fit();
+    // A cache may keep the frame for long, and counts only its length. `shrink_to_fit` frees nothing of a block that is half full.
+    if frame.capacity() - frame.len() > frame.len() / 8 + 64 {
+        Bytes::copy_from_slice(&frame)
+    } else {
+        frame.into()
     }
-    frame.into()
 }
 
 /// Checks a frame and returns its payload without copying.
@@ -114,6 +115,13 @@ fn checksum(space: Space, key: &[u8], payload: &[u8]) -> u64 {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn a_frame_that_outgrows_its_estimate_keeps_little_unused_memory() {
+        let frame = seal_sized(Space::Object, b"key", 3000, |out| out.resize(3200, 7));
+        let length = frame.len();
+        assert!(Vec::from(frame).capacity() <= length + length / 4);
+    }
 
     #[test]
     fn flipped_bits_and_truncation_are_detected() {
