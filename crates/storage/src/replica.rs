@@ -16,6 +16,7 @@ mod known_ranges;
 mod layout;
 mod listing;
 mod named;
+mod reading;
 mod recovery;
 mod scrub;
 mod supply;
@@ -39,14 +40,14 @@ pub use self::expiry::Expiring;
 pub use self::groups::{GroupEntry, GroupState, StoredGroup};
 use self::index_check::Unchecked;
 pub(crate) use self::keys::SCOPE_OFFSET;
-use self::keys::{inline_object_key, object_key, parse_scope, partition_of, position_of};
+use self::keys::{object_key, parse_scope, position_of};
 pub use self::layout::LayoutError;
 use self::recovery::RecoveringPartitions;
 pub use self::scrub::Scrubbed;
 pub use self::volume::Volume;
 use crate::batch_times::BatchTimes;
 use crate::clocks::Clocks;
-use crate::digests::{Digests, tag_of};
+use crate::digests::Digests;
 use crate::engine::{Engine, EngineError, EngineSize, Space, Stored, Syncer};
 use crate::fingerprint::{self, Fingerprints};
 use crate::hints::Hints;
@@ -362,96 +363,6 @@ impl<E: Engine> Replica<E> {
                 detail: error.to_string(),
             }),
         }
-    }
-
-    /// Reads an object, filled with its partition's clock. For a missing key, returns an object without versions and with that
-    /// clock.
-    pub fn read(&self, address: &Address) -> Result<Object, EngineError> {
-        self.check()?;
-        let key = inline_object_key(address);
-        Ok(self.fill(address.partition, &key, self.stored(&key)?))
-    }
-
-    /// [`Replica::read`] for a key that is written next. Then the write need not read it again.
-    pub fn read_to_write(&self, address: &Address) -> Result<Object, EngineError> {
-        self.check()?;
-        let key = object_key(address);
-        let object = self.stored(&key)?;
-        let filled = self.fill(address.partition, &key, object.clone());
-        self.recent.replace(Some((key, object)));
-        Ok(filled)
-    }
-
-    fn fill(&self, partition: PartitionId, key: &[u8], stored: Object) -> Object {
-        if planted(Mutant::NotFilled) {
-            stored.fill(&CausalContext::new())
-        } else {
-            stored.fill(&self.known(partition, key))
-        }
-    }
-
-    /// Whether the key's object is known to have this [digest](Object::digest). Never reads the record, so `false` proves nothing.
-    pub fn remembers_digest(&self, address: &Address, digest: u64) -> bool {
-        let key = inline_object_key(address);
-        self.failed.is_none() && tag_of(&key, digest).is_some_and(|tag| self.digests.has(address.position, tag))
-    }
-
-    /// [`Replica::read`], after which the replica [remembers](Replica::remembers_digest) the object's digest for a while.
-    pub fn read_to_compare(&mut self, address: &Address) -> Result<Object, EngineError> {
-        let object = self.read(address)?;
-        self.remember_digest(&inline_object_key(address), &object);
-        Ok(object)
-    }
-
-    fn remember_digest(&mut self, key: &[u8], object: &Object) {
-        if let Some(tag) = tag_of(key, object.digest()) {
-            self.digests.remember(position_of(key), tag);
-        }
-    }
-
-    /// The dots incorporated for this key: the partition's clock, and what [`KnownRanges`] adds to it.
-    fn known(&self, partition: PartitionId, key: &[u8]) -> Cow<'_, CausalContext> {
-        let mut known = Cow::Borrowed(self.clocks.get(partition));
-        for clock in self.known_ranges.of(partition, key) {
-            known.to_mut().union(clock);
-        }
-        known
-    }
-
-    /// The object as it is stored, without the context that the clock covers.
-    fn stored(&self, key: &[u8]) -> Result<Object, EngineError> {
-        if let Some((of, object)) = self.recent.take()
-            && of == key
-        {
-            return Ok(object);
-        }
-        match self.staged.read(&self.engine, Space::Object, key)? {
-            Some(payload) => record::decode(Space::Object, key, payload, Object::decode),
-            None => self.absent(key),
-        }
-    }
-
-    /// Returns an empty object for a key without a record, unless the index lists the key. Then the record was lost, and must not
-    /// read as a delete. Exception: the index of a recovered partition may still list keys that were lost before.
-    fn absent(&self, key: &[u8]) -> Result<Object, EngineError> {
-        if partition_of(key, self.partitions).is_some_and(|partition| self.unchecked.contains(partition)) {
-            return Ok(Object::default());
-        }
-        let known = self
-            .staged
-            .read(&self.engine, Space::Index, &index::scope_of(key))
-            .and_then(|indexed| match indexed {
-                None => Ok(Object::default()),
-                Some(_) => Err(record::damaged(
-                    Space::Object,
-                    key,
-                    "it is missing, although the index lists the key",
-                )),
-            });
-        if matches!(known, Err(EngineError::Damaged { .. })) {
-            self.lost.borrow_mut().insert(Bytes::copy_from_slice(key));
-        }
-        known
     }
 
     /// Whether applying this delta would change neither the object nor the clock.

@@ -27,6 +27,10 @@ impl Staged {
         self.space_mut(space).insert(key, None);
     }
 
+    pub(crate) fn changes(&self, space: Space, key: &[u8]) -> bool {
+        self.space(space).contains_key(key)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.spaces.iter().all(BTreeMap::is_empty)
     }

@@ -18,6 +18,8 @@ mod segment;
 mod small;
 mod snapshot;
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
@@ -114,6 +116,8 @@ pub struct AppendEngine {
     /// The bytes of batches since the last step of the background work.
     since_step: usize,
     recent: Recent,
+    /// The keys of cached records that a scan has found damaged on the disk.
+    endangered: RefCell<BTreeSet<Bytes>>,
     /// How long reads from the log take: of single keys, and in scans.
     times: ReadTimes,
     scan_times: ReadTimes,
@@ -122,10 +126,12 @@ pub struct AppendEngine {
 /// A record that a [`Fetch`] has read.
 #[derive(Debug)]
 pub(super) struct Loaded {
+    head: [u8; HEAD_BYTES],
     at: Location,
     /// The number that its segment had.
     segment: u64,
-    record: Record,
+    /// `None` if it is damaged, or the read has failed.
+    record: Option<Record>,
 }
 
 enum Snapshot {
@@ -210,6 +216,7 @@ impl AppendEngine {
             counted_in: 0,
             since_step: 0,
             recent: Recent::new(options.cache_bytes / 4 * 3),
+            endangered: RefCell::default(),
             times: ReadTimes::of_keys(SLOW_READ),
             scan_times: ReadTimes::of_scans(SLOW_READ),
         })
@@ -249,7 +256,7 @@ impl AppendEngine {
             Found::Apart(_) => true,
             Found::Head(None) => false,
             Found::Head(Some(_)) if cached.is_some() => false,
-            Found::Head(Some(at)) => match self.read(padded(&key), at, &self.times)? {
+            Found::Head(Some(at)) => match self.read(padded(&key), at)? {
                 // From now on, the index keeps both keys whole.
                 Some(other) if other.key != key => {
                     if value.is_none() {
@@ -276,7 +283,7 @@ impl AppendEngine {
         let Some(at) = self.index.find(key).location() else {
             return Ok(None);
         };
-        let record = self.read(padded(key), at, &self.times)?.ok_or_else(|| damaged(key))?;
+        let record = self.read(padded(key), at)?.ok_or_else(|| damaged(key))?;
         let value = record.value.clone().filter(|_| record.key == key);
         if let (Some(value), Some(check)) = (&value, check) {
             check(value)?;
@@ -287,14 +294,39 @@ impl AppendEngine {
     }
 
     /// Reads a record that the index refers to. `None` if it is damaged.
-    fn read(&self, head: [u8; HEAD_BYTES], at: Location, times: &ReadTimes) -> Result<Option<Record>, EngineError> {
+    fn read(&self, head: [u8; HEAD_BYTES], at: Location) -> Result<Option<Record>, EngineError> {
         match self.recent.peek(head, at) {
             Some(record) => Ok(Some(record)),
-            None => self.read_log(at, times),
+            None => self.read_disk(at, &self.times),
         }
     }
 
-    fn read_log(&self, at: Location, times: &ReadTimes) -> Result<Option<Record>, EngineError> {
+    /// [`AppendEngine::read`] for a scan. The scrub must also find damage to cached records, so they are compared with the disk. While that is slow,
+    /// their fetches do it.
+    fn read_for_scan(&self, head: [u8; HEAD_BYTES], at: Location) -> Result<Option<Record>, EngineError> {
+        let Some(cached) = self.recent.peek(head, at) else {
+            return self.read_disk(at, &self.scan_times);
+        };
+        if !self.scans_wait() {
+            self.compare(&cached, self.read_disk(at, &self.scan_times)?.as_ref());
+        }
+        Ok(Some(cached))
+    }
+
+    fn compare(&self, cached: &Record, on_disk: Option<&Record>) {
+        if on_disk != Some(cached) {
+            self.endangered.borrow_mut().insert(cached.key.clone());
+        }
+    }
+
+    fn scans_wait(&self) -> bool {
+        self.times.are_slow() || self.scan_times.are_slow()
+    }
+
+    fn read_disk(&self, at: Location, times: &ReadTimes) -> Result<Option<Record>, EngineError> {
+        if let Some(record) = self.recent.fetched(at) {
+            return Ok(Some(record));
+        }
         if times.are_slow() {
             // A fetch may have brought it into the system's cache, so its time says nothing.
             return self.log.read(at);
@@ -302,19 +334,21 @@ impl AppendEngine {
         times.measure(at.length(), || self.log.read(at))
     }
 
-    /// `None` if the record is in memory.
+    /// `None` if the record was fetched already.
     fn fetch_at(&self, head: [u8; HEAD_BYTES], at: Location, times: &ReadTimes) -> Option<Fetch> {
-        if self.recent.has(head, at) {
+        if self.recent.is_fetched(at) {
             return None;
         }
         let (segment, read) = (self.log.number_at(at)?, self.log.reader(at)?);
         let times = times.clone();
         Some(Fetch::into_buffer(at.length(), move |buffer| {
-            Fetched(
-                times
-                    .measure(at.length(), || read(buffer))
-                    .map(|record| Loaded { at, segment, record }),
-            )
+            let record = times.measure(at.length(), || read(buffer));
+            Fetched(Some(Loaded {
+                head,
+                at,
+                segment,
+                record,
+            }))
         }))
     }
 
@@ -486,7 +520,7 @@ impl Engine for AppendEngine {
     }
 
     fn reads_wait(&self) -> bool {
-        self.times.are_slow() || self.scan_times.are_slow() || self.small.database().reads_wait()
+        self.scans_wait() || self.small.database().reads_wait()
     }
 
     fn fetch(&self, space: Space, key: &[u8]) -> Option<Fetch> {
@@ -503,7 +537,7 @@ impl Engine for AppendEngine {
         if space != Space::Object {
             return self.small.database().fetch_range(space, from, until, max_bytes);
         }
-        if !(self.times.are_slow() || self.scan_times.are_slow()) || until.is_some_and(|until| until <= from) {
+        if !self.scans_wait() || until.is_some_and(|until| until <= from) {
             return Vec::new();
         }
         let mut bytes = 0;
@@ -519,11 +553,16 @@ impl Engine for AppendEngine {
 
     fn keep(&self, Fetched(loaded): Fetched) {
         // Meanwhile the key may have been written, and the segment used again.
-        if let Some(Loaded { at, segment, record }) = loaded
-            && self.index.find(&record.key).location() == Some(at)
-            && self.log.number_at(at) == Some(segment)
+        let Some(loaded) = loaded.filter(|loaded| self.log.number_at(loaded.at) == Some(loaded.segment)) else {
+            return;
+        };
+        if let Some(cached) = self.recent.peek(loaded.head, loaded.at) {
+            self.compare(&cached, loaded.record.as_ref());
+        }
+        if let Some(record) = loaded.record
+            && self.index.find(&record.key).location() == Some(loaded.at)
         {
-            self.recent.insert_fetched(at, record);
+            self.recent.insert_fetched(loaded.at, record);
         }
     }
 
@@ -535,7 +574,7 @@ impl Engine for AppendEngine {
             return self.small.scan(space, from, until, visit);
         }
         for (head, at) in self.index.range(from, until) {
-            let Some(record) = self.read(head, at, &self.scan_times)? else {
+            let Some(record) = self.read_for_scan(head, at)? else {
                 // The caller sees a damaged record, because no checksum fits to this key and value.
                 let is_inside = head[..] >= *from && until.is_none_or(|until| head[..] < *until);
                 if is_inside && visit(&head, &[]).is_break() {
@@ -551,6 +590,11 @@ impl Engine for AppendEngine {
             }
         }
         Ok(())
+    }
+
+    fn take_endangered(&mut self) -> Vec<(Bytes, Bytes)> {
+        let cached = |key: Bytes| self.recent.get(&key).map(|value| (key, value));
+        self.endangered.take().into_iter().filter_map(cached).collect()
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), EngineError> {

@@ -244,6 +244,11 @@ pub trait Engine: Send {
     /// If an object's key is unreadable, the scan goes on, and shows the first bytes of the key with an empty value.
     fn scan(&self, space: Space, from: &[u8], until: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), EngineError>;
 
+    /// The keys and values of objects that scans have found damaged on the disk, while the cache still has them whole. They must be applied again.
+    fn take_endangered(&mut self) -> Vec<(Bytes, Bytes)> {
+        Vec::new()
+    }
+
     /// Applies a batch atomically. Reads see it at once; it is durable after a sync that begins later.
     ///
     /// After an error, [`EngineError::usable`] says whether the engine can continue or must be reopened.
@@ -310,6 +315,10 @@ impl Engine for Box<dyn Engine> {
 
     fn scan(&self, space: Space, from: &[u8], until: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), EngineError> {
         (**self).scan(space, from, until, visit)
+    }
+
+    fn take_endangered(&mut self) -> Vec<(Bytes, Bytes)> {
+        (**self).take_endangered()
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), EngineError> {

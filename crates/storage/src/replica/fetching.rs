@@ -9,7 +9,7 @@ use super::{LogPosition, Replica, object_key};
 use crate::engine::fetch::up_to;
 use crate::engine::{Engine, Fetch, Fetched, Space};
 use crate::fingerprint::{SUB_RANGES, sub_ranges};
-use crate::{index, log};
+use crate::{index, log, record};
 
 /// The size of a usual record of the index, or entry of the log.
 const NAME_BYTES: usize = 64;
@@ -34,7 +34,7 @@ impl<E: Engine> Replica<E> {
         self.engine.fetch(Space::Object, &key).or_else(|| {
             // The index must confirm that a missing key was not lost.
             let fetch = self.engine.fetch(Space::Index, &index::scope_of(&key))?;
-            matches!(self.engine.get(Space::Object, &key), Ok(None)).then_some(fetch)
+            matches!(record::read(&self.engine, Space::Object, &key), Ok(None)).then_some(fetch)
         })
     }
 

@@ -25,6 +25,22 @@ pub struct Scrubbed {
 }
 
 impl<E: Engine> Replica<E> {
+    /// Stages the objects again that are damaged on the disk, but whole in the engine's cache. Returns their number.
+    pub fn rewrite_endangered(&mut self) -> usize {
+        let endangered = self.engine.take_endangered();
+        let count = endangered.len();
+        if count == 0 || self.room().is_err() {
+            // The next pass finds them again.
+            return 0;
+        }
+        for (key, frame) in endangered {
+            if !self.staged.changes(Space::Object, &key) {
+                self.stage_record(key, Some(frame));
+            }
+        }
+        count
+    }
+
     /// Checks objects until about `max_bytes` were read. `from` is [`Scrubbed::next`] of the last step, or `None` for the first one.
     pub fn scrub(&self, from: Option<(PartitionId, u8)>, max_bytes: usize) -> Result<Scrubbed, EngineError> {
         self.check()?;

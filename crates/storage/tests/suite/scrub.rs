@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 
 use annulus_causality::{Actor, ConflictPolicy, Timestamp, Version};
 use annulus_ring::{Address, Bucket, Key, Partitions, Placement};
+use annulus_storage::engine::append::{AppendEngine, AppendOptions};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, Space};
 use annulus_storage::{Engine as _, Replica};
@@ -91,6 +92,60 @@ proptest! {
         batch.delete(Space::Object, keys[vanished].clone());
         engine.apply(batch).unwrap();
         prop_assert_eq!(scrub_in_steps(&mut replica, |_| {}), 1);
+    }
+}
+
+#[test]
+fn a_cached_record_that_is_damaged_on_the_disk_is_written_again() {
+    for (damaged, is_overwritten) in [("the key", false), ("the value", false), ("the value", true)] {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("engine");
+        let options = AppendOptions {
+            segment_bytes: 1 << 20,
+            reserve_bytes: 0,
+            ..AppendOptions::default()
+        };
+        let mut replica = Replica::open(AppendEngine::open(&path, options).unwrap(), partitions()).unwrap();
+        let mut address = address(0);
+        address = Address::new(
+            address.bucket,
+            Key::parse("the key").unwrap(),
+            address.partition.placement,
+            partitions(),
+        );
+        let put = |replica: &mut Replica<AppendEngine>, value: &'static str| {
+            let dot = replica.next_dot(
+                address.partition,
+                Actor {
+                    node: 1,
+                    incarnation: 1,
+                },
+            );
+            let version = Version::new(value.into(), None, Vec::new(), Timestamp::default(), None);
+            let delta = replica
+                .read(&address)
+                .unwrap()
+                .write(dot, Some(version), None, ConflictPolicy::Siblings);
+            replica.apply(&address, delta, &[dot].into_iter().collect()).unwrap();
+        };
+        put(&mut replica, "the value");
+        replica.commit().unwrap();
+        let segment = path.join("0.segment");
+        let mut bytes = std::fs::read(&segment).unwrap();
+        let at = bytes.windows(damaged.len()).position(|part| part == damaged.as_bytes());
+        bytes[at.unwrap()] ^= 1;
+        std::fs::write(&segment, bytes).unwrap();
+
+        assert!(replica.scrub(None, usize::MAX).unwrap().damaged.is_empty());
+        if is_overwritten {
+            put(&mut replica, "a later one");
+        }
+        assert_eq!(replica.rewrite_endangered(), 1, "{damaged}");
+        replica.commit().unwrap();
+        assert!(replica.scrub(None, usize::MAX).unwrap().damaged.is_empty());
+        assert_eq!(replica.rewrite_endangered(), 0);
+        let expected = if is_overwritten { "a later one" } else { "the value" };
+        assert_eq!(replica.read(&address).unwrap().versions()[0].1.value, expected);
     }
 }
 

@@ -77,6 +77,7 @@ impl Scrub {
                     .rest(now, Duration::from_secs_f64(scrubbed.bytes as f64 / rate as f64));
                 cx.outbox.counters.scrubbed_bytes += scrubbed.bytes as u64;
                 cx.outbox.counters.scrubs += u64::from(scrubbed.next.is_none());
+                rewrite_endangered(cx);
                 for partition in scrubbed.damaged {
                     // A node that was declared lost still has data of partitions that now belong to others. These cannot recover.
                     if cluster.holds(partition) {
@@ -94,6 +95,16 @@ impl Scrub {
                 cx.store.on_unreadable(cx.outbox, "scrub", &error);
             }
         }
+    }
+}
+
+/// Repairs the records that are damaged on the disk, but whole in the engine's cache.
+fn rewrite_endangered(cx: &mut Context<'_>) {
+    let count = cx.store.replica.rewrite_endangered();
+    if count > 0 {
+        cx.outbox.counters.damaged += count as u64;
+        let text = "A record is damaged on the disk. The cache still had it, so it is written again. If this repeats, replace the disk.";
+        cx.outbox.warn_once("endangered", text.to_owned());
     }
 }
 

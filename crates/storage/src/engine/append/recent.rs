@@ -104,22 +104,24 @@ impl Recent {
         self.fetched.borrow_mut().remove(at);
     }
 
-    /// The record at this place, whose key has this head. It does not count as used.
+    /// The cached record at this place, whose key has this head. It does not count as used.
     pub(super) fn peek(&self, head: [u8; HEAD_BYTES], at: Location) -> Option<Record> {
-        match self.used.borrow().peek(&head).filter(|used| used.at == at) {
-            Some(used) => Some(Record {
-                head: Head::of_object(used.is_apart),
-                key: Bytes::copy_from_slice(&used.key),
-                value: Some(used.value.clone()),
-            }),
-            None => self.fetched.borrow().records.get(&at).cloned(),
-        }
+        let cache = self.used.borrow();
+        let used = cache.peek(&head).filter(|used| used.at == at)?;
+        Some(Record {
+            head: Head::of_object(used.is_apart),
+            key: Bytes::copy_from_slice(&used.key),
+            value: Some(used.value.clone()),
+        })
     }
 
-    /// Whether [`Recent::peek`] would find the record.
-    pub(super) fn has(&self, head: [u8; HEAD_BYTES], at: Location) -> bool {
-        self.used.borrow().peek(&head).is_some_and(|used| used.at == at)
-            || self.fetched.borrow().records.contains_key(&at)
+    /// What a fetch has found at this place of the disk.
+    pub(super) fn fetched(&self, at: Location) -> Option<Record> {
+        self.fetched.borrow().records.get(&at).cloned()
+    }
+
+    pub(super) fn is_fetched(&self, at: Location) -> bool {
+        self.fetched.borrow().records.contains_key(&at)
     }
 
     /// This is the key's record now.

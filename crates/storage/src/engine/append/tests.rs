@@ -433,6 +433,20 @@ fn a_fetched_record_is_read_without_the_disk() {
 }
 
 #[test]
+fn on_a_slow_disk_only_fetches_compare_cached_records() {
+    let (place, key) = (Directory::empty(), Bytes::from_static(b"the first key"));
+    let mut engine = place.open();
+    put(&mut engine, &key, b"value");
+    make_slow(&engine);
+    engine.log.replace_file(tempfile::tempfile().unwrap());
+    assert_eq!(keys(&engine), [&key[..]]);
+    assert_eq!(engine.take_endangered(), []);
+    let fetches = engine.fetch_range(Space::Object, b"", None, 1000);
+    fetches.into_iter().for_each(|fetch| engine.keep(fetch.prepare()()));
+    assert_eq!(engine.take_endangered(), [(key, Bytes::from_static(b"value"))]);
+}
+
+#[test]
 fn a_late_fetch_never_shows_an_old_value() {
     let place = Directory::empty();
     let mut engine = slow(&place);
