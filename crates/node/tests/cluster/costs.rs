@@ -57,31 +57,31 @@ fn value() -> Request {
 
 #[test]
 fn a_write_at_its_coordinator() {
-    costs(0, &value(), &[("Write", 2), ("WriteDone", 2)], 3, 87);
+    costs(0, &value(), &[("Write", 2), ("WriteDone", 2)], 3, 64);
 }
 
 #[test]
 fn a_write_that_is_forwarded() {
     let messages = [("Forward", 1), ("Forwarded", 1), ("Write", 2), ("WriteDone", 2)];
-    costs(1, &value(), &messages, 3, 96);
+    costs(1, &value(), &messages, 3, 74);
 }
 
 #[test]
 fn a_read() {
     let get = on_key("b", "k", Operation::Get, Options::default());
-    costs(1, &get, &[("Read", 1), ("ReadDone", 1)], 0, 27);
+    costs(1, &get, &[("Read", 1), ("ReadDone", 1)], 0, 12);
 }
 
 #[test]
 fn an_explained_write_that_is_forwarded() {
     let messages = [("Forward", 1), ("Forwarded", 1), ("Write", 2), ("WriteDone", 2)];
-    costs(1, &Request::Explained(Box::new(value())), &messages, 3, 104);
+    costs(1, &Request::Explained(Box::new(value())), &messages, 3, 82);
 }
 
 #[test]
 fn an_explained_read() {
     let get = Request::Explained(Box::new(on_key("b", "k", Operation::Get, Options::default())));
-    costs(1, &get, &[("Read", 1), ("ReadDone", 1)], 0, 33);
+    costs(1, &get, &[("Read", 1), ("ReadDone", 1)], 0, 16);
 }
 
 #[test]

@@ -63,7 +63,8 @@ fn owners_confirm_a_digest_that_they_remember_without_their_disks() {
     world.advance(2 * SECOND);
     world.evict_all();
     world.stuck_reads.extend([id("n2"), id("n3")]);
-    assert_eq!(values(&world.get(id("n1"), "k", all()).unwrap()), ["new"]);
+    assert_eq!(values(&world.get(id("n1"), "k", Options::default()).unwrap()), ["new"]);
+    assert!(world.get(id("n1"), "k", all()).is_err(), "it must check all copies");
 }
 
 #[test]

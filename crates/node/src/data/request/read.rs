@@ -605,12 +605,13 @@ fn quorum_of(request: &PeerRead) -> Option<(u8, Counted)> {
     }
 }
 
-/// Whether this node can answer [`Known::Same`] without reading its record.
+/// Whether this node can answer [`Known::Same`] without reading its record. A read of all copies does read it, so that it finds damage.
 pub(crate) fn is_surely_same(cluster: &Cluster, store: &Store, address: &Address, request: &PeerRead) -> bool {
     let (Some(digest), Some((r, counted))) = (request.digest, quorum_of(request)) else {
         return false;
     };
-    store.remembers_digest(address, digest)
+    usize::from(r) < cluster.owner_count(address.partition)
+        && store.remembers_digest(address, digest)
         && check_readable(cluster, store, address).is_ok()
         && store.has_caught_up_with(cluster, address.partition, r, counted)
 }
