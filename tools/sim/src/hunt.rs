@@ -116,9 +116,8 @@ fn scope(mutant: Mutant) -> Scope {
         return scope;
     }
     let (faults, workloads, nodes): (&[&str], &[&str], _) = match mutant {
-        Mutant::SameMeansNothingSeen | Mutant::DigestOutlivesWrite => {
-            (&["isolate", "no-catch-up"], &["cycles"], Some(3))
-        }
+        Mutant::SameMeansNothingSeen => (&["isolate", "no-catch-up"], &["cycles"], Some(3)),
+        Mutant::DigestOutlivesWrite => (&["isolate", "no-catch-up"], &["registers"], Some(3)),
         Mutant::SameNodeTwice => (&["isolate", "no-catch-up", "twice"], &["cycles"], Some(3)),
         Mutant::TrustedAfterOne => (
             &["crossed", "no-catch-up"],
