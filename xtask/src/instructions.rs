@@ -11,9 +11,9 @@ use crate::programs;
 /// The tests in `crates/node/tests/cluster/costs.rs`, with the budget for one request in thousands of instructions. All nodes together,
 /// without HTTP, sockets and disks.
 const BUDGETS: [(&str, u64); 3] = [
-    ("a_write_at_its_coordinator", 185),
-    ("a_write_that_is_forwarded", 220),
-    ("a_read", 47),
+    ("a_write_at_its_coordinator", 162),
+    ("a_write_that_is_forwarded", 205),
+    ("a_read", 42),
 ];
 
 /// Tests with `?explain=true`, each with the same test without.

@@ -24,16 +24,16 @@ type Counts = [f64; COUNTED.len()];
 /// For a release build. The program must have its symbols, or no allocations are counted.
 #[cfg(not(debug_assertions))]
 const BUDGETS: [(Operation, &str, Counts); 2] = [
-    (Operation::Write, "PUT", [300_000.0, 24_500.0, 123.0, 58.0]),
-    (Operation::Read, "GET", [100_000.0, 9800.0, 40.0, 12.5]),
+    (Operation::Write, "PUT", [265_000.0, 21_500.0, 92.0, 45.0]),
+    (Operation::Read, "GET", [82_000.0, 7900.0, 15.5, 9.3]),
 ];
 
 /// For the program that the tests have built, without incremental compilation. CI's machine is busy, so the writes take longer there, and nodes
 /// compare more clocks meanwhile. That has added up to 15 % to the allocations of a `PUT`.
 #[cfg(debug_assertions)]
 const BUDGETS: [(Operation, &str, Counts); 2] = [
-    (Operation::Write, "PUT", [560_000.0, 41_500.0, 152.0, 62.0]),
-    (Operation::Read, "GET", [176_000.0, 15_600.0, 40.5, 12.4]),
+    (Operation::Write, "PUT", [490_000.0, 35_000.0, 108.0, 50.0]),
+    (Operation::Read, "GET", [147_000.0, 12_000.0, 17.5, 10.0]),
 ];
 
 /// A count must not be below this share of its budget. A larger budget would hide the next change.
