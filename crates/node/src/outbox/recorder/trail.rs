@@ -1,7 +1,6 @@
 //! Picks the events of single requests from those of the node, and turns them into timelines.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use annulus_causality::Instant;
@@ -22,8 +21,8 @@ const NO_ANSWER: &str = "no answer yet";
 /// The events of some requests, by their numbers.
 #[derive(Debug, Default)]
 pub(super) struct Trails {
-    /// The place in `trails`, by the number of a request or of one of its tasks.
-    places: BTreeMap<u64, usize>,
+    /// The numbers of requests and of their tasks, sorted, each with its place in `trails`. There are few, so a tree would be slower.
+    places: Vec<(u64, usize)>,
     trails: Vec<Vec<RecordedEvent>>,
     /// Places that can be used again, with their memory.
     free: Vec<usize>,
@@ -39,16 +38,26 @@ impl Trails {
     }
 
     pub(super) fn has_task(&self, task: TaskId) -> bool {
-        self.places.contains_key(&task)
+        self.find(task).is_ok()
+    }
+
+    fn find(&self, number: u64) -> Result<usize, usize> {
+        self.places.binary_search_by_key(&number, |(number, _)| *number)
+    }
+
+    fn remove(&mut self, number: u64) -> Option<usize> {
+        let index = self.find(number).ok()?;
+        Some(self.places.remove(index).1)
     }
 
     pub(super) fn trace(&mut self, request: u64) {
-        self.places.entry(request).or_insert_with(|| {
-            self.free.pop().unwrap_or_else(|| {
+        if let Err(index) = self.find(request) {
+            let place = self.free.pop().unwrap_or_else(|| {
                 self.trails.push(Vec::new());
                 self.trails.len() - 1
-            })
-        });
+            });
+            self.places.insert(index, (request, place));
+        }
     }
 
     /// Keeps the event if it belongs to a task of one of the requests.
@@ -58,22 +67,24 @@ impl Trails {
             EventKind::Sent | EventKind::Received => event.number,
             _ => return,
         };
-        if let Some(&place) = self.places.get(&number)
-            && self.trails[place].len() < MAX_EVENTS
-        {
+        let Ok(index) = self.find(number) else { return };
+        let place = self.places[index].1;
+        if self.trails[place].len() < MAX_EVENTS {
             self.trails[place].push(*event);
-            if event.kind == EventKind::Task {
-                self.places.insert(event.number, place);
+            if event.kind == EventKind::Task
+                && let Err(index) = self.find(event.number)
+            {
+                self.places.insert(index, (event.number, place));
             }
         }
     }
 
     /// Stops tracing a request. Give its trail to [`Trails::release`] afterwards.
     pub(super) fn take(&mut self, request: u64) -> Option<Vec<RecordedEvent>> {
-        let place = self.places.remove(&request)?;
+        let place = self.remove(request)?;
         let trail = std::mem::take(&mut self.trails[place]);
         for task in tasks(&trail) {
-            self.places.remove(&task.number);
+            self.remove(task.number);
         }
         self.free.push(place);
         Some(trail)
