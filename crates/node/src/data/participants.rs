@@ -38,7 +38,7 @@ pub(super) fn participants(
     who
 }
 
-/// The same for a read. Near owners come first. Among equally near ones, the receiver of the last queued message does, because both messages
+/// The same for a read. Near owners come first. If several are equally near, the receiver of the last queued message is preferred: both messages
 /// then share one write to a socket.
 pub(super) fn readers(cx: &Context<'_>, address: &Address, options: &ResolvedOptions) -> RequestNodes {
     let (cluster, store) = (cx.cluster, &*cx.store);

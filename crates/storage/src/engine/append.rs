@@ -301,8 +301,8 @@ impl AppendEngine {
         }
     }
 
-    /// [`AppendEngine::read`] for a scan. The scrub must also find damage to cached records, so they are compared with the disk. While that is slow,
-    /// their fetches do it.
+    /// [`AppendEngine::read`] for a scan. The scrub must also find damage to cached records, so they are compared with the disk. While the disk is
+    /// slow, `keep` compares them instead.
     fn read_for_scan(&self, head: [u8; HEAD_BYTES], at: Location) -> Result<Option<Record>, EngineError> {
         let Some(cached) = self.recent.peek(head, at) else {
             return self.read_disk(at, &self.scan_times);

@@ -605,7 +605,7 @@ fn quorum_of(request: &PeerRead) -> Option<(u8, Counted)> {
     }
 }
 
-/// Whether this node can answer [`Known::Same`] without reading its record. A read of all copies does read it, so that it finds damage.
+/// Whether this node can answer [`Known::Same`] without reading its record. Never for a read of all copies, which is meant to find damage.
 pub(crate) fn is_surely_same(cluster: &Cluster, store: &Store, address: &Address, request: &PeerRead) -> bool {
     let (Some(digest), Some((r, counted))) = (request.digest, quorum_of(request)) else {
         return false;
