@@ -30,6 +30,7 @@ mod record;
 mod replica;
 mod staged;
 pub mod stopped;
+mod tail_map;
 mod transaction;
 
 pub use clocks::clock_hash;

@@ -2,6 +2,7 @@
 //! name.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::RangeInclusive;
 
 use annulus_causality::{Actor, CausalContext};
@@ -10,6 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::batch_set::BatchSet;
 use crate::log::LogEntry;
+use crate::tail_map::TailMap;
 
 /// The batch that names the dots `start..=end` of an actor.
 #[derive(Clone, Copy, Debug)]
@@ -29,18 +31,46 @@ impl KeyHash {
     }
 }
 
-type Places = BTreeMap<(Actor, u64), Place>;
+type Places = TailMap<(Actor, u64), Place>;
+
+/// Counts the entries that some owner may lack.
+#[derive(Debug, Default)]
+struct Needed {
+    /// By batch. No count is 0.
+    counts: BTreeMap<u64, usize>,
+    entries: usize,
+    /// Batches without needed entries. The next checkpoint makes their records superfluous.
+    free: Vec<u64>,
+}
+
+impl Needed {
+    fn add(&mut self, batch: u64, entries: usize) {
+        self.entries += entries;
+        match self.counts.last_entry() {
+            // This is the usual case, and needs no search.
+            Some(mut last) if *last.key() == batch => *last.get_mut() += entries,
+            _ => *self.counts.entry(batch).or_default() += entries,
+        }
+    }
+
+    fn release(&mut self, place: Place) {
+        self.entries -= 1;
+        if let Entry::Occupied(mut count) = self.counts.entry(place.batch) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+                self.free.push(place.batch);
+            }
+        }
+    }
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct LogIndex {
     partitions: PartitionMap<Places>,
-    /// Number of needed entries in each batch.
-    needed: BTreeMap<u64, usize>,
-    /// Batches without needed entries. The next checkpoint makes their records superfluous.
-    free: Vec<u64>,
+    needed: Needed,
     /// Batches whose records no owner needs. Change feeds may still need them.
     superfluous: BatchSet,
-    entries: usize,
 }
 
 impl LogIndex {
@@ -51,38 +81,27 @@ impl LogIndex {
             key: KeyHash::of(&entry.scope),
         };
         // Count the new entry before releasing the former one. If both belong to this batch, the batch must not become free in between.
-        *self.needed.entry(batch).or_default() += 1;
-        self.entries += 1;
+        self.needed.add(batch, 1);
         let places = self.partitions.get_or_default(partition);
         if let Some(former) = places.insert((entry.actor, *entry.counters.start()), place) {
-            self.release_entry(former.batch);
+            self.needed.release(former);
         }
     }
 
     /// Call this after the last entry of a batch. If none of its entries is needed, its record can be deleted.
     pub(crate) fn close_batch(&mut self, batch: u64) {
-        if !self.needed.contains_key(&batch) {
-            self.free.push(batch);
+        if !self.needed.counts.contains_key(&batch) {
+            self.needed.free.push(batch);
         }
     }
 
     /// Drops the entries whose dots all owners have. `everywhere` contains these dots. It does not visit the other entries,
     /// of which there are many while an owner is away.
     pub(crate) fn release(&mut self, partition: PartitionId, everywhere: &CausalContext) {
-        let Some(mut places) = self.partitions.get_mut(partition).map(std::mem::take) else {
-            return;
-        };
         for span in everywhere.spans() {
             let (first, last) = span.dots().into_inner();
             let within = (first.actor, first.counter)..=(last.actor, last.counter);
-            for (_, place) in places.extract_if(within, |_, place| place.end <= last.counter) {
-                self.release_entry(place.batch);
-            }
-        }
-        if places.is_empty() {
-            self.partitions.remove(partition);
-        } else {
-            self.partitions.insert(partition, places);
+            self.release_if(partition, within, |place| place.end <= last.counter);
         }
     }
 
@@ -91,41 +110,34 @@ impl LogIndex {
     pub(crate) fn halve(&mut self, partitions: Partitions) {
         for (whole, places) in self.partitions.take_all() {
             let parts: Vec<PartitionId> = partitions.overlapping(whole).collect();
-            for place in places.values() {
-                *self.needed.entry(place.batch).or_default() += parts.len() - 1;
+            for (_, place) in places.range(..) {
+                self.needed.add(place.batch, parts.len() - 1);
             }
-            self.entries += places.len() * (parts.len() - 1);
             self.partitions
                 .extend(parts.into_iter().map(|part| (part, places.clone())));
         }
     }
 
     pub(crate) fn forget(&mut self, partition: PartitionId) {
-        for place in self.partitions.remove(partition).unwrap_or_default().into_values() {
-            self.release_entry(place.batch);
+        for (_, place) in self.partitions.remove(partition).unwrap_or_default().range(..) {
+            self.needed.release(place);
         }
     }
 
     pub(crate) fn forget_entry(&mut self, partition: PartitionId, actor: Actor, start: u64, batch: u64) {
-        let Some(places) = self.partitions.get_mut(partition) else {
-            return;
-        };
-        if places.get(&(actor, start)).is_some_and(|place| place.batch == batch) {
-            places.remove(&(actor, start));
-            if places.is_empty() {
-                self.partitions.remove(partition);
-            }
-            self.release_entry(batch);
-        }
+        self.release_if(partition, (actor, start)..=(actor, start), |place| place.batch == batch);
     }
 
-    fn release_entry(&mut self, batch: u64) {
-        self.entries -= 1;
-        if let Some(needed) = self.needed.get_mut(&batch) {
-            *needed -= 1;
-            if *needed == 0 {
-                self.needed.remove(&batch);
-                self.free.push(batch);
+    fn release_if(
+        &mut self,
+        partition: PartitionId,
+        starts: RangeInclusive<(Actor, u64)>,
+        is_superfluous: impl Fn(&Place) -> bool,
+    ) {
+        if let Some(places) = self.partitions.get_mut(partition) {
+            places.remove_if(starts, is_superfluous, |place| self.needed.release(place));
+            if places.is_empty() {
+                self.partitions.remove(partition);
             }
         }
     }
@@ -165,7 +177,7 @@ impl LogIndex {
         let batches = ranges.map(|(actor, counters)| {
             let start = *counters.start();
             let ((of, _), place) = places.range(..=(actor, start)).next_back()?;
-            (*of == actor && place.end >= start).then_some(place.batch)
+            (of == actor && place.end >= start).then_some(place.batch)
         });
         batches.collect::<Option<Vec<u64>>>()?.into_iter().min()
     }
@@ -173,8 +185,9 @@ impl LogIndex {
     /// All dots that the log names for a partition.
     pub(crate) fn dots(&self, partition: PartitionId) -> CausalContext {
         let mut dots = CausalContext::new();
-        for ((actor, start), place) in self.partitions.get(partition).into_iter().flatten() {
-            dots.insert_range(*actor, *start..=place.end);
+        let places = self.partitions.get(partition).into_iter();
+        for ((actor, start), place) in places.flat_map(|places| places.range(..)) {
+            dots.insert_range(actor, start..=place.end);
         }
         dots
     }
@@ -184,20 +197,20 @@ impl LogIndex {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.entries
+        self.needed.entries
     }
 
     pub(crate) fn oldest_batch(&self) -> Option<u64> {
-        self.needed.keys().next().copied()
+        self.needed.counts.keys().next().copied()
     }
 
     pub(crate) fn length(&self, partition: PartitionId) -> usize {
-        self.partitions.get(partition).map_or(0, BTreeMap::len)
+        self.partitions.get(partition).map_or(0, Places::len)
     }
 
     /// The number of batches up to `trimmed_to` whose records can be deleted, and of those that need a checkpoint first.
     pub(crate) fn free_batches(&self, trimmed_to: u64) -> u64 {
-        self.free.len() as u64 + self.superfluous.count_until(trimmed_to)
+        self.needed.free.len() as u64 + self.superfluous.count_until(trimmed_to)
     }
 
     /// The record of this batch is superfluous, and all earlier ones are.
@@ -207,7 +220,9 @@ impl LogIndex {
 
     /// The clocks of all batches so far are stored elsewhere.
     pub(crate) fn note_checkpoint(&mut self) {
-        self.free.drain(..).for_each(|batch| self.superfluous.insert(batch));
+        for batch in self.needed.free.drain(..) {
+            self.superfluous.insert(batch);
+        }
     }
 
     /// Takes some of the batches up to `trimmed_to` whose records can be deleted.
