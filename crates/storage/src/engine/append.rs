@@ -18,7 +18,7 @@ mod segment;
 mod small;
 mod snapshot;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
@@ -57,6 +57,9 @@ const LOG_PER_ENTRY: u64 = 128;
 
 /// While a snapshot is written, one entry is written per this many bytes of batches.
 const BYTES_PER_ENTRY: usize = 32;
+
+/// A snapshot that is written in one step has blocks of this many entries.
+const ENTRIES_AT_ONCE: usize = 1 << 16;
 
 /// After a restart, changes are sorted and applied to the index in groups of this size.
 const CHANGES_AT_ONCE: usize = 1 << 20;
@@ -118,6 +121,8 @@ pub struct AppendEngine {
     recent: Recent,
     /// The keys of cached records that a scan has found damaged on the disk.
     endangered: RefCell<BTreeSet<Bytes>>,
+    /// Whether one of them was in the part of the log that a restart reads. That would fail, so a new snapshot is needed.
+    replays_damage: Cell<bool>,
     /// How long reads from the log take: of single keys, and in scans.
     times: ReadTimes,
     scan_times: ReadTimes,
@@ -217,6 +222,7 @@ impl AppendEngine {
             since_step: 0,
             recent: Recent::new(options.cache_bytes / 4 * 3),
             endangered: RefCell::default(),
+            replays_damage: Cell::new(false),
             times: ReadTimes::of_keys(SLOW_READ),
             scan_times: ReadTimes::of_scans(SLOW_READ),
         })
@@ -243,6 +249,10 @@ impl AppendEngine {
         }
         self.clean(step * MOVED_PER_BYTE)?;
         self.log.commit()?;
+        if self.replays_damage.get() && self.options.has_space_for_work(&self.path) {
+            self.replays_damage.set(false);
+            self.write_whole_snapshot()?;
+        }
         match step {
             0 => Ok(()),
             _ => self.continue_work(step),
@@ -308,14 +318,15 @@ impl AppendEngine {
             return self.read_disk(at, &self.scan_times);
         };
         if !self.scans_wait() {
-            self.compare(&cached, self.read_disk(at, &self.scan_times)?.as_ref());
+            self.compare(at, &cached, self.read_disk(at, &self.scan_times)?.as_ref());
         }
         Ok(Some(cached))
     }
 
-    fn compare(&self, cached: &Record, on_disk: Option<&Record>) {
+    fn compare(&self, at: Location, cached: &Record, on_disk: Option<&Record>) {
         if on_disk != Some(cached) {
             self.endangered.borrow_mut().insert(cached.key.clone());
+            self.replays_damage.update(|replays| replays || self.log.replays(at));
         }
     }
 
@@ -400,6 +411,8 @@ impl AppendEngine {
                 };
                 if head.space == Space::Object && found == Some(at) {
                     bytes = bytes.saturating_sub(at.length());
+                    // The value on the disk may be damaged.
+                    let value = self.recent.get(&key).or(value);
                     self.put_again(&detached(&key), is_apart, value.as_deref())?;
                 }
             }
@@ -434,18 +447,19 @@ impl AppendEngine {
     }
 
     fn continue_snapshot(&mut self, bytes: usize, written: u64) -> Result<(), EngineError> {
-        let io = |error: std::io::Error| EngineError::from_io("writing the index", &error);
         match &mut self.snapshot {
             Snapshot::Since(began) => {
                 let due = (self.index.len() as u64 * LOG_PER_ENTRY).max(self.options.segment_bytes);
                 if written - *began > due && !self.small.is_moving() {
                     self.small.begin_to_move(written, self.log.end());
-                    let writer = snapshot::Writer::new(&self.path, self.log.end()).map_err(io)?;
+                    let writer = snapshot::Writer::new(&self.path, self.log.end()).map_err(index_failed)?;
                     self.snapshot = Snapshot::Writing(writer, self.small.moves());
                 }
             }
             Snapshot::Writing(writer, moves) => {
-                let has_more = writer.step(&self.index, 1 + bytes / BYTES_PER_ENTRY).map_err(io)?;
+                let has_more = writer
+                    .step(&self.index, 1 + bytes / BYTES_PER_ENTRY)
+                    .map_err(index_failed)?;
                 if !has_more && (!self.small.is_moving() || self.small.moves() > *moves) {
                     self.sync_snapshot(written)?;
                 }
@@ -454,6 +468,19 @@ impl AppendEngine {
             Snapshot::Syncing(..) => {}
         }
         Ok(())
+    }
+
+    /// Writes a snapshot in one step. Usually batches drive that work, but a quiet node may get none.
+    fn write_whole_snapshot(&mut self) -> Result<(), EngineError> {
+        let (written, end) = (self.log.written(), self.log.end());
+        self.await_snapshot(written)?;
+        self.log.syncer().sync()?;
+        self.small.move_all(end)?;
+        let mut writer = snapshot::Writer::new(&self.path, end).map_err(index_failed)?;
+        while writer.step(&self.index, ENTRIES_AT_ONCE).map_err(index_failed)? {}
+        self.snapshot = Snapshot::Writing(writer, self.small.moves());
+        self.sync_snapshot(written)?;
+        self.await_snapshot(written)
     }
 
     /// Syncs on a thread of its own everything that the snapshot refers to, and then the snapshot.
@@ -466,9 +493,7 @@ impl AppendEngine {
         let finish = move || {
             log.sync()?;
             small.sync()?;
-            writer
-                .finish(end)
-                .map_err(|error| EngineError::from_io("writing the index", &error))
+            writer.finish(end).map_err(index_failed)
         };
         let thread = std::thread::Builder::new()
             .name("annulus-index".to_owned())
@@ -557,7 +582,7 @@ impl Engine for AppendEngine {
             return;
         };
         if let Some(cached) = self.recent.peek(loaded.head, loaded.at) {
-            self.compare(&cached, loaded.record.as_ref());
+            self.compare(loaded.at, &cached, loaded.record.as_ref());
         }
         if let Some(record) = loaded.record
             && self.index.find(&record.key).location() == Some(loaded.at)
@@ -648,6 +673,10 @@ impl Drop for AppendEngine {
 
 fn detached(bytes: &Bytes) -> Bytes {
     Bytes::copy_from_slice(bytes)
+}
+
+fn index_failed(error: std::io::Error) -> EngineError {
+    EngineError::from_io("writing the index", &error)
 }
 
 fn damaged(key: &[u8]) -> EngineError {

@@ -215,7 +215,7 @@ impl Log {
             let seed = seed_of(self.salt, segment.number);
             let mut window = Window::new(segment, REPLAY_BYTES);
             let mut end = self.end;
-            while let Some((records, chain)) = window.batch(end.offset, seed, Some(end.chain)).map_err(reading)? {
+            while let Some((records, chain)) = window.batch(end.offset, seed, end.chain).map_err(reading)? {
                 visit(Replayed::Batch(end))?;
                 let begin = end.offset + BATCH_HEADER as u32;
                 let length = records.len();
@@ -276,6 +276,13 @@ impl Log {
     /// Segments before this position are no longer needed for a restart.
     pub(super) fn pin(&mut self, position: Position) {
         self.pinned = position;
+    }
+
+    /// Whether a restart would read the batch that has this place.
+    pub(super) fn replays(&self, at: Location) -> bool {
+        let pinned = (self.pinned.segment, self.pinned.offset);
+        self.number_at(at)
+            .is_some_and(|segment| (segment, at.offset()) >= pinned)
     }
 
     pub(super) fn fail(&self) {

@@ -368,6 +368,49 @@ fn a_damaged_record_is_never_absent() {
     assert_eq!(value(&engine, b"the first key").as_deref(), Some(&b"again"[..]));
 }
 
+/// An engine with one key, whose value is whole in the cache, and damaged on the disk.
+fn with_endangered(place: &Directory, key: &[u8], value: &[u8; 1000]) -> AppendEngine {
+    let options = AppendOptions {
+        cache_bytes: 1 << 20,
+        ..place.options()
+    };
+    let mut engine = AppendEngine::open(&place.engine(), options).unwrap();
+    put(&mut engine, key, value);
+    engine.syncer().sync().unwrap();
+    let segment = File::options().write(true).open(place.engine().join("0.segment"));
+    segment.unwrap().write_all_at(b"x", 500).unwrap();
+    engine
+}
+
+#[test]
+fn cleaning_moves_the_cached_value_instead_of_a_damaged_one() {
+    let (place, key) = (Directory::empty(), b"the damaged key");
+    let mut engine = with_endangered(&place, key, &[1; 1000]);
+    // Later segments keep more live records, so the first one is cleaned first.
+    for number in 0..4000_u32 {
+        let kept = if number > 300 && number % 50 == 0 { number } else { 0 };
+        put(&mut engine, format!("{kept:04} is its number").as_bytes(), &[2; 1000]);
+        engine.syncer().sync().unwrap();
+    }
+    drop(engine);
+    assert_eq!(value(&place.open(), key), Some(vec![1; 1000]));
+}
+
+#[test]
+fn the_engine_opens_after_a_recent_record_was_written_again_from_the_cache() {
+    let (place, key) = (Directory::empty(), b"the damaged key");
+    let mut engine = with_endangered(&place, key, &[1; 1000]);
+    put(&mut engine, b"a later key", b"value");
+    assert_eq!(keys(&engine).len(), 2);
+    let [(key, cached)] = engine.take_endangered().try_into().unwrap();
+    put(&mut engine, &key, &cached);
+    drop(engine);
+    let engine = place.open();
+    assert_eq!(value(&engine, &key), Some(vec![1; 1000]));
+    assert_eq!(keys(&engine).len(), 2);
+    assert_eq!(engine.get(Space::Meta, b"last"), Ok(Some(key)));
+}
+
 #[test]
 fn a_value_from_the_disk_is_checked_until_it_has_passed() {
     let (place, key) = (Directory::empty(), b"the first key");
