@@ -54,6 +54,8 @@ fn command<'a>(build: Build, arguments: impl Iterator<Item = &'a str>) -> Comman
         "-p",
         "annulus-sim",
         crate::programs::JUDGE,
+        // The simulator is 5 to 10 % faster with this version of the allocator, and a node with the next one.
+        "--features=mimalloc/v2",
     ]);
     if matches!(build, Build::WithMutants) {
         command.args(["--features", "mutants"]);
