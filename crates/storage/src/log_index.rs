@@ -53,13 +53,13 @@ impl Needed {
         }
     }
 
-    fn release(&mut self, place: Place) {
+    fn release(&mut self, batch: u64) {
         self.entries -= 1;
-        if let Entry::Occupied(mut count) = self.counts.entry(place.batch) {
+        if let Entry::Occupied(mut count) = self.counts.entry(batch) {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
                 count.remove();
-                self.free.push(place.batch);
+                self.free.push(batch);
             }
         }
     }
@@ -84,7 +84,7 @@ impl LogIndex {
         self.needed.add(batch, 1);
         let places = self.partitions.get_or_default(partition);
         if let Some(former) = places.insert((entry.actor, *entry.counters.start()), place) {
-            self.needed.release(former);
+            self.needed.release(former.batch);
         }
     }
 
@@ -120,7 +120,7 @@ impl LogIndex {
 
     pub(crate) fn forget(&mut self, partition: PartitionId) {
         for (_, place) in self.partitions.remove(partition).unwrap_or_default().range(..) {
-            self.needed.release(place);
+            self.needed.release(place.batch);
         }
     }
 
@@ -132,10 +132,10 @@ impl LogIndex {
         &mut self,
         partition: PartitionId,
         starts: RangeInclusive<(Actor, u64)>,
-        is_superfluous: impl Fn(&Place) -> bool,
+        matches: impl Fn(&Place) -> bool,
     ) {
         if let Some(places) = self.partitions.get_mut(partition) {
-            places.remove_if(starts, is_superfluous, |place| self.needed.release(place));
+            places.remove_if(starts, matches, |place| self.needed.release(place.batch));
             if places.is_empty() {
                 self.partitions.remove(partition);
             }

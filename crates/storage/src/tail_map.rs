@@ -63,16 +63,11 @@ impl<K: Copy + Ord, V: Copy> TailMap<K, V> {
         self.tree.range(keys).map(|(key, value)| (*key, *value)).chain(tail)
     }
 
-    /// Removes those of these keys whose values are superfluous, and passes their values to `removed`.
-    pub(crate) fn remove_if(
-        &mut self,
-        keys: RangeInclusive<K>,
-        is_superfluous: impl Fn(&V) -> bool,
-        removed: impl FnMut(V),
-    ) {
+    /// Removes the entries in this range whose values match, and passes these values to `removed`.
+    pub(crate) fn remove_if(&mut self, keys: RangeInclusive<K>, matches: impl Fn(&V) -> bool, removed: impl FnMut(V)) {
         let in_tail = self.in_tail(&keys);
-        let of_tree = self.tree.extract_if(keys, |_, value| is_superfluous(value));
-        let of_tail = self.tail.extract_if(in_tail, |(_, value)| is_superfluous(value));
+        let of_tree = self.tree.extract_if(keys, |_, value| matches(value));
+        let of_tail = self.tail.extract_if(in_tail, |(_, value)| matches(value));
         of_tree.chain(of_tail).map(|(_, value)| value).for_each(removed);
     }
 

@@ -38,7 +38,7 @@ impl Cleaning {
     pub(super) fn is_read(&mut self) -> bool {
         if self.reading.is_none() && !self.window.has_batch(self.offset, self.seed) {
             let (mut window, offset, seed) = (self.window.clone(), self.offset, self.seed);
-            let read = move || window.unchecked_batch(offset, seed).map(|_| window);
+            let read = move || window.batch(offset, seed, None).map(|_| window);
             let thread = std::thread::Builder::new().name("annulus-clean".to_owned());
             // Without a thread, the batch is read when it is needed.
             self.reading = thread.spawn(read).ok();
@@ -47,13 +47,11 @@ impl Cleaning {
     }
 
     /// The records of the next batch. `None` at the end of the segment, and if the rest is unreadable.
-    ///
-    /// Values may be damaged. They have checksums of their own, and one of them must not keep the whole segment in use.
     pub(super) fn next_batch(&mut self) -> Option<Vec<(Record, Location)>> {
         if let Some(thread) = self.reading.take() {
             self.window = thread.join().ok()?.ok()?;
         }
-        let records = self.window.unchecked_batch(self.offset, self.seed).ok()??;
+        let (records, _) = self.window.batch(self.offset, self.seed, None).ok()??;
         let begin = self.offset + BATCH_HEADER as u32;
         self.offset = aligned(begin as usize + records.len()) as u32;
         let locate = |(offset, record): (u32, Record)| {

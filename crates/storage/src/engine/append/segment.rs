@@ -169,30 +169,19 @@ impl Window {
     }
 
     /// Reads the records of a batch, and returns them with its checksum. `None` if there is no whole batch that follows `previous`.
-    pub(super) fn batch(&mut self, offset: u32, seed: u64, previous: u64) -> io::Result<Option<(Bytes, u64)>> {
-        let Some((_, sum, chain)) = self
-            .header(offset, seed)?
-            .filter(|(header, ..)| header.previous == previous)
-        else {
-            return Ok(None);
-        };
-        let records = self.unchecked_batch(offset, seed)?;
-        let whole = records.filter(|records| xxh3_64_with_seed(records, seed) == sum);
-        Ok(whole.map(|records| (records, chain)))
-    }
-
-    /// Reads the records of a batch, which may be damaged. `None` if no batch begins here.
-    pub(super) fn unchecked_batch(&mut self, offset: u32, seed: u64) -> io::Result<Option<Bytes>> {
-        let Some((header, ..)) = self.header(offset, seed)? else {
-            return Ok(None);
-        };
-        let batch = self.take(offset.into(), BATCH_HEADER + header.length as usize)?;
-        Ok(batch.map(|batch| batch.slice(BATCH_HEADER..)))
-    }
-
-    fn header(&mut self, offset: u32, seed: u64) -> io::Result<Option<(BatchHeader, u64, u64)>> {
+    pub(super) fn batch(&mut self, offset: u32, seed: u64, previous: Option<u64>) -> io::Result<Option<(Bytes, u64)>> {
         let header = self.take(offset.into(), BATCH_HEADER)?;
-        Ok(header.and_then(|header| BatchHeader::parse(&header, seed)))
+        let Some((header, sum, chain)) = header.and_then(|header| BatchHeader::parse(&header, seed)) else {
+            return Ok(None);
+        };
+        if previous.is_some_and(|previous| previous != header.previous) {
+            return Ok(None);
+        }
+        let batch = self.take(offset.into(), BATCH_HEADER + header.length as usize)?;
+        Ok(batch
+            .map(|batch| batch.slice(BATCH_HEADER..))
+            .filter(|records| xxh3_64_with_seed(records, seed) == sum)
+            .map(|records| (records, chain)))
     }
 }
 
