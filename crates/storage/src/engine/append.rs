@@ -89,7 +89,11 @@ pub struct AppendOptions {
 impl AppendOptions {
     /// Whether the disk has enough space for the background work. If it failed, the engine would have to be reopened.
     fn has_space_for_work(&self, path: &Path) -> bool {
-        check_free(path, (self.reserve_bytes / 4).max(WORK_BYTES)).is_ok()
+        check_free(path, self.work_bytes()).is_ok()
+    }
+
+    fn work_bytes(&self) -> u64 {
+        (self.reserve_bytes / 4).max(WORK_BYTES)
     }
 }
 
@@ -112,6 +116,8 @@ pub struct AppendEngine {
     small: Small,
     snapshot: Snapshot,
     cleaning: Option<Cleaning>,
+    /// Cached keys of a segment that cleaning has found damaged. The cache may have their only good copy, so they are moved from there.
+    stranded: Vec<Bytes>,
     /// The bytes that cleaning is behind.
     owed: usize,
     /// The segment in which the garbage was last counted.
@@ -121,8 +127,8 @@ pub struct AppendEngine {
     recent: Recent,
     /// The keys of cached records that a scan has found damaged on the disk.
     endangered: RefCell<BTreeSet<Bytes>>,
-    /// Whether one of them was in the part of the log that a restart reads. That would fail, so a new snapshot is needed.
-    replays_damage: Cell<bool>,
+    /// One of them is in the part of the log that a restart reads. Without a new snapshot, the engine would not open again.
+    needs_snapshot: Cell<bool>,
     /// How long reads from the log take: of single keys, and in scans.
     times: ReadTimes,
     scan_times: ReadTimes,
@@ -217,12 +223,13 @@ impl AppendEngine {
             small,
             snapshot: Snapshot::Since(0),
             cleaning: None,
+            stranded: Vec::new(),
             owed: 0,
             counted_in: 0,
             since_step: 0,
             recent: Recent::new(options.cache_bytes / 4 * 3),
             endangered: RefCell::default(),
-            replays_damage: Cell::new(false),
+            needs_snapshot: Cell::new(false),
             times: ReadTimes::of_keys(SLOW_READ),
             scan_times: ReadTimes::of_scans(SLOW_READ),
         })
@@ -249,8 +256,8 @@ impl AppendEngine {
         }
         self.clean(step * MOVED_PER_BYTE)?;
         self.log.commit()?;
-        if self.replays_damage.get() && self.options.has_space_for_work(&self.path) {
-            self.replays_damage.set(false);
+        if self.needs_snapshot.get() && self.has_space_for_snapshot() {
+            self.needs_snapshot.set(false);
             self.write_whole_snapshot()?;
         }
         match step {
@@ -326,7 +333,7 @@ impl AppendEngine {
     fn compare(&self, at: Location, cached: &Record, on_disk: Option<&Record>) {
         if on_disk != Some(cached) {
             self.endangered.borrow_mut().insert(cached.key.clone());
-            self.replays_damage.update(|replays| replays || self.log.replays(at));
+            self.needs_snapshot.update(|needed| needed || self.log.replays(at));
         }
     }
 
@@ -389,6 +396,13 @@ impl AppendEngine {
         self.owed -= repaid;
         let mut bytes = share + repaid;
         while bytes > 0 {
+            if let Some(key) = self.stranded.pop() {
+                if let (Some(found), Some(value)) = (self.recent.find(&key), self.recent.get(&key)) {
+                    bytes = bytes.saturating_sub(key.len() + value.len());
+                    self.put_again(&key, matches!(found, Found::Apart(_)), Some(&value))?;
+                }
+                continue;
+            }
             let Some(mut cleaning) = self.cleaning.take().or_else(|| self.next_to_clean()) else {
                 self.owed = 0;
                 return Ok(());
@@ -399,6 +413,9 @@ impl AppendEngine {
             }
             let begin = cleaning.offset;
             let Some(records) = self.log.next_batch(&mut cleaning) else {
+                if self.log.is_spoiled(cleaning.slot) {
+                    self.stranded = self.recent.keys_in(cleaning.slot);
+                }
                 self.counted_in = 0;
                 continue;
             };
@@ -411,8 +428,6 @@ impl AppendEngine {
                 };
                 if head.space == Space::Object && found == Some(at) {
                     bytes = bytes.saturating_sub(at.length());
-                    // The value on the disk may be damaged.
-                    let value = self.recent.get(&key).or(value);
                     self.put_again(&detached(&key), is_apart, value.as_deref())?;
                 }
             }
@@ -468,6 +483,11 @@ impl AppendEngine {
             Snapshot::Syncing(..) => {}
         }
         Ok(())
+    }
+
+    fn has_space_for_snapshot(&self) -> bool {
+        let bytes = self.index.len() * snapshot::ENTRY_BYTES;
+        check_free(&self.path, self.options.work_bytes() + bytes as u64).is_ok()
     }
 
     /// Writes a snapshot in one step. Usually batches drive that work, but a quiet node may get none.

@@ -215,7 +215,7 @@ impl Log {
             let seed = seed_of(self.salt, segment.number);
             let mut window = Window::new(segment, REPLAY_BYTES);
             let mut end = self.end;
-            while let Some((records, chain)) = window.batch(end.offset, seed, end.chain).map_err(reading)? {
+            while let Some((records, chain)) = window.batch(end.offset, seed, Some(end.chain)).map_err(reading)? {
                 visit(Replayed::Batch(end))?;
                 let begin = end.offset + BATCH_HEADER as u32;
                 let length = records.len();
@@ -584,6 +584,11 @@ impl Log {
         let (_, slot) = sealed.min()?;
         let segment = self.segments[slot].as_ref()?;
         Some(Cleaning::new(slot, segment, seed_of(self.salt, segment.number)))
+    }
+
+    /// Whether cleaning could not read all live records of the segment in this slot.
+    pub(super) fn is_spoiled(&self, slot: usize) -> bool {
+        self.segment(slot).is_ok_and(|segment| segment.is_spoiled)
     }
 
     /// The records of the next batch. `None` at the end of the segment, if the rest is unreadable, and if the slot has another segment now.

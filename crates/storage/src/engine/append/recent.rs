@@ -100,6 +100,13 @@ impl Recent {
         Some(found(Some(used.at)))
     }
 
+    /// The keys whose records are in the segment in this slot. It visits the whole cache.
+    pub(super) fn keys_in(&self, slot: usize) -> Vec<Bytes> {
+        let cache = self.used.borrow();
+        let there = cache.iter().filter(|(_, used)| used.at.slot() == slot);
+        there.map(|(_, used)| Bytes::copy_from_slice(&used.key)).collect()
+    }
+
     pub(super) fn remove_fetched(&self, at: Location) {
         self.fetched.borrow_mut().remove(at);
     }

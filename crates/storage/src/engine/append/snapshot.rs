@@ -22,6 +22,9 @@ const UNFINISHED: &str = "snapshot.new";
 
 const BLOCK_HEADER: usize = 16;
 
+/// The size of a usual entry: a head and a location.
+pub(super) const ENTRY_BYTES: usize = HEAD_BYTES + 8;
+
 /// The kinds of blocks. The first one has the format's version.
 const BEGIN: u32 = 0x0002_0001;
 const HEADS: u32 = 2;
@@ -60,7 +63,7 @@ impl Writer {
 
     /// Writes about so many entries, and returns whether more follow.
     pub(super) fn step(&mut self, index: &Index, entries: usize) -> io::Result<bool> {
-        let mut block = Vec::with_capacity(entries * (HEAD_BYTES + 8));
+        let mut block = Vec::with_capacity(entries * ENTRY_BYTES);
         match std::mem::replace(&mut self.next, Next::End) {
             Next::Head(from) => {
                 let mut heads = index.heads(from, [u8::MAX; HEAD_BYTES]);
@@ -124,7 +127,7 @@ pub(super) fn load(directory: &Path) -> Result<(Index, (Position, Position)), En
         match (kind, begin) {
             (BEGIN, None) => begin = Position::decode(&block),
             (HEADS, Some(_)) => {
-                let entries = block.chunks_exact(HEAD_BYTES + 8);
+                let entries = block.chunks_exact(ENTRY_BYTES);
                 let entry = |entry: &[u8]| {
                     let head = std::array::from_fn(|at| entry[at]);
                     (head, location(&entry[HEAD_BYTES..]))

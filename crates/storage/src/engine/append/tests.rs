@@ -368,38 +368,66 @@ fn a_damaged_record_is_never_absent() {
     assert_eq!(value(&engine, b"the first key").as_deref(), Some(&b"again"[..]));
 }
 
-/// An engine with one key, whose value is whole in the cache, and damaged on the disk.
-fn with_endangered(place: &Directory, key: &[u8], value: &[u8; 1000]) -> AppendEngine {
+/// Offsets in the first segment: the header of its first batch, and the key and the value of its first record.
+const IN_HEADER: u64 = 60;
+const IN_KEY: u64 = 100;
+const IN_VALUE: u64 = 500;
+
+/// An engine with one key, whose record is whole in the cache, and damaged on the disk.
+fn with_endangered(place: &Directory, key: &[u8], offset: u64) -> AppendEngine {
     let options = AppendOptions {
         cache_bytes: 1 << 20,
         ..place.options()
     };
     let mut engine = AppendEngine::open(&place.engine(), options).unwrap();
-    put(&mut engine, key, value);
+    put(&mut engine, key, &[1; 1000]);
     engine.syncer().sync().unwrap();
-    let segment = File::options().write(true).open(place.engine().join("0.segment"));
-    segment.unwrap().write_all_at(b"x", 500).unwrap();
+    overwrite_first_segment(place, offset, b"xxxx");
     engine
 }
 
-#[test]
-fn cleaning_moves_the_cached_value_instead_of_a_damaged_one() {
-    let (place, key) = (Directory::empty(), b"the damaged key");
-    let mut engine = with_endangered(&place, key, &[1; 1000]);
-    // Later segments keep more live records, so the first one is cleaned first.
+fn overwrite_first_segment(place: &Directory, offset: u64, bytes: &[u8]) {
+    let segment = File::options().write(true).open(place.engine().join("0.segment"));
+    segment.unwrap().write_all_at(bytes, offset).unwrap();
+}
+
+/// Writes much garbage. Later segments keep more live records, so the first one is cleaned first.
+fn clean_first_segment(engine: &mut AppendEngine) {
     for number in 0..4000_u32 {
         let kept = if number > 300 && number % 50 == 0 { number } else { 0 };
-        put(&mut engine, format!("{kept:04} is its number").as_bytes(), &[2; 1000]);
+        put(engine, format!("{kept:04} is its number").as_bytes(), &[2; 1000]);
         engine.syncer().sync().unwrap();
     }
-    drop(engine);
-    assert_eq!(value(&place.open(), key), Some(vec![1; 1000]));
+}
+
+#[test]
+fn cleaning_moves_the_cached_copy_of_a_damaged_record() {
+    for offset in [IN_HEADER, IN_KEY, IN_VALUE] {
+        let (place, key) = (Directory::empty(), b"the damaged key");
+        let mut engine = with_endangered(&place, key, offset);
+        let before = engine.index.find(key).location();
+        clean_first_segment(&mut engine);
+        assert_ne!(engine.index.find(key).location(), before, "{offset}");
+        drop(engine);
+        assert_eq!(value(&place.open(), key), Some(vec![1; 1000]), "{offset}");
+    }
+}
+
+#[test]
+fn cleaning_never_copies_what_the_disk_has_misread() {
+    let (place, key) = (Directory::empty(), b"the misread key");
+    let mut engine = with_endangered(&place, key, IN_VALUE);
+    engine.recent.remove(key);
+    clean_first_segment(&mut engine);
+    assert!(engine.log.is_spoiled(0));
+    overwrite_first_segment(&place, IN_VALUE, &[1; 4]);
+    assert_eq!(value(&engine, key), Some(vec![1; 1000]));
 }
 
 #[test]
 fn the_engine_opens_after_a_recent_record_was_written_again_from_the_cache() {
     let (place, key) = (Directory::empty(), b"the damaged key");
-    let mut engine = with_endangered(&place, key, &[1; 1000]);
+    let mut engine = with_endangered(&place, key, IN_VALUE);
     put(&mut engine, b"a later key", b"value");
     assert_eq!(keys(&engine).len(), 2);
     let [(key, cached)] = engine.take_endangered().try_into().unwrap();
