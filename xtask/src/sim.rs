@@ -54,7 +54,7 @@ fn command<'a>(build: Build, arguments: impl Iterator<Item = &'a str>) -> Comman
         "-p",
         "annulus-sim",
         crate::programs::JUDGE,
-        // The simulator is 5 to 10 % faster with this version of the allocator, and a node with the next one.
+        // The simulator is 5 to 10 % faster with version 2 of the allocator. A node is faster with version 3.
         "--features=mimalloc/v2",
     ]);
     if matches!(build, Build::WithMutants) {
