@@ -182,7 +182,8 @@ fn damage_before_synced_batches_is_an_error() {
         engine.syncer().sync().unwrap();
         put(&mut engine, &[3; 20], b"last");
         drop(engine);
-        let error = open_damaged(&place, 0, damaged + 50, b"x").err().unwrap();
+        // A byte of the key. One of a checksum may be an `x` already.
+        let error = open_damaged(&place, 0, damaged + 55, b"x").err().unwrap();
         assert!(matches!(error, EngineError::Corrupt { .. }), "{error}");
     }
 }
