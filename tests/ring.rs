@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -99,13 +100,19 @@ fn the_ring_grows_and_shrinks_under_load_while_nodes_are_killed() {
             let urls = urls.join(",");
             let mut change = Command::new(BINARY)
                 .args(["ring", verb, &name(node), "--yes", "--wait", "--url", &urls])
+                .stdout(Stdio::piped())
                 .spawn()
                 .unwrap();
+            // If a node dies while it is asked for the change, the command cannot know the outcome, and fails.
+            let lines = BufReader::new(change.stdout.take().unwrap()).lines();
+            let mut lines = lines.map_while(Result::ok).inspect(|line| println!("{line}"));
+            lines.find(|line| line.starts_with("change "));
             std::thread::sleep(Duration::from_millis(random(5000) as u64));
             let victim = members[random(members.len())];
             cluster.kill(victim);
             std::thread::sleep(Duration::from_millis(random(2000) as u64));
             cluster.restart(victim);
+            lines.for_each(drop);
             assert!(change.wait().unwrap().success(), "{verb} {} failed", name(node));
             match verb {
                 "add" => members.push(node),
