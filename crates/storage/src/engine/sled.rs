@@ -390,7 +390,10 @@ fn classify(doing: &'static str, error: &sled::Error) -> EngineError {
             detail: format!("{doing}: {error}"),
         },
         sled::Error::Corruption { at, .. } => EngineError::Corrupt {
-            detail: format!("{doing}: at {at:?}"),
+            detail: match at {
+                Some(at) => format!("{doing}: sled has found damage at {at:?}"),
+                None => format!("{doing}: sled has found damage"),
+            },
         },
         sled::Error::Unsupported(detail) => EngineError::OtherFormat {
             detail: format!("{doing}: {detail}"),
