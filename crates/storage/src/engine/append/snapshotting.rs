@@ -16,7 +16,7 @@ const BYTES_PER_ENTRY: usize = 32;
 const ENTRIES_AT_ONCE: usize = 1 << 16;
 
 pub(super) enum Snapshot {
-    /// None is being written. The value is what [`Log::written`] returned when the last one ended.
+    /// None is being written. The value is what `Log::written` returned when the last one ended.
     Since(u64),
     /// It is being written. It needs the small records that began to move with it.
     Writing(snapshot::Writer, u64),
