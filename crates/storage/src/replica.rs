@@ -20,6 +20,7 @@ mod reading;
 mod recovery;
 mod scrub;
 mod supply;
+mod voided;
 mod volume;
 
 use std::borrow::Cow;

@@ -437,6 +437,7 @@ impl<E: Engine> Replica<E> {
     fn join_piece(&self, partition: PartitionId, part: Streamed, end: &Bytes) -> Result<Vec<Joined>, ApplyError> {
         let (mut held, _) = self.frames(&part.from, end, usize::MAX)?;
         let mut known = KnownCache::default();
+        let voided = self.voided(partition, &part.clock);
         let mut joined = Vec::with_capacity(part.objects.len());
         for Supplied { address, dots, object } in part.objects {
             let key = object_key(&address);
@@ -448,7 +449,10 @@ impl<E: Engine> Replica<E> {
                 .remove(&key)
                 .map_or(Ok(Object::default()), |frame| read_object(&key, frame))?;
             let known = known.of(self, partition, &key);
-            let after = before.clone().join_stripped(known, object, &part.clock);
+            let after = match &voided {
+                Some(voided) if voided.is_in(&key, (&before, known), &object) => object,
+                _ => before.clone().join_stripped(known, object, &part.clock),
+            };
             // Keep the piece's clock as context of live versions: the clock added at the end of the stream may not cover
             // everything they replaced.
             let after = if after.versions().is_empty() {

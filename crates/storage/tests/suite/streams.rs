@@ -325,3 +325,43 @@ fn a_long_log_sends_each_key_once_however_often_it_was_written() {
     assert_eq!(sent, addresses.len());
     assert_eq!(receiver.fingerprints(partition), sender.fingerprints(partition));
 }
+
+/// A replica that has replaced a value with a write of node 2, which the other one never got, and has closed. The first one is recovering.
+fn with_a_lone_write(address: &Address) -> (Replica<MemoryEngine>, Replica<MemoryEngine>) {
+    let version = Version::new("v".into(), None, Vec::new(), Timestamp::default(), None);
+    let (mut restored, mut other) = (replica(), replica());
+    let shared = Object::default().write(dot(1, 1), Some(version.clone()), None, ConflictPolicy::Siblings);
+    for replica in [&mut restored, &mut other] {
+        replica.apply(address, shared.clone(), &CausalContext::new()).unwrap();
+    }
+    let known = restored.read(address).unwrap();
+    let lone = known.write(dot(2, 1), Some(version), None, ConflictPolicy::Siblings);
+    restored.apply(address, lone, &CausalContext::new()).unwrap();
+    other.close(address.partition, &CausalContext::closed_below(2, 2));
+    restored.recover_all();
+    (restored, other)
+}
+
+#[test]
+fn a_write_that_was_closed_out_does_not_take_the_replaced_value_with_it() {
+    let address = address_of("k");
+    let (mut restored, mut other) = with_a_lone_write(&address);
+    while stream_piece(&other, &mut restored, &address) != StreamedPart::Done {}
+    while stream_piece(&restored, &mut other, &address) != StreamedPart::Done {}
+    for replica in [&restored, &other] {
+        assert_eq!(Vec::from_iter(replica.read(&address).unwrap().dots()), [dot(1, 1)]);
+    }
+}
+
+#[test]
+fn a_delete_that_the_sender_lacks_holds_beside_a_write_that_was_closed_out() {
+    let address = address_of("k");
+    let (mut restored, other) = with_a_lone_write(&address);
+    let seen = CausalContext::from_iter([dot(1, 1)]);
+    let delete = Object::default().write(dot(3, 1), None, Some(&seen), ConflictPolicy::Siblings);
+    restored
+        .apply(&address, delete, &CausalContext::from_iter([dot(3, 1)]))
+        .unwrap();
+    while stream_piece(&other, &mut restored, &address) != StreamedPart::Done {}
+    assert_eq!(restored.read(&address).unwrap().versions(), []);
+}
