@@ -5,9 +5,9 @@ use std::time::Duration;
 use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Instant, Timestamp};
 use annulus_coordinator::{BucketSpec, Failure, Level, Mode, Options, Request};
 use annulus_protocol::{Message, PeerForward, RequestId, WriteIdentity};
-use annulus_ring::{Partitions, Placement};
+use annulus_ring::{NodeId, Partitions, Placement};
 
-use crate::testbed::{SECOND, World, bucket, id, put, values, within};
+use crate::testbed::{SECOND, World, bucket, id, keys_beside, put, values, within};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -39,6 +39,76 @@ fn a_write_is_refused_if_its_dot_belongs_to_another_partition() {
     assert_eq!(values(&found), ["second"], "the acknowledged write can be read");
 }
 
+/// The first attempt of a write to a bucket with one copy.
+fn forward_of(origin: NodeId, number: u64, key: &str) -> Message {
+    let Request::Key(request) = put("b", key, "x", None, Options::default()) else {
+        unreachable!()
+    };
+    let actor = Actor {
+        node: origin.0,
+        incarnation: 1,
+    };
+    let identity = Some(Box::new(WriteIdentity {
+        placement: Placement::anywhere(1),
+        dot_bits: 0,
+        dot: Dot::new(actor, number + 1),
+        modified: Timestamp {
+            millis: 1_800_000_000_000,
+            logical: 0,
+        },
+        expires: None,
+        unused: CausalContext::new(),
+    }));
+    Message::Forward(Box::new(PeerForward {
+        id: RequestId {
+            origin,
+            incarnation: 1,
+            number,
+        },
+        attempt: 1,
+        start_by: Instant::FAR_FUTURE,
+        deadline: Instant::from_nanos(60_000_000_000),
+        identity,
+        request,
+        declared: None,
+        is_explained: false,
+    }))
+}
+
+#[test]
+fn a_duplicate_of_a_refused_forward_writes_nothing() {
+    let mut world = World::with(3, |settings| {
+        settings.max_tasks = 8;
+        settings.replicas = 1;
+    });
+    let (owners, others) = world.preference("k");
+    let (owner, origin) = (owners[0], others[0]);
+    world.advance(3 * SECOND);
+    world.sync_time = SECOND;
+    for key in keys_beside("k").filter(|key| key != "k").take(8) {
+        world.send(owner, put("b", &key, "v", None, Options::default()));
+    }
+    let mut forward = forward_of(origin, 0, "k");
+    if let Message::Forward(forward) = &mut forward {
+        // The owner accepts no writes of incarnations that are finished.
+        let identity = forward.identity.as_mut().unwrap();
+        identity.dot.actor.incarnation = u64::MAX >> 8;
+    }
+    world.inject(origin, owner, forward.clone());
+    world.sync_time = Duration::ZERO;
+    world.advance(3 * SECOND);
+    world.inject(origin, owner, forward.clone());
+    world.advance(SECOND);
+    assert!(world.get(owner, "k", Options::default()).unwrap().versions.is_empty());
+
+    if let Message::Forward(forward) = &mut forward {
+        forward.attempt += 1;
+    }
+    world.inject(origin, owner, forward);
+    world.advance(SECOND);
+    assert_eq!(values(&world.get(owner, "k", Options::default()).unwrap()), ["x"]);
+}
+
 /// Many refused forwards must not push a running one out of `RecentForwards`.
 #[test]
 fn an_overloaded_node_remembers_running_forwards() {
@@ -53,42 +123,7 @@ fn an_overloaded_node_remembers_running_forwards() {
     let client = world.send(origin, put("b", "k", "v", None, Options::default()));
     // The owner's disk is slow. So its requests soon reach the limit, and all further ones are refused.
     for number in 0..66_000 {
-        let Request::Key(request) = put("b", "k2", "x", None, Options::default()) else {
-            unreachable!()
-        };
-        let actor = Actor {
-            node: other.0,
-            incarnation: 1,
-        };
-        let identity = Some(Box::new(WriteIdentity {
-            placement: Placement::anywhere(1),
-            dot_bits: 0,
-            dot: Dot::new(actor, number + 1),
-            modified: Timestamp {
-                millis: 1_800_000_000_000,
-                logical: 0,
-            },
-            expires: None,
-            unused: CausalContext::new(),
-        }));
-        world.inject(
-            other,
-            owner,
-            Message::Forward(Box::new(PeerForward {
-                id: RequestId {
-                    origin: other,
-                    incarnation: 1,
-                    number,
-                },
-                attempt: 1,
-                start_by: Instant::FAR_FUTURE,
-                deadline: Instant::from_nanos(60_000_000_000),
-                identity,
-                request,
-                declared: None,
-                is_explained: false,
-            })),
-        );
+        world.inject(other, owner, forward_of(other, number, "k2"));
     }
     world.advance(2 * SECOND);
     let reply = world.reply(client);

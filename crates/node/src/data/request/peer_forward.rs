@@ -1,7 +1,7 @@
 //! Takes the requests that peers forward to this node, and recognises those that it has taken before.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use annulus_coordinator::{Failure, Operation, Reply};
 use annulus_protocol::{Message, PeerForward, RequestId, WriteIdentity};
@@ -29,6 +29,9 @@ pub(crate) enum Recent {
 pub(crate) struct RecentForwards {
     replies: BTreeMap<RequestId, Recent>,
     done: VecDeque<RequestId>,
+    /// As many attempts that were refused before they began. They are apart, so that they push no result out.
+    refused: BTreeSet<(RequestId, u32)>,
+    refused_in_order: VecDeque<(RequestId, u32)>,
 }
 
 impl RecentForwards {
@@ -45,6 +48,16 @@ impl RecentForwards {
             && let Some(oldest) = self.done.pop_front()
         {
             self.replies.remove(&oldest);
+        }
+    }
+
+    fn refuse(&mut self, id: RequestId, attempt: u32) {
+        self.refused.insert((id, attempt));
+        self.refused_in_order.push_back((id, attempt));
+        if self.refused_in_order.len() > MAX_REMEMBERED
+            && let Some(oldest) = self.refused_in_order.pop_front()
+        {
+            self.refused.remove(&oldest);
         }
     }
 
@@ -97,6 +110,9 @@ impl Requests {
                 let reply = reply.clone();
                 return answer_attempt(cx.outbox, id, attempt, Some(reply));
             }
+            None if self.recent.refused.contains(&(id, attempt)) => {
+                return answer_attempt(cx.outbox, id, attempt, None);
+            }
             None => {}
         }
         if cluster.now() >= start_by {
@@ -122,17 +138,24 @@ impl Requests {
         if is_explained {
             cx.outbox.recorder.trace(requester);
         }
-        // The refusal of an operation is remembered, because its sender then asks another node. A duplicate of this
-        // message must not begin the operation here as well. The refusal of a write is not remembered, so a retry may
-        // begin it here.
-        if let Err(failure) = room.and_then(|()| self.check_admission(cluster, cx.store)) {
-            return self.reply(cx, requester, Err(failure));
-        }
-        if senders_version == Some(Ordering::Greater) {
+        let has_declaration = || match senders_version {
             // This node might acknowledge a write with a lower `w`.
-            let bucket = request.bucket.as_str();
-            let reason = format!("it lacks the latest declaration of bucket {bucket}; try again");
-            return self.reply(cx, requester, Err(Failure::NotReady { reason }));
+            Some(Ordering::Greater) => Err(Failure::NotReady {
+                reason: format!(
+                    "it lacks the latest declaration of bucket {}; try again",
+                    request.bucket
+                ),
+            }),
+            _ => Ok(()),
+        };
+        let admitted = room.and_then(|()| self.check_admission(cluster, cx.store));
+        if let Err(failure) = admitted.and_then(|()| has_declaration()) {
+            // The sender may tell its client that nothing was written, so a duplicate of this message must not begin the write. A later attempt
+            // may. An operation stays refused, because its sender asks another node.
+            if is_write {
+                self.recent.refuse(id, attempt);
+            }
+            return self.reply(cx, requester, Err(failure));
         }
         if is_write {
             self.recent.begin(id);
