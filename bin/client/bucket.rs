@@ -7,7 +7,7 @@ use annulus_client::{
     Survives,
 };
 
-use super::{failure::Failure, output, table::Table, target::Target};
+use super::{failure::Failure, output, ring_change, table::Table, target::Target};
 
 // Not a doc comment: clap would show it instead of the command's description.
 #[derive(clap::Subcommand)]
@@ -42,6 +42,9 @@ pub(crate) struct Declare {
     name: String,
     #[command(flatten)]
     settings: Settings,
+    /// If the bucket moves, wait until it has, and show the progress; Ctrl-C ends only the waiting
+    #[arg(long)]
+    wait: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -54,6 +57,9 @@ pub(crate) struct Set {
     /// Settings that get the cluster's default again, such as ttl,home
     #[arg(long, value_name = "SETTING", value_delimiter = ',', value_parser = SETTINGS)]
     reset: Vec<String>,
+    /// If the bucket moves, wait until it has, and show the progress; Ctrl-C ends only the waiting
+    #[arg(long)]
+    wait: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -80,10 +86,10 @@ struct Settings {
     /// eventual, or strong: reads and writes are linearizable, and need a majority of the copies
     #[arg(long, value_parser = parse_consistency)]
     consistency: Option<Consistency>,
-    /// Copies of each key
+    /// Copies of each key; another number moves a bucket that has keys
     #[arg(long)]
     n: Option<u8>,
-    /// Copies of each key in each region, such as eu=3,us=3, instead of --n
+    /// Copies of each key in each region, such as eu=3,us=3, instead of --n; other regions move a bucket that has keys
     #[arg(long, value_name = "REGION=COPIES", value_delimiter = ',', value_parser = parse_copies, conflicts_with = "n")]
     regions: Vec<(String, u8)>,
     /// The region whose nodes coordinate writes
@@ -175,6 +181,7 @@ impl Settings {
             name: name.to_owned(),
             consistency: self.consistency,
             survives: None,
+            change: None,
             n: self.n,
             regions: (!self.regions.is_empty()).then(|| self.regions.into_iter().collect()),
             home: self.home,
@@ -208,8 +215,21 @@ impl Declare {
                 reset.join(", ")
             );
         }
-        show(&[declared], &self.target)
+        show_declared(&client, declared, self.wait, &self.target).await
     }
+}
+
+/// Shows a bucket that was just declared. `waits`: whether to do so only when it has moved.
+pub(super) async fn show_declared(
+    client: &Client,
+    mut declared: Declaration,
+    waits: bool,
+    target: &Target,
+) -> Result<(), Failure> {
+    if let Some(id) = declared.change.take_if(|_| waits) {
+        ring_change::show_until_settled(client, id, target.json, false).await?;
+    }
+    show(&[declared], target)
 }
 
 /// The settings that have changed although the declaration `asked` has left them out, each with its old and new value.
@@ -265,8 +285,9 @@ impl Set {
             let text = "name at least one setting, such as --ttl 24h, or --reset ttl";
             return Err(Failure::Usage(text.to_owned()));
         }
-        let declared = self.target.client()?.set_bucket(&self.name, &patch).await?;
-        show(&[declared], &self.target)
+        let client = self.target.client()?;
+        let declared = client.set_bucket(&self.name, &patch).await?;
+        show_declared(&client, declared, self.wait, &self.target).await
     }
 }
 
@@ -319,6 +340,8 @@ struct Named<'a> {
     bucket: &'a Declaration,
     #[serde(skip_serializing_if = "Option::is_none")]
     survives: Option<Survives>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    change: Option<&'a str>,
     declared: bool,
 }
 
@@ -328,9 +351,18 @@ fn show(buckets: &[Declaration], target: &Target) -> Result<(), Failure> {
             name: &bucket.name,
             bucket,
             survives: bucket.survives,
+            change: bucket.change.as_deref(),
             declared: bucket.declared,
         });
         return output::json(&named.collect::<Vec<_>>());
+    }
+    for (name, id) in buckets
+        .iter()
+        .filter_map(|bucket| Some((&bucket.name, bucket.change.as_ref()?)))
+    {
+        eprintln!(
+            "note: {name} is moving in change {id}; `annulus ring changes` shows its progress, `annulus ring cancel` cancels it"
+        );
     }
     // Scripts read the columns of earlier versions, so eventual buckets alone get no further ones.
     if buckets.iter().map(Some).any(is_strong) {

@@ -241,20 +241,9 @@ impl Options {
         if !leaving.is_empty() {
             await_verdict(&client, &leaving).await?;
         }
-        let plan = client.plan_ring(&change).await?;
-        if self.plan {
-            return if self.target.json {
-                output::json(&plan)
-            } else {
-                print_plan(&plan)
-            };
-        }
-        if !self.target.json {
-            print_plan(&plan)?;
-        }
-        if !self.yes && !confirm()? {
-            return Err(Failure::new("the ring was not changed"));
-        }
+        let Some(plan) = self.agreed_plan(&client, &change).await? else {
+            return Ok(());
+        };
         // If the ring has changed since, the plan that was shown is no longer right.
         change.if_epoch = Some(plan.epoch);
         let begun = client.change_ring(&change).await.map_err(undecided)?;
@@ -285,6 +274,20 @@ impl Options {
                 "\nchange {id} has begun; `annulus ring changes` shows its progress{undo}"
             ))
         }
+    }
+
+    /// Shows the plan of a change, and asks whether to begin it. `None` if only the plan is wanted.
+    pub(super) async fn agreed_plan(&self, client: &Client, change: &RingChange) -> Result<Option<RingPlan>, Failure> {
+        let plan = client.plan_ring(change).await?;
+        if !self.target.json {
+            print_plan(&plan)?;
+        } else if self.plan {
+            output::json(&plan)?;
+        }
+        if !self.plan && !self.yes && !confirm()? {
+            return Err(Failure::new("the ring was not changed"));
+        }
+        Ok(Some(plan).filter(|_| !self.plan))
     }
 
     /// Follows a request that only accepts a loss. It moves no data, so it is no change of the ring.
@@ -389,7 +392,7 @@ async fn check_members(client: &Client, change: &RingChange) -> Result<(), Failu
 
 /// Shows the progress of a change until it has settled. If it is cancelled because nodes were declared lost, another change removes them.
 /// `may_go_on`: whether to follow that one.
-async fn show_until_settled(
+pub(super) async fn show_until_settled(
     client: &Client,
     mut id: String,
     json: bool,

@@ -13,7 +13,7 @@ use annulus_client::{Bucket as Declaration, Conflicts, Consistency};
 use annulus_coordinator::{BucketConfig, Durability, Level, Mode, is_forever};
 use annulus_membership::MemberRecord;
 use annulus_protocol::BucketRecord;
-use annulus_ring::{Bucket, Placement, Regions, Topology};
+use annulus_ring::{Bucket, Placement, Regions, Ring, Shape, Topology};
 use annulus_storage::{
     Engine,
     directory::{DirectoryError, FORMAT_VERSION},
@@ -56,8 +56,8 @@ struct Cluster {
 struct KnownRing {
     epoch: u64,
     placement: Placement,
-    /// In which regions the copies of buckets live.
-    regions: BTreeMap<Placement, Regions>,
+    /// The ring that remains after its change. `None` in format 3, in which no bucket has regions or has moved.
+    last: Option<Ring>,
     members: BTreeSet<String>,
 }
 
@@ -67,7 +67,7 @@ impl Default for KnownRing {
         KnownRing {
             epoch: 0,
             placement: Placement::anywhere(1),
-            regions: BTreeMap::new(),
+            last: None,
             members: BTreeSet::new(),
         }
     }
@@ -183,7 +183,7 @@ fn add(
     } = joined;
     let (placement, policy) = cluster.config(&address.bucket);
     // Keys are stored by their number of copies. With another one than their bucket has now, nobody could read them.
-    if address.partition.placement != placement {
+    if address.partition.placement.declared() != placement {
         return Ok(());
     }
     let name = || {
@@ -346,7 +346,7 @@ impl Cluster {
 
     fn contents(&self, wanted: Option<&Bucket>) -> Contents {
         let declarations = self.buckets.values().filter_map(|record| {
-            let declaration = self.ring.declaration(record.config.as_ref()?);
+            let declaration = self.ring.declaration(&record.bucket, record.config.as_ref()?);
             Some((record.bucket.as_str().to_owned(), declarable(declaration)))
         });
         let mut declarations: BTreeMap<_, _> = declarations.collect();
@@ -370,14 +370,9 @@ impl Cluster {
         if missing.is_empty() {
             return;
         }
-        let fewest = self
-            .buckets
-            .values()
-            .filter_map(|record| Some(record.config.as_ref()?.placement));
-        let fewest = fewest
-            .chain([*placement])
-            .map(|placement| self.ring.copies(placement))
-            .min();
+        let declared = |record: &BucketRecord| self.ring.shape(&record.bucket, record.config.as_ref()?.placement);
+        let copies = self.buckets.values().filter_map(declared).map(|shape| shape.copies());
+        let fewest = copies.chain(placement.fixed_copies()).min();
         let effect = if missing.len() >= usize::from(fewest.unwrap_or(1)) {
             "Keys that only these nodes had are missing"
         } else {
@@ -395,13 +390,10 @@ impl KnownRing {
     fn of(topology: &Topology) -> KnownRing {
         let ring = topology.ring();
         let members = ring.members().iter();
-        let regions = ring
-            .placements()
-            .filter_map(|placement| Some((placement, topology.regions_of(placement)?.clone())));
         KnownRing {
             epoch: topology.epoch(),
             placement: ring.usual_placement(),
-            regions: regions.collect(),
+            last: Some(topology.final_ring().clone()),
             members: members.map(|member| member.name.as_str().to_owned()).collect(),
         }
     }
@@ -417,27 +409,37 @@ impl KnownRing {
         Ok(KnownRing {
             epoch: u64::from_le_bytes([a, b, c, d, e, f, g, h]),
             placement,
-            regions: BTreeMap::new(),
+            last: None,
             members: names.collect(),
         })
     }
 
-    /// How many copies of each key a placement has.
-    fn copies(&self, placement: Placement) -> u8 {
-        self.regions
-            .get(&placement.eventual())
-            .map_or(placement.copies_anywhere(), Regions::copies)
+    /// Where the copies of a bucket live. `None` if the ring does not know.
+    fn shape(&self, bucket: &Bucket, declared: Placement) -> Option<Shape> {
+        match &self.last {
+            Some(ring) => ring.shape_of_bucket(bucket, declared),
+            None => declared.fixed_copies().map(Shape::Anywhere),
+        }
     }
 
     /// A declaration as clients write it.
-    fn declaration(&self, config: &BucketConfig) -> Declaration {
-        let regions = self.regions.get(&config.placement.eventual());
-        let level = |level: Level| level.to_string().parse().ok();
+    fn declaration(&self, bucket: &Bucket, config: &BucketConfig) -> Declaration {
+        let shape = self.shape(bucket, config.placement);
+        let regions = shape.as_ref().and_then(Shape::regions);
+        let level = |level: Level| {
+            let level = if regions.is_some() {
+                level
+            } else {
+                level.without_regions()
+            };
+            level.to_string().parse().ok()
+        };
         Declaration {
             name: String::new(),
             consistency: config.placement.is_strong().then_some(Consistency::Strong),
             survives: None,
-            n: Some(self.copies(config.placement)),
+            change: None,
+            n: shape.as_ref().map(Shape::copies),
             regions: regions.map(|regions| {
                 regions
                     .iter()

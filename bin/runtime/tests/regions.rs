@@ -154,7 +154,7 @@ fn nodes_of_the_last_release_get_no_heartbeats_on_their_connections() {
 fn write(hint_for: Option<NodeId>) -> Message {
     let at = WireKey {
         placement: Placement::anywhere(3),
-        dot_bits: 0,
+        divisions: 0,
         bucket: Bucket::parse("b").unwrap(),
         key: Key::parse("k").unwrap(),
     };

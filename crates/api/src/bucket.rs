@@ -66,11 +66,14 @@ pub struct Bucket {
     /// What a strong bucket can lose. Ignored when a bucket is declared.
     #[serde(default, skip_serializing)]
     pub survives: Option<Survives>,
-    /// Number of replicas of each key.
+    /// The change of the ring that is moving the bucket. Ignored when a bucket is declared.
+    #[serde(default, skip_serializing)]
+    pub change: Option<String>,
+    /// Number of replicas of each key. Another number moves a bucket that has keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schemars(range(min = 1, max = 16)))]
     pub n: Option<u8>,
-    /// Number of replicas in each region. Without it, `n` replicas live anywhere.
+    /// Number of replicas in each region. Without it, `n` replicas live anywhere. Other regions move a bucket that has keys, and `{}` gives them up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schemars(extend("examples" = [{"eu": 3, "us": 3}])))]
     #[cfg_attr(feature = "openapi", schemars(extend("additionalProperties" = {"type": "integer", "format": "int32", "minimum": 1, "maximum": 16})))]
@@ -133,6 +136,9 @@ pub struct Declaration {
     /// The region whose nodes coordinate writes. Without it, the nodes near the client do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub home: Option<String>,
+    /// The ID of the change of the ring that is moving the bucket to this `n` and these `regions`. Left out once it has ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub change: Option<String>,
     /// Number of replicas that must answer a read.
     pub r: Quorum,
     /// Number of replicas that must acknowledge a write.

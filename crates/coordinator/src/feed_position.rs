@@ -28,7 +28,7 @@ pub struct Place {
 pub struct FeedPosition {
     /// The fingerprint of the ring by which the sources have divided the keys among themselves.
     pub ring: u64,
-    /// The bucket's placement.
+    /// The bucket's [declared](Placement::declared) placement.
     pub placement: Placement,
     /// The keys that the feed is about.
     pub prefix: Bytes,

@@ -71,7 +71,8 @@ impl BucketPatch {
         // With regions, `n` is only their sum.
         let has_own_n = regions.is_none() && present.regions.is_none();
         // A level that is the default follows it if the bucket gets or loses its regions.
-        let chosen = |level| Some(level).filter(|level| *level != Level::default_of(config.placement));
+        let default = present.regions.as_ref().map_or(Level::Quorum, |_| Level::LocalQuorum);
+        let chosen = |level| Some(level).filter(|level| *level != default);
         let consistency = self
             .consistency
             .over(config.placement.is_strong().then_some(Consistency::Strong));
@@ -80,6 +81,7 @@ impl BucketPatch {
         Ok(BucketSpec {
             consistency,
             n: self.n.over(has_own_n.then_some(present.n)),
+            gives_up_regions: regions.is_none(),
             regions,
             r: self.r.over(chosen(config.r).filter(|_| keeps)),
             w: self.w.over(chosen(config.w).filter(|_| keeps)),

@@ -41,12 +41,21 @@ pub enum Counted {
 }
 
 impl Level {
-    /// The level of a bucket that declares none.
+    /// The level of a bucket that declares none. If the ring defines its placement, the bucket may have regions now or later.
     pub fn default_of(placement: Placement) -> Level {
-        if placement.is_regional() {
+        if placement.is_definable() {
             Level::LocalQuorum
         } else {
             Level::Quorum
+        }
+    }
+
+    /// What the level means while the bucket has no regions.
+    #[must_use]
+    pub fn without_regions(self) -> Level {
+        match self.counted() {
+            Counted::All => self,
+            Counted::Region | Counted::EachRegion => Level::Quorum,
         }
     }
 
@@ -273,7 +282,7 @@ pub struct KeyRequest {
 /// What a session has seen in the partition of a request's key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// The bucket's placement when the session was decoded. `dots` apply only to partitions with this placement.
+    /// The bucket's placement when the session was decoded. `dots` apply only to partitions with its number.
     pub placement: Placement,
     /// What the session has seen. Empty for a new session.
     pub dots: CausalContext,
@@ -302,7 +311,7 @@ pub const MAX_PAGE: usize = 1000;
 /// The conflict policy and consistency defaults that a bucket declares.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketConfig {
-    /// Where the copies of each key live.
+    /// Where the copies of each key live. A stored declaration names no branch: only the ring knows that.
     pub placement: Placement,
     /// Default of `?r=`.
     pub r: Level,
@@ -339,6 +348,8 @@ pub struct BucketSpec {
     pub n: Option<u8>,
     /// In which regions the copies live. If `n` is given too, it must be the number of copies in all regions together.
     pub regions: Option<Regions>,
+    /// Whether the client has said that there are no regions. A declaration that only leaves them out moves no keys.
+    pub gives_up_regions: bool,
     /// See [`BucketConfig::r`].
     pub r: Option<Level>,
     /// See [`BucketConfig::w`].
@@ -366,6 +377,8 @@ pub struct BucketView {
     pub n: u8,
     /// In which regions they live. `None` if they can live anywhere.
     pub regions: Option<Regions>,
+    /// The change of the ring that is moving the bucket to `n` and `regions`.
+    pub change: Option<u64>,
     /// Whether the bucket is declared. Others are listed because they hold keys.
     pub is_declared: bool,
     /// What a strong bucket can lose and still take writes. `None` for an eventual one.

@@ -20,7 +20,8 @@
 //! request fails, and the client begins a new one.
 
 use annulus_causality::{CausalContext, Reader, TokenError, TokenKey, put_u8, put_varint, sealed_bytes};
-use annulus_ring::{Address, PartitionId, Placement};
+use annulus_mutants::{Mutant, planted};
+use annulus_ring::{Address, Layout, PartitionId, Placement};
 use bytes::Bytes;
 
 /// Longest `Annulus-Session` header value, in characters. Many proxies accept 4 KiB for all headers of a response. The longest
@@ -67,7 +68,7 @@ impl Spread {
 /// ```
 /// use annulus_causality::{Actor, CausalContext, Dot, TokenKey};
 /// use annulus_coordinator::{Session, Spread};
-/// use annulus_ring::{Partitions, Placement};
+/// use annulus_ring::{Layout, Partitions, Placement};
 ///
 /// let cluster = TokenKey::new([7; 32]);
 /// let partition = |index| Partitions::default().id(Placement::anywhere(3), index);
@@ -77,7 +78,8 @@ impl Spread {
 /// session.add(here, &written, Spread::Majority);
 ///
 /// let session = Session::open(&cluster, &session.seal(&cluster))?;
-/// assert_eq!((session.seen(here), session.seen(elsewhere)), (written, CausalContext::new()));
+/// let seen = |partition| session.seen(&Layout::default(), partition);
+/// assert_eq!((seen(here), seen(elsewhere)), (written, CausalContext::new()));
 /// assert_eq!(session.forgotten(), None);
 /// # Ok::<(), annulus_causality::TokenError>(())
 /// ```
@@ -111,20 +113,24 @@ impl Session {
     /// A node that has not heard of a halving yet still has the whole partition. But the halves may have given the same dot to different
     /// writes. So what the client saw in one half must not count in the other one, whichever node it asks.
     pub fn partition_of(&self, address: &Address) -> PartitionId {
-        let placement = address.partition.placement;
-        let known = self
-            .partitions
-            .iter()
-            .map(|seen| seen.partition.of_same_size(placement, address.position));
-        known.fold(address.partition, PartitionId::max)
+        let narrowed =
+            |partition: PartitionId, seen: &SeenPartition| partition.narrowed_like(seen.partition, address.position);
+        self.partitions.iter().fold(address.partition, narrowed)
     }
 
-    /// What the client has seen in a partition. Partitions may have been halved since. What the client saw in the whole counts in each
-    /// half, because the halves have inherited the clock of the whole.
-    pub fn seen(&self, partition: PartitionId) -> CausalContext {
+    /// How many splits a node must know to serve the session. With fewer, it would look for a key's writes in the wrong placement.
+    pub fn splits(&self) -> u8 {
+        let known = self.partitions.iter().map(|seen| seen.partition.splits());
+        known.max().unwrap_or(0)
+    }
+
+    /// What the client has seen in a partition. Partitions may have been divided since. What the client saw in the whole counts in each
+    /// part, because the parts have inherited the clock of the whole.
+    pub fn seen(&self, layout: &Layout, partition: PartitionId) -> CausalContext {
         let mut all = CausalContext::new();
         for seen in &self.partitions {
-            if seen.partition.contains(partition) {
+            let is_ignored = planted(Mutant::SessionLostInSplit) && seen.partition.placement != partition.placement;
+            if layout.is_part_of(partition, seen.partition) && !is_ignored {
                 all.union(&seen.dots);
             }
         }

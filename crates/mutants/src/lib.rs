@@ -103,6 +103,12 @@ mutants! {
     OwnClockTrusted,
     /// When partitions are halved, a node forgets which dots it has given to writes that it does not store.
     CountersLostInHalves,
+    /// A scan of a partition also returns the objects of other branches of its placement.
+    BranchesMixed,
+    /// What a session has seen before a split does not count in the new branch.
+    SessionLostInSplit,
+    /// While a bucket gets or gives up regions, a write counts the owners of both rings by the same level.
+    OneLevelForBothRings,
     /// A new owner of a partition serves it without having copied its data.
     GainedTrusted,
     /// A ring change enters its next stage although some nodes do not know the present one.

@@ -25,6 +25,7 @@ use self::replication::forgetting::Forgetting;
 use self::replication::handoff::Handoff;
 use self::replication::leftovers::Leftovers;
 use self::replication::scrub::{IndexCheck, Scrub};
+use self::replication::splitting::Splitting;
 use self::request::Requests;
 use self::store::Store;
 use crate::catalog::Catalog;
@@ -52,6 +53,7 @@ pub(crate) struct DataPath {
     pub(crate) expiry: Expiry,
     pub(crate) forgetting: Forgetting,
     pub(crate) leftovers: Leftovers,
+    pub(crate) splitting: Splitting,
     pub(crate) scrub: Scrub,
     pub(crate) index_check: IndexCheck,
     /// The last epoch that the parts have reacted to.
@@ -69,6 +71,7 @@ impl DataPath {
             expiry: Expiry::starting(now),
             forgetting: Forgetting::default(),
             leftovers: Leftovers::starting(now.monotonic),
+            splitting: Splitting::starting(now.monotonic),
             scrub: Scrub::starting(now.monotonic + Duration::from_secs(1)),
             index_check: IndexCheck::starting(now.monotonic),
             epoch: 0,
@@ -105,7 +108,7 @@ impl DataPath {
         } else {
             self.requests.groups.follow_cluster(cx);
         }
-        self.requests.split_if_halved(cx.store);
+        self.requests.follow_layout(cx.store);
         self.catch_up.restart_recoveries(cluster, cx.store);
         self.catch_up.compare_once_confirmed(cx);
         if self.epoch != cluster.epoch() {

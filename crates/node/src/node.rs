@@ -251,6 +251,7 @@ impl Node {
             data.requests.groups.next_deadline(&self.cluster),
             data.catch_up.next_deadline(),
             data.leftovers.next_deadline(),
+            data.splitting.next_deadline(&self.store),
             data.scrub.next_deadline(),
             data.index_check.next_deadline(&self.store),
             data.feeds.next_deadline(),
@@ -289,6 +290,7 @@ impl Node {
         data.catch_up.send_answers(cx);
         data.catch_up.send_requests(cx);
         data.leftovers.delete_some(cx);
+        data.splitting.prepare_some(cx);
         data.scrub.scrub(cx);
         data.index_check.check_some(cx);
         data.expiry.drop_expired(cx);

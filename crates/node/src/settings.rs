@@ -83,6 +83,10 @@ pub struct Settings {
     pub catch_up_bytes_per_second: u64,
     /// How many bytes of records to delete at once when partitions have moved to other nodes. Requests wait until that is done.
     pub discard_bytes: usize,
+    /// How much one step reads to prepare a split, while clients send requests.
+    pub split_bytes: usize,
+    /// Whether a declared bucket moves even if it is empty. Only the simulator sets this, so that it knows under which number keys are stored.
+    pub always_moves: bool,
     /// Shortest pause after that.
     pub discard_pause: Duration,
     /// Interval between heartbeats.
@@ -133,6 +137,8 @@ impl Settings {
             scrub_interval: Duration::from_secs(60),
             catch_up_bytes_per_second: 0,
             discard_bytes: 4 << 10,
+            split_bytes: 32 << 10,
+            always_moves: false,
             discard_pause: Duration::from_millis(2),
             heartbeat: Duration::from_millis(500),
             watches: 4,

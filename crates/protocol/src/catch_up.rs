@@ -52,7 +52,7 @@ pub struct StreamWant {
 
 /// The object of one key, for an owner that lacks some of its writes.
 ///
-/// If partitions were halved, the key may lie in another part of the whole. Then the object is empty, and only the dots count.
+/// If partitions were divided, the key may lie in another part of the whole. Then the object is empty, and only the dots count.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CaughtObject {
     /// The object's bucket.

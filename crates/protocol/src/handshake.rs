@@ -27,6 +27,9 @@ pub const RESET_SINCE: u16 = 11;
 /// The first protocol version whose nodes know pins and renamed regions, and catch up with owners that leave when a partition loses copies.
 pub const PINS_SINCE: u16 = 11;
 
+/// The first protocol whose nodes can read a ring that [has moved buckets](annulus_ring::Ring::has_moved_buckets).
+pub const MOVES_SINCE: u16 = 11;
+
 /// Longer reasons in [`Refused`] are truncated.
 pub const MAX_REASON_BYTES: usize = 512;
 

@@ -35,8 +35,8 @@ pub use codec::MessageError;
 pub use frame::{FRAME_HEADER_BYTES, FrameError, FrameReader, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES, append_frame};
 pub use groups::{Ask, Claim, GROUPS_SINCE, GroupMessage, Leads, Orphan, Successor, Told, Wish};
 pub use handshake::{
-    Handshake, HandshakeError, MAGIC, MAX_REASON_BYTES, Opening, PINS_SINCE, PROTOCOL_MAX, PROTOCOL_MIN, RESET_SINCE,
-    Refused, negotiate,
+    Handshake, HandshakeError, MAGIC, MAX_REASON_BYTES, MOVES_SINCE, Opening, PINS_SINCE, PROTOCOL_MAX, PROTOCOL_MIN,
+    RESET_SINCE, Refused, negotiate,
 };
 pub use heartbeat::{HEARTBEATS_SINCE, Heartbeat, MAX_HEARTBEAT_BYTES};
 pub use inspect::{Finding, INSPECT_SINCE, KeyFinding, Outline, Question, VersionOutline};

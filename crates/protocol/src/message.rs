@@ -34,10 +34,10 @@ pub struct RequestId {
 /// identity, so the write happens only once, even if several coordinators execute it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteIdentity {
-    /// The bucket's placement. The dot is valid only in the partition with this placement.
+    /// The bucket's placement. The dot is valid only in partitions with its number.
     pub placement: Placement,
-    /// See [`WireKey::dot_bits`].
-    pub dot_bits: u8,
+    /// See [`WireKey::divisions`].
+    pub divisions: u8,
     /// The write's dot, allocated by the node that received the request.
     pub dot: Dot,
     /// The write's timestamp, from the clock of the same node.
@@ -54,9 +54,9 @@ pub struct WriteIdentity {
 pub struct WireKey {
     /// The bucket's placement.
     pub placement: Placement,
-    /// The sender gives the same dot to different keys, unless this many leading bits of their positions are equal. A receiver with
+    /// The sender's dots are unique only within partitions that were [divided](annulus_ring::Partitions::divisions) so often. A receiver with
     /// larger partitions must refuse the message, because it could take one write for another.
-    pub dot_bits: u8,
+    pub divisions: u8,
     /// The bucket.
     pub bucket: Bucket,
     /// The key.

@@ -7,11 +7,14 @@
 //! 2. For each member: name, region and zone (each a length `u8` and UTF-8 text), and capacity in hundredths `u32`. If the format has the bit
 //!    [`WITH_MACHINES`], its machine follows (text, may be empty).
 //! 3. Only in the format with a pin: the number of its regions `u16`, their names, and a flag `u8` that says whether the next part follows.
-//! 4. Only if there are placements in regions: the number of placements `u8`, and for each its number `u8`, the bucket for which it is
+//! 4. Only if the format has the bit [`WITH_MOVES`]: the number of splits `u8`, and for each the placement that its buckets had, the number of
+//!    these `u16`, and their names. Then the number of placements that the ring defines without regions `u8`, and each of them with its number of
+//!    copies `u8`. In this format, a placement is its number `u8` and its branch `u8`.
+//! 5. Only if there are placements in regions: the number of placements `u8`, and for each the placement, the bucket for which it is
 //!    reserved (text, only if the number has the bit [`RESERVED`]), its home (text, may be empty), the
 //!    number of regions `u8`, and for each region its name and number of copies `u8`. Then the number of regions' rings `u8`, and for each
 //!    the region's name, the length `u32` and the encoded ring.
-//! 5. For each partition: the member index of each owner, `u16`.
+//! 6. For each partition: the member index of each owner, `u16`.
 //!
 //! A topology has another format number. It contains rings, each with its length `u32`.
 
@@ -20,6 +23,7 @@ use crate::topology::{Founder, Founding};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::key::Bucket;
+use crate::layout::{Layout, Split};
 use crate::member::{Capacity, MachineName, Member, NodeId, NodeName};
 use crate::pin::{NO_PIN, Pin};
 use crate::placement::Placement;
@@ -37,6 +41,8 @@ const FORMAT_WITH_REGIONS: u8 = 4;
 const FORMAT_WITH_PIN: u8 = 5;
 /// Set in the format of a ring if it [has machines](Ring::has_machines).
 const WITH_MACHINES: u8 = 0x80;
+/// Set in the format of a ring if it [has moved buckets](Ring::has_moved_buckets).
+const WITH_MOVES: u8 = 0x40;
 const TOPOLOGY_FORMAT: u8 = 4;
 /// The same, and at the end [`RingChange::cancelled`]. Used only if it contains rings, so that earlier versions can read all others.
 const FORMAT_WITH_CANCELLED: u8 = 5;
@@ -54,7 +60,9 @@ pub(crate) fn encode(ring: &Ring, out: &mut Vec<u8>) {
     } else {
         FORMAT_WITH_REGIONS
     };
-    out.push(format | if ring.has_machines() { WITH_MACHINES } else { 0 });
+    let machines = if ring.has_machines() { WITH_MACHINES } else { 0 };
+    let moves = if ring.has_moved_buckets() { WITH_MOVES } else { 0 };
+    out.push(format | machines | moves);
     out.extend(ring.version().to_le_bytes());
     out.push(ring.replicas());
     put_partitions(ring.partitions(), out);
@@ -73,8 +81,15 @@ pub(crate) fn encode(ring: &Ring, out: &mut Vec<u8>) {
         ring.pin().regions().for_each(|region| put_text(region, out));
         out.push(u8::from(!ring.regional().is_empty()));
     }
+    if ring.has_moved_buckets() {
+        ring.layout().encode_splits(out);
+        out.push(ring.anywhere().len() as u8);
+        for (placement, copies) in ring.anywhere() {
+            out.extend([placement.number(), placement.branch(), *copies]);
+        }
+    }
     if !ring.regional().is_empty() {
-        put_regional(ring.regional(), out);
+        put_regional(ring, out);
     }
     out.reserve(ring.table().len() * 2);
     out.extend(ring.table().iter().flat_map(|owner| owner.to_le_bytes()));
@@ -88,10 +103,27 @@ fn put_text(text: &str, out: &mut Vec<u8>) {
     out.extend(text.as_bytes());
 }
 
-fn put_regional(regional: &Regional, out: &mut Vec<u8>) {
+pub(crate) fn put_splits(splits: &[Split], out: &mut Vec<u8>) {
+    out.push(splits.len() as u8);
+    for Split { from, buckets, .. } in splits {
+        out.extend([from.number(), from.branch()]);
+        out.extend((buckets.len() as u16).to_le_bytes());
+        buckets.iter().for_each(|bucket| put_text(bucket.as_str(), out));
+    }
+}
+
+pub(crate) fn decode_splits(partitions: Partitions, bytes: &[u8]) -> Result<Layout, RingError> {
+    let mut reader = Reader { rest: bytes };
+    let layout = reader.splits(partitions)?;
+    reader.end().map(|()| layout)
+}
+
+fn put_regional(ring: &Ring, out: &mut Vec<u8>) {
+    let regional = ring.regional();
     out.push(regional.definitions().len() as u8);
     for (placement, regions) in regional.definitions() {
         out.push(placement.number() | regions.reserved_for().map_or(0, |_| RESERVED));
+        out.extend(ring.has_moved_buckets().then_some(placement.branch()));
         if let Some(bucket) = regions.reserved_for() {
             put_text(bucket.as_str(), out);
         }
@@ -112,7 +144,7 @@ fn put_regional(regional: &Regional, out: &mut Vec<u8>) {
 pub(crate) fn decode(bytes: &[u8]) -> Result<Parts, RingError> {
     let mut reader = Reader { rest: bytes };
     let [got] = reader.array()?;
-    let format @ (FORMAT | FORMAT_WITH_REGIONS | FORMAT_WITH_PIN) = got & !WITH_MACHINES else {
+    let format @ (FORMAT | FORMAT_WITH_REGIONS | FORMAT_WITH_PIN) = got & !(WITH_MACHINES | WITH_MOVES) else {
         return Err(RingError::Format { got });
     };
     let version = u64::from_le_bytes(reader.array()?);
@@ -124,12 +156,21 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Parts, RingError> {
         .map(|index| reader.member(index, got))
         .collect::<Result<Vec<_>, _>>()?;
     check_members(replicas, &members)?;
-    if got != format && members.iter().all(|member| member.machine.is_none()) {
+    if got & WITH_MACHINES != 0 && members.iter().all(|member| member.machine.is_none()) {
         return Err(RingError::Format { got });
     }
     let pin = (format == FORMAT_WITH_PIN).then(|| reader.pin()).transpose()?;
-    let regional = if format == FORMAT_WITH_REGIONS || (pin.is_some() && reader.flag()?) {
-        reader.regional(&members, partitions)?
+    let has_regions = format == FORMAT_WITH_REGIONS || (pin.is_some() && reader.flag()?);
+    let (layout, anywhere) = if got & WITH_MOVES != 0 {
+        (reader.splits(partitions)?, reader.anywhere()?)
+    } else {
+        (Layout::from(partitions), BTreeMap::new())
+    };
+    if got & WITH_MOVES != 0 && layout.partitions().splits() == 0 && anywhere.is_empty() {
+        return Err(RingError::Format { got });
+    }
+    let regional = if has_regions {
+        reader.regional(&members, partitions, got)?
     } else {
         Regional::default()
     };
@@ -138,10 +179,11 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Parts, RingError> {
     Ok(Parts {
         version,
         replicas,
-        partitions,
+        layout,
         members,
         table,
         regional,
+        anywhere,
         pin,
     })
 }
@@ -181,6 +223,7 @@ pub(crate) fn encode_topology(topology: &Topology, out: &mut Vec<u8>) {
         out.extend(change.id.to_le_bytes());
         put_ring(&change.next, out);
         put_partitions(change.partitions_before, out);
+        out.extend((change.next.partitions().splits() > 0).then_some(change.partitions_before.splits()));
         out.push(change.stage as u8);
         out.push(u8::from(change.is_cancelled));
         out.extend((change.lost.len() as u16).to_le_bytes());
@@ -236,10 +279,10 @@ pub(crate) fn decode_topology(bytes: &[u8]) -> Result<Topology, RingError> {
     }
     let mut change = if reader.flag()? { Some(reader.change()?) } else { None };
     let fits = |change: &RingChange| {
-        let (partitions, next) = (ring.partitions(), change.next.partitions());
+        let (layout, next) = (ring.layout(), change.next.layout());
         let are_partitions_right = match change.stage {
-            Stage::Announced => next.is_halved_from(partitions),
-            _ => next == partitions && partitions.is_halved_from(change.partitions_before),
+            Stage::Announced => next.follows(layout),
+            _ => next == layout && layout.partitions().is_divided_from(change.partitions_before),
         };
         are_partitions_right && change.next.replicas() == ring.replicas() && change.id <= epoch
     };
@@ -258,7 +301,7 @@ pub(crate) fn decode_topology(bytes: &[u8]) -> Result<Topology, RingError> {
     if has_cancelled {
         let count = u16::from_le_bytes(reader.array()?);
         let rings = (0..count).map(|_| reader.ring()).collect::<Result<Vec<_>, _>>()?;
-        let fits = |other: &Ring| other.partitions() == ring.partitions() && other.replicas() == ring.replicas();
+        let fits = |other: &Ring| other.layout() == ring.layout() && other.replicas() == ring.replicas();
         match &mut change {
             Some(change) if !rings.is_empty() && rings.iter().all(fits) => change.cancelled = rings,
             _ => return Err(RingError::Change),
@@ -372,7 +415,14 @@ impl<'a> Reader<'a> {
 
     fn change(&mut self) -> Result<RingChange, RingError> {
         let (id, next) = (self.u64()?, self.ring()?);
-        let partitions_before = self.partitions()?;
+        let mut partitions_before = self.partitions()?;
+        if next.partitions().splits() > 0 {
+            let [splits] = self.array()?;
+            if splits > next.partitions().splits() {
+                return Err(RingError::Change);
+            }
+            partitions_before = partitions_before.after_splits(splits);
+        }
         let [stage] = self.array()?;
         let stage = *Stage::ALL.get(usize::from(stage)).ok_or(RingError::Change)?;
         let is_cancelled = self.flag()?;
@@ -420,12 +470,47 @@ impl<'a> Reader<'a> {
         Ok(Pin::new(regions))
     }
 
-    fn regional(&mut self, members: &[Member], partitions: Partitions) -> Result<Regional, RingError> {
+    fn placement(&mut self) -> Result<Placement, RingError> {
+        let [number, branch] = self.array()?;
+        let placement = Placement::numbered(number).and_then(|declared| declared.with_branch(branch));
+        placement.ok_or(RingError::Shapes)
+    }
+
+    fn splits(&mut self, partitions: Partitions) -> Result<Layout, RingError> {
+        let mut layout = Layout::from(partitions);
+        let [count] = self.array()?;
+        for _ in 0..count {
+            let (from, mut buckets) = (self.placement()?, BTreeSet::new());
+            for _ in 0..u16::from_le_bytes(self.array()?) {
+                let bucket = self.any_text()?.and_then(|name| Bucket::parse(name).ok());
+                let bucket = bucket.filter(|bucket| Some(bucket) > buckets.last());
+                buckets.insert(bucket.ok_or(RingError::Shapes)?);
+            }
+            (layout, _) = layout.split_off(from, buckets).ok_or(RingError::Shapes)?;
+        }
+        Ok(layout)
+    }
+
+    fn anywhere(&mut self) -> Result<BTreeMap<Placement, u8>, RingError> {
+        let mut anywhere = BTreeMap::new();
+        let [count] = self.array()?;
+        for _ in 0..count {
+            let (placement, [copies]) = (self.placement()?, self.array()?);
+            if anywhere.last_key_value().is_some_and(|(last, _)| *last >= placement) {
+                return Err(RingError::Shapes);
+            }
+            anywhere.insert(placement, copies);
+        }
+        Ok(anywhere)
+    }
+
+    fn regional(&mut self, members: &[Member], partitions: Partitions, format: u8) -> Result<Regional, RingError> {
         let text = |reader: &mut Self| reader.any_text()?.ok_or(RingError::Regions);
         let mut definitions = BTreeMap::new();
         let [count] = self.array()?;
         for _ in 0..count {
             let [number] = self.array()?;
+            let [branch] = if format & WITH_MOVES != 0 { self.array()? } else { [0] };
             let bucket = (number & RESERVED != 0).then(|| text(self)).transpose()?;
             let home = Some(text(self)?).filter(|home| !home.is_empty());
             let [regions] = self.array()?;
@@ -439,10 +524,8 @@ impl<'a> Reader<'a> {
             if let Some(bucket) = bucket {
                 regions = regions.reserve(Bucket::parse(bucket).map_err(|_| RingError::Regions)?);
             }
-            definitions.insert(
-                Placement::numbered(number & !RESERVED).ok_or(RingError::Regions)?,
-                regions,
-            );
+            let placement = Placement::numbered(number & !RESERVED).and_then(|declared| declared.with_branch(branch));
+            definitions.insert(placement.ok_or(RingError::Regions)?, regions);
         }
         let mut rings = BTreeMap::new();
         let [count] = self.array()?;

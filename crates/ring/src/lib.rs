@@ -1,6 +1,7 @@
 //! Maps keys to the nodes that own them.
 //!
 //! - A key hashes to a [`Position`]. [`Partitions`] divides all positions into equal ranges.
+//! - A [`Layout`] also says which buckets have partitions of their own.
 //! - A [`Ring`] lists the owners of every partition.
 //! - [`plan`] computes the next ring from the current one and moves as little data as possible.
 //! - A [`Topology`] is the ring together with the change that is replacing it. All nodes agree on it.
@@ -37,6 +38,7 @@ mod codec;
 mod domains;
 mod group;
 mod key;
+mod layout;
 mod member;
 mod name;
 mod partition_map;
@@ -53,16 +55,17 @@ mod topology;
 pub use address::{Address, scope};
 pub use group::Group;
 pub use key::{Bucket, BucketError, Key, KeyError, MAX_KEY_BYTES};
+pub use layout::Layout;
 pub use member::{
     Capacity, CapacityError, MachineName, Member, NodeId, NodeName, NodeNameError, SplitMachine, check_machines,
 };
 pub use name::{MAX_NAME_BYTES, NameFlaw};
 pub use partition_map::PartitionMap;
 pub use pin::Pin;
-pub use placement::Placement;
+pub use placement::{MAX_SPLITS, Placement};
 pub use planner::{PlanError, movement, plan, plan_with_pin};
 pub use position::{MAX_HALVINGS, MAX_PARTITIONS, PartitionId, Partitions, PartitionsError, Position};
 pub use preference::PreferenceList;
 pub use regions::{Regions, RegionsError};
-pub use ring::{MAX_REPLICAS, Ring, RingError};
-pub use topology::{Founder, Founding, Halving, Moves, PastChange, RingChange, Stage, Topology, generation_of};
+pub use ring::{MAX_REPLICAS, Ring, RingError, Shape};
+pub use topology::{Dividing, Founder, Founding, Moves, PastChange, RingChange, Stage, Topology, generation_of};

@@ -16,6 +16,7 @@ mod queue;
 mod targets;
 
 use crate::domains::Domains;
+use crate::layout::Layout;
 use crate::member::{Member, NodeId};
 use crate::pin::{NO_PIN, Pin};
 use crate::position::Partitions;
@@ -72,6 +73,11 @@ pub fn plan_with_pin(
         Some(ring) => ring.version().checked_add(1).ok_or(PlanError::VersionsExhausted)?,
         None => 1,
     };
+    let layout = previous.map_or_else(
+        || Layout::from(partitions),
+        |ring| ring.layout().with_partitions(partitions),
+    );
+    let partitions = layout.partitions();
     members.sort_by(|a, b| a.name.cmp(&b.name));
     check_members(replicas, &members)?;
     let pin = pin.among(&members);
@@ -100,10 +106,11 @@ pub fn plan_with_pin(
     Ok(Ring::build(Parts {
         version,
         replicas,
-        partitions,
+        layout,
         members,
         table,
         regional,
+        anywhere: previous.map(Ring::anywhere).cloned().unwrap_or_default(),
         pin: is_marked.then_some(pin),
     })?)
 }

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::key::{Bucket, Key, MAX_KEY_BYTES};
 use crate::name::MAX_NAME_BYTES;
-use crate::placement::Placement;
+use crate::placement::{MAX_SPLITS, Placement};
 
 /// The largest number of partitions in a ring.
 pub const MAX_PARTITIONS: u32 = 1 << 16;
@@ -84,6 +84,8 @@ pub struct Partitions {
     bits: u8,
     /// How often the partitions were halved since the cluster was formed.
     halvings: u8,
+    /// How often buckets were split off. See [`Layout`](crate::Layout).
+    splits: u8,
 }
 
 /// The number of partitions is not a power of two, or out of range.
@@ -103,6 +105,7 @@ impl Partitions {
         Ok(Partitions {
             bits: count.trailing_zeros() as u8,
             halvings: 0,
+            splits: 0,
         })
     }
 
@@ -111,7 +114,7 @@ impl Partitions {
     pub fn halved_to(self, count: u32) -> Option<Partitions> {
         let bits = Partitions::new(count).ok()?.bits;
         let halvings = self.halvings + bits.checked_sub(self.bits)?;
-        (halvings <= MAX_HALVINGS).then_some(Partitions { bits, halvings })
+        (halvings <= MAX_HALVINGS).then_some(Partitions { bits, halvings, ..self })
     }
 
     /// The partitions with which the cluster was formed.
@@ -119,12 +122,27 @@ impl Partitions {
         Partitions {
             bits: self.bits - self.halvings,
             halvings: 0,
+            splits: 0,
         }
     }
 
-    /// Whether these partitions result from halving the `earlier` ones any number of times. True if both are equal.
-    pub fn is_halved_from(self, earlier: Partitions) -> bool {
-        earlier.halved_to(self.count()) == Some(self)
+    /// Whether these partitions result from dividing the `earlier` ones any number of times. True if both are equal.
+    pub fn is_divided_from(self, earlier: Partitions) -> bool {
+        self.splits >= earlier.splits && earlier.after_splits(self.splits).halved_to(self.count()) == Some(self)
+    }
+
+    /// How often buckets were split off.
+    pub fn splits(self) -> u8 {
+        self.splits
+    }
+
+    pub(crate) fn after_splits(self, splits: u8) -> Partitions {
+        Partitions { splits, ..self }
+    }
+
+    /// A number that rises with each division of a cluster's partitions.
+    pub fn divisions(self) -> u8 {
+        self.bits + self.splits
     }
 
     /// How many leading bits the positions in a partition have in common.
@@ -142,6 +160,7 @@ impl Partitions {
         PartitionId {
             placement,
             bits: self.bits,
+            splits: self.splits,
             index,
         }
     }
@@ -156,7 +175,8 @@ impl Partitions {
         self.id(placement, ((u128::from(position.0) << self.bits) >> 64) as u32)
     }
 
-    /// The partition that contains the first position of `other`, which may be larger or smaller.
+    /// The partition that contains the first position of `other`, which may be larger or smaller. It has the same placement:
+    /// see [`Layout::whole_in`](crate::Layout::whole_in).
     pub fn containing(self, other: PartitionId) -> PartitionId {
         let index = match self.bits.checked_sub(other.bits) {
             Some(finer) => other.index << finer,
@@ -165,8 +185,9 @@ impl Partitions {
         self.id(other.placement, index)
     }
 
-    /// All partitions that have positions in common with `other`, which may be larger or smaller.
-    pub fn overlapping(self, other: PartitionId) -> impl Iterator<Item = PartitionId> {
+    /// All partitions that have positions in common with `other`, which may be larger or smaller. They have the same placement:
+    /// see [`Layout::parts_of`](crate::Layout::parts_of).
+    pub fn overlapping(self, other: PartitionId) -> impl Iterator<Item = PartitionId> + Clone {
         let first = self.containing(other);
         let count = 1 << self.bits.saturating_sub(other.bits);
         (first.index..first.index + count).map(move |index| self.id(other.placement, index))
@@ -184,7 +205,11 @@ impl Partitions {
 impl Default for Partitions {
     /// 1024 partitions. That is enough to balance 200 nodes, and the whole ring still fits in one message.
     fn default() -> Partitions {
-        Partitions { bits: 10, halvings: 0 }
+        Partitions {
+            bits: 10,
+            halvings: 0,
+            splits: 0,
+        }
     }
 }
 
@@ -203,7 +228,7 @@ impl From<Partitions> for u32 {
 
 /// Identifies a partition: a range of positions, for all buckets with the same [`Placement`].
 ///
-/// The ID also contains the number of partitions. So a half and the whole partition have different IDs, even if both have the same
+/// The ID also contains the number of partitions and of splits. So a part and its whole have different IDs, even if both have the same
 /// index. [`Partitions::id`] creates an ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PartitionId {
@@ -211,6 +236,8 @@ pub struct PartitionId {
     pub placement: Placement,
     /// The binary logarithm of the number of partitions.
     bits: u8,
+    /// See [`Partitions::splits`].
+    splits: u8,
     /// The index of the range, from 0.
     pub index: u32,
 }
@@ -220,44 +247,69 @@ impl PartitionId {
     pub const MIN: PartitionId = PartitionId {
         placement: Placement::anywhere(1),
         bits: 0,
+        splits: 0,
         index: 0,
     };
 
-    /// A number that identifies the range: its index plus the number of partitions. The halves of `i` are `2i` and `2i + 1`.
+    /// Identifies the partition, together with the number of its placement. Without splits, it is the index plus the number of partitions.
     pub fn number(self) -> u32 {
-        1 << self.bits | self.index
+        u32::from(self.placement.branch()) << BRANCH_SHIFT
+            | u32::from(self.splits) << SPLITS_SHIFT
+            | 1 << self.bits
+            | self.index
     }
 
-    /// The reverse of [`PartitionId::number`]. `None` if no partition has this number.
-    pub fn numbered(placement: Placement, number: u32) -> Option<PartitionId> {
-        let bits = number.checked_ilog2()?;
-        (bits <= MAX_PARTITIONS.ilog2()).then_some(PartitionId {
-            placement,
+    /// The reverse of [`PartitionId::number`]. Only the number of `declared` counts. `None` if there can be no such partition.
+    pub fn numbered(declared: Placement, number: u32) -> Option<PartitionId> {
+        let (branch, rest) = ((number >> BRANCH_SHIFT) as u8, number % (1 << BRANCH_SHIFT));
+        let (splits, range) = ((rest >> SPLITS_SHIFT) as u8, rest % (1 << SPLITS_SHIFT));
+        let bits = range.checked_ilog2()?;
+        (branch <= splits && splits <= MAX_SPLITS).then_some(PartitionId {
+            placement: declared.with_branch(branch)?,
             bits: bits as u8,
-            index: number - (1 << bits),
+            splits,
+            index: range - (1 << bits),
         })
     }
 
-    /// Whether `other` is this partition, or results from halving it.
-    pub fn contains(self, other: PartitionId) -> bool {
-        let finer = other.bits.checked_sub(self.bits);
-        self.placement == other.placement && finer.is_some_and(|finer| other.index >> finer == self.index)
-    }
-
-    /// The partition of this size that contains a position, for buckets with this placement.
-    pub fn of_same_size(self, placement: Placement, position: Position) -> PartitionId {
-        let sizes = Partitions {
+    /// Partitions whose IDs are like this one. They do not know how often they were halved.
+    pub(crate) fn among(self) -> Partitions {
+        Partitions {
             bits: self.bits,
             halvings: 0,
-        };
-        sizes.at(placement, position)
+            splits: self.splits,
+        }
     }
 
-    /// Whether this is one of `partitions`. A half or a whole of one of them is not.
+    /// How often buckets had been split off when this partition existed.
+    pub fn splits(self) -> u8 {
+        self.splits
+    }
+
+    /// Whether `other` has the same placement, is no older, and lies in this range.
+    pub(crate) fn spans(self, other: PartitionId) -> bool {
+        let finer = other.bits.checked_sub(self.bits);
+        self.placement == other.placement
+            && self.splits <= other.splits
+            && finer.is_some_and(|finer| other.index >> finer == self.index)
+    }
+
+    /// The part of this partition that contains a position, if parts are as small as `other`. This partition if it is no larger.
+    #[must_use]
+    pub fn narrowed_like(self, other: PartitionId, position: Position) -> PartitionId {
+        let bits = self.bits.max(other.bits);
+        Partitions { bits, ..self.among() }.at(self.placement, position)
+    }
+
+    /// Whether this is one of `partitions`. A part or a whole of one of them is not.
     pub fn is_one_of(self, partitions: Partitions) -> bool {
-        self.bits == partitions.bits && self.index < partitions.count()
+        (self.bits, self.splits) == (partitions.bits, partitions.splits) && self.index < partitions.count()
     }
 }
+
+/// Where the number of splits and the branch begin in [`PartitionId::number`].
+const SPLITS_SHIFT: u32 = MAX_PARTITIONS.ilog2() + 1;
+const BRANCH_SHIFT: u32 = 24;
 
 impl fmt::Display for PartitionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

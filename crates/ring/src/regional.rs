@@ -39,6 +39,8 @@ impl Regional {
         partitions: Partitions,
         replicas: u8,
     ) -> Result<Regional, PlanError> {
+        // The rings of regions have no buckets.
+        let partitions = partitions.after_splits(0);
         let mut rings = BTreeMap::new();
         for regions in definitions.values() {
             for (region, _) in regions.iter() {
@@ -118,7 +120,7 @@ impl Regional {
             let here = members.iter().filter(|member| member.region == *region);
             let needed = definitions.values().map(|regions| regions.copies_in(region)).max();
             let fits = here.eq(ring.members())
-                && ring.partitions() == partitions
+                && ring.partitions() == partitions.after_splits(0)
                 && ring.regional().is_empty()
                 && needed.is_some_and(|needed| (1..=ring.replicas()).contains(&needed));
             if !fits {
@@ -127,19 +129,32 @@ impl Regional {
         }
         let has_ring =
             |region: &str| rings.contains_key(region) || members.iter().all(|member| member.region != region);
-        let is_valid = |(placement, regions): (&Placement, &Regions)| {
-            placement.is_regional() && !placement.is_strong() && regions.iter().all(|(region, _)| has_ring(region))
-        };
-        if !definitions.iter().all(is_valid) {
+        if !definitions
+            .values()
+            .flat_map(Regions::iter)
+            .all(|(region, _)| has_ring(region))
+        {
             return Err(RingError::Regions);
         }
         Ok(Regional::build(definitions, rings))
     }
 
-    pub(crate) fn halved(&self, partitions: Partitions) -> Option<Regional> {
-        let rings = self.rings.iter();
-        let rings = rings.map(|(region, ring)| Some((region.clone(), ring.halved(partitions)?)));
-        Some(Regional::build(self.definitions.clone(), rings.collect::<Option<_>>()?))
+    /// See [`Ring::divided`]. `definitions` include those of the new branches.
+    pub(crate) fn divided(
+        &self,
+        definitions: BTreeMap<Placement, Regions>,
+        partitions: Partitions,
+    ) -> Option<Regional> {
+        let rings = self.rings.iter().map(|(region, ring)| {
+            let is_same = ring.partitions().count() == partitions.count();
+            let ring = if is_same {
+                ring.clone()
+            } else {
+                ring.halved(partitions)?
+            };
+            Some((region.clone(), ring))
+        });
+        Some(Regional::build(definitions, rings.collect::<Option<_>>()?))
     }
 
     /// See [`Ring::renamed`].

@@ -103,6 +103,13 @@ impl Regions {
         }
     }
 
+    pub(crate) fn without_reservation(self) -> Regions {
+        Regions {
+            reserved_for: None,
+            ..self
+        }
+    }
+
     /// See [`Regions::reserve`].
     pub fn reserved_for(&self) -> Option<&Bucket> {
         self.reserved_for.as_ref()

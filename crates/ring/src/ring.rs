@@ -1,13 +1,17 @@
 //! A ring lists the owners of every partition.
 
 mod machines;
+mod shapes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use self::shapes::Shape;
+use self::shapes::check_shapes;
 use crate::codec;
 use crate::domains::{Domains, Level};
+use crate::layout::Layout;
 use crate::member::{Member, NodeId, SplitMachine, check_machines};
 use crate::name::MAX_NAME_BYTES;
 use crate::pin::{NO_PIN, Pin};
@@ -29,14 +33,18 @@ pub(crate) const MAX_MEMBERS: usize = u16::MAX as usize;
 pub struct Ring {
     version: u64,
     replicas: u8,
-    partitions: Partitions,
+    layout: Layout,
     /// Sorted by name.
     members: Vec<Member>,
     /// The owners' member indexes, [`Ring::copies`] per partition.
     table: Vec<u16>,
     regional: Regional,
+    /// The number of copies of each placement that the ring defines without regions.
+    anywhere: BTreeMap<Placement, u8>,
     /// `None` until the first pin, or until a region that the ring names is renamed. See [`Ring::was_pinned_or_renamed`].
     pin: Option<Pin>,
+    /// Sorted. Derived.
+    placements: Vec<Placement>,
     /// The number of owners per partition. Derived.
     copies: usize,
     /// Each member's ID and index, sorted by ID. Derived.
@@ -111,6 +119,9 @@ pub enum RingError {
     /// The placements in regions are malformed, or do not fit the ring.
     #[error("the placements in regions are malformed, or do not fit the ring")]
     Regions,
+    /// The splits are malformed, or a placement has no valid shape.
+    #[error("the buckets that were split off, or the shapes of their placements, are malformed")]
+    Shapes,
     /// The groups of strong placements are malformed.
     #[error("the groups of strong placements are malformed")]
     Groups,
@@ -122,22 +133,25 @@ pub enum RingError {
 pub(crate) struct Parts {
     pub(crate) version: u64,
     pub(crate) replicas: u8,
-    pub(crate) partitions: Partitions,
+    pub(crate) layout: Layout,
     pub(crate) members: Vec<Member>,
     pub(crate) table: Vec<u16>,
     pub(crate) regional: Regional,
+    pub(crate) anywhere: BTreeMap<Placement, u8>,
     pub(crate) pin: Option<Pin>,
 }
 
 impl Ring {
     pub(crate) fn build(parts: Parts) -> Result<Ring, RingError> {
+        check_shapes(&parts)?;
         let Parts {
             version,
             replicas,
-            partitions,
+            layout,
             members,
             table,
             regional,
+            anywhere,
             pin,
         } = parts;
         check_members(replicas, &members)?;
@@ -159,7 +173,7 @@ impl Ring {
         // The preference lists are those of a ring that has only the members that the pin allows.
         let (allowed, indexes) = (pinned.select(&members), pinned.indexes_in(&members));
         let copies = copies(replicas, allowed.len());
-        check_table(partitions, members.len(), copies, &table)?;
+        check_table(layout.partitions(), members.len(), copies, &table)?;
         let among_allowed = |owner: &u16| indexes.binary_search(owner).map(|index| index as u16);
         let owners: Result<Vec<u16>, usize> = table.iter().map(among_allowed).collect();
         let owners = owners.map_err(|_| RingError::Pin)?;
@@ -172,14 +186,19 @@ impl Ring {
             let level = Level::machines(&members);
             machines.extend((0..members.len() as u16).map(|node| level.of(node)));
         }
+        let mut placements: Vec<Placement> = (1..=replicas).map(Placement::anywhere).collect();
+        placements.extend(regional.definitions().keys().chain(anywhere.keys()));
+        placements.sort_unstable();
         let mut ring = Ring {
             version,
             replicas,
-            partitions,
+            layout,
             members,
             table,
             regional,
+            anywhere,
             pin,
+            placements,
             copies,
             by_id,
             machines,
@@ -193,6 +212,20 @@ impl Ring {
         Ok(ring)
     }
 
+    /// The parts of the next version of this ring, in which nothing else differs.
+    fn next_parts(&self) -> Result<Parts, PlanError> {
+        Ok(Parts {
+            version: self.version.checked_add(1).ok_or(PlanError::VersionsExhausted)?,
+            replicas: self.replicas,
+            layout: self.layout.clone(),
+            members: self.members.clone(),
+            table: self.table.clone(),
+            regional: self.regional.clone(),
+            anywhere: self.anywhere.clone(),
+            pin: self.pin.clone(),
+        })
+    }
+
     /// The ring's version. The first ring has version 1, and each planned ring adds one.
     pub fn version(&self) -> u64 {
         self.version
@@ -201,26 +234,6 @@ impl Ring {
     /// The cluster's replication factor N, 1 to [`MAX_REPLICAS`].
     pub fn replicas(&self) -> u8 {
         self.replicas
-    }
-
-    /// All placements that a bucket can have.
-    pub fn placements(&self) -> impl Iterator<Item = Placement> + '_ {
-        let anywhere = (1..=self.replicas).map(Placement::anywhere);
-        anywhere.chain(self.regional.definitions().keys().copied())
-    }
-
-    /// In which regions the copies live. `None` if they can live anywhere, or if the placement is not defined.
-    pub fn regions_of(&self, placement: Placement) -> Option<&Regions> {
-        self.regional.definitions().get(&placement.eventual())
-    }
-
-    /// How many copies of each key there are if the cluster has enough nodes.
-    pub fn copies_of(&self, placement: Placement) -> u8 {
-        if placement.is_regional() {
-            self.regions_of(placement).map_or(0, Regions::copies)
-        } else {
-            placement.copies_anywhere()
-        }
     }
 
     /// The placement of buckets that declare nothing: [`Ring::replicas`] copies.
@@ -252,7 +265,12 @@ impl Ring {
 
     /// How the ring divides positions into partitions.
     pub fn partitions(&self) -> Partitions {
-        self.partitions
+        self.layout.partitions()
+    }
+
+    /// Which partition each key belongs to.
+    pub fn layout(&self) -> &Layout {
+        &self.layout
     }
 
     /// All members, sorted by name.
@@ -279,18 +297,14 @@ impl Ring {
     ///
     /// A bucket with fewer copies uses only the first of [`Ring::owners`]. The remaining ones are its first fallbacks.
     pub fn preference_list(&self, partition: PartitionId) -> PreferenceList<'_> {
-        if partition.placement.is_regional() {
-            let is_one = partition.is_one_of(self.partitions);
+        let is_one = partition.is_one_of(self.partitions());
+        let Some(copies) = self.copies_anywhere(partition.placement) else {
             let list = || self.regional.list(partition.placement.eventual(), partition.index);
             let (owners, fallbacks) = is_one.then(list).unwrap_or_default();
             return PreferenceList { owners, fallbacks };
-        }
-        let list = if partition.is_one_of(self.partitions) {
-            self.list(partition.index)
-        } else {
-            &[]
         };
-        let copies = usize::from(partition.placement.copies_anywhere()).min(self.copies());
+        let list = if is_one { self.list(partition.index) } else { &[] };
+        let copies = usize::from(copies).min(self.copies());
         let (owners, fallbacks) = list.split_at(copies.min(list.len()));
         PreferenceList { owners, fallbacks }
     }
@@ -301,24 +315,9 @@ impl Ring {
         self.lists.get(start..start + self.width).unwrap_or_default()
     }
 
-    /// The next ring, with the same owners for each key, but smaller partitions. `None` if `partitions` do not result from halving the
-    /// present ones.
+    /// [`Ring::divided`] into as many partitions as these.
     pub fn halved(&self, partitions: Partitions) -> Option<Ring> {
-        if !partitions.is_halved_from(self.partitions) {
-            return None;
-        }
-        let parts = (partitions.count() / self.partitions.count()) as usize;
-        let owners = self.table.chunks_exact(self.copies());
-        let halved = Parts {
-            version: self.version.checked_add(1)?,
-            replicas: self.replicas,
-            partitions,
-            members: self.members.clone(),
-            table: owners.flat_map(|owners| owners.repeat(parts)).collect(),
-            regional: self.regional.halved(partitions)?,
-            pin: self.pin.clone(),
-        };
-        Ring::build(halved).ok()
+        self.divided(&self.layout.with_partitions(partitions))
     }
 
     /// The next ring, in which some regions have other names: in members, placements, homes and the pin. All partitions keep their owners.
@@ -340,21 +339,24 @@ impl Ring {
         let pinned: Vec<String> = self.pin().regions().map(name).collect();
         let is_marked = self.pin.is_some() || names.keys().any(|region| self.names_region(region));
         let renamed = Parts {
-            version: self.version.checked_add(1)?,
-            replicas: self.replicas,
-            partitions: self.partitions,
             members: self.members.iter().map(member).collect(),
-            table: self.table.clone(),
             regional: self.regional.renamed(names)?,
             pin: is_marked.then(|| Pin::new(pinned.iter().map(String::as_str))),
+            ..self.next_parts().ok()?
         };
         Ring::build(renamed).ok()
     }
 
     /// Whether both rings have the same members and the same pin, and each partition has the same owners.
     pub(crate) fn has_same_owners(&self, other: &Ring) -> bool {
-        (&self.members, &self.table, &self.regional, &self.pin)
-            == (&other.members, &other.table, &other.regional, &other.pin)
+        (&self.members, &self.table, &self.regional, &self.anywhere, &self.pin)
+            == (
+                &other.members,
+                &other.table,
+                &other.regional,
+                &other.anywhere,
+                &other.pin,
+            )
     }
 
     /// The same ring with other members in the place of some. Each gets the partitions of its predecessor. Other copies move only if its
@@ -370,19 +372,16 @@ impl Ring {
         let mut pairs = self.members.iter().zip(&replaced);
         let loses_region = self.pin().among(&members) != *self.pin();
         if loses_region || pairs.any(|(old, new)| self.pin().allows(old) != self.pin().allows(new)) {
-            return plan(Some(self), members, self.partitions, self.replicas);
+            return plan(Some(self), members, self.partitions(), self.replicas);
         }
         let index_now = |member: &Member| members.partition_point(|other| other.name < member.name) as u16;
         let now: Vec<u16> = replaced.iter().map(index_now).collect();
         let table = self.table.iter().map(|&owner| now[usize::from(owner)]);
         let ring = Ring::build(Parts {
-            version: self.version.checked_add(1).ok_or(PlanError::VersionsExhausted)?,
-            replicas: self.replicas,
-            partitions: self.partitions,
             table: table.collect(),
-            regional: self.regional.with_successors(successors, &members, self.partitions)?,
-            pin: self.pin.clone(),
+            regional: self.regional.with_successors(successors, &members, self.partitions())?,
             members,
+            ..self.next_parts()?
         })?;
         if self.members.iter().zip(&replaced).all(|(old, new)| old.is_like(new)) {
             return Ok(ring);
@@ -390,21 +389,17 @@ impl Ring {
         Ok(Ring::build(Parts {
             table: rebalanced(&ring),
             version: ring.version,
-            replicas: ring.replicas,
-            partitions: ring.partitions,
-            members: ring.members,
-            regional: ring.regional,
-            pin: ring.pin,
+            ..ring.next_parts()?
         })?)
     }
 
     /// Whether every placement of the ring `before` has the same owners in this one.
     pub(crate) fn keeps_owners_of(&self, before: &Ring) -> bool {
         let has_same = |placement: Placement| {
-            let mut partitions = self.partitions.ids(placement);
+            let mut partitions = self.partitions().ids(placement);
             partitions.all(|partition| self.preference_list(partition) == before.preference_list(partition))
         };
-        self.members == before.members && self.partitions == before.partitions && before.placements().all(has_same)
+        self.members == before.members && self.partitions() == before.partitions() && before.placements().all(has_same)
     }
 
     /// Whether these nodes own the same partitions in both rings, and these have as many owners in each region as before.
@@ -419,8 +414,8 @@ impl Ring {
             owned(self, partition) == kept && (kept.is_empty() || is_alike())
         };
         let placements = self.placements().chain(before.placements());
-        let mut partitions = placements.flat_map(|placement| self.partitions.ids(placement));
-        self.partitions == before.partitions && (nodes.is_empty() || partitions.all(keeps))
+        let mut partitions = placements.flat_map(|placement| self.partitions().ids(placement));
+        self.partitions() == before.partitions() && (nodes.is_empty() || partitions.all(keeps))
     }
 
     /// Whether each owner that a partition had in the ring `before` is still one in the same region, or has a successor there: a node that
@@ -441,7 +436,7 @@ impl Ring {
 
     /// The region of an owner. `None` if the partition's copies can live anywhere.
     fn place_of(&self, owner: NodeId, partition: PartitionId) -> Option<&str> {
-        let member = self.member(owner).filter(|_| partition.placement.is_regional());
+        let member = self.member(owner).filter(|_| self.is_regional(partition.placement));
         member.map(|member| member.region.as_str())
     }
 
@@ -453,30 +448,6 @@ impl Ring {
         places
     }
 
-    /// The next ring, in which these placements have another meaning. All others keep their owners.
-    ///
-    /// # Errors
-    /// If the ring cannot change again.
-    pub fn with_regions(&self, changed: BTreeMap<Placement, Regions>) -> Result<Ring, PlanError> {
-        let mut definitions = self.regional.definitions().clone();
-        definitions.extend(changed);
-        Ok(Ring::build(Parts {
-            version: self.version.checked_add(1).ok_or(PlanError::VersionsExhausted)?,
-            replicas: self.replicas,
-            partitions: self.partitions,
-            members: self.members.clone(),
-            table: self.table.clone(),
-            regional: Regional::plan(
-                &self.regional,
-                definitions,
-                &self.members,
-                self.partitions,
-                self.replicas,
-            )?,
-            pin: self.pin.clone(),
-        })?)
-    }
-
     /// The number of partitions that a node owns.
     pub fn load(&self, node: NodeId) -> usize {
         let owned = |index: usize| self.table.iter().filter(|&&owner| usize::from(owner) == index).count();
@@ -485,17 +456,19 @@ impl Ring {
 
     /// The number of partitions with this placement that a node owns.
     pub fn load_of(&self, node: NodeId, placement: Placement) -> usize {
-        let partitions = self.partitions.ids(placement);
+        let partitions = self.partitions().ids(placement);
         partitions
             .filter(|partition| self.preference_list(*partition).is_owner(node))
             .count()
     }
 
-    /// How many partitions with this placement each node gets that it did not own in the ring `before`. Partitions may have been halved since.
+    /// How many partitions with this placement each node gets that it did not own in the ring `before`. Partitions may have been divided since.
     pub fn gained_since(&self, before: &Ring, placement: Placement) -> BTreeMap<NodeId, u32> {
         let mut gained = BTreeMap::new();
-        for partition in self.partitions.ids(placement) {
-            let owners_before = before.preference_list(before.partitions.containing(partition)).owners;
+        for partition in self.partitions().ids(placement) {
+            let owners_before = before
+                .preference_list(self.layout.whole_in(before.partitions(), partition))
+                .owners;
             let owners = self.preference_list(partition).owners.iter();
             for owner in owners.filter(|owner| !owners_before.contains(owner)) {
                 *gained.entry(*owner).or_default() += 1;
@@ -513,7 +486,7 @@ impl Ring {
     /// need this.
     pub fn validate(&self) -> Result<(), RingError> {
         check_members(self.replicas, &self.members)?;
-        check_table(self.partitions, self.members.len(), self.copies(), &self.table)
+        check_table(self.partitions(), self.members.len(), self.copies(), &self.table)
     }
 
     /// Appends the binary encoding to `out`.
@@ -530,6 +503,10 @@ impl Ring {
 
     pub(crate) fn table(&self) -> &[u16] {
         &self.table
+    }
+
+    pub(crate) fn anywhere(&self) -> &BTreeMap<Placement, u8> {
+        &self.anywhere
     }
 
     pub(crate) fn regional(&self) -> &Regional {

@@ -25,8 +25,8 @@
 //! Each region must also keep its number of owners of these partitions. If there were fewer, one that leaves could have the only copy of what an
 //! absent one lacks. If there were more, a new quorum could share no owner with the absent ones, and these would read old values for a while.
 //!
-//! A change can also halve the partitions. It does that first, in three stages that move no data: [`Stage::Announced`],
-//! [`Stage::SharingClocks`] and [`Stage::SharingCounters`]. See [`Halving`].
+//! A change can also [divide the partitions](crate::Layout). It does that first, in three stages that move no data: [`Stage::Announced`],
+//! [`Stage::SharingClocks`] and [`Stage::SharingCounters`]. See [`Dividing`].
 
 mod founding;
 mod generation;
@@ -41,6 +41,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::founding::{Founder, Founding};
 pub use self::generation::generation_of;
+use crate::key::Bucket;
 use crate::member::{Member, NodeId};
 use crate::placement::Placement;
 use crate::position::{PartitionId, Partitions};
@@ -91,11 +92,11 @@ pub struct RingChange {
 /// The stages of a change. The module explains them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// The partitions will be halved.
+    /// The partitions will be divided.
     Announced,
-    /// The partitions are halved, but some nodes may still use the whole ones. See [`Halving`].
+    /// The partitions are divided, but some nodes may still use the whole ones. See [`Dividing`].
     SharingClocks,
-    /// All nodes have halved their partitions, but some may still share clocks. See [`Halving`].
+    /// All nodes have divided their partitions, but some may still share clocks. See [`Dividing`].
     SharingCounters,
     /// The new owners copy the data.
     Copying,
@@ -116,18 +117,18 @@ impl Stage {
     ];
 }
 
-/// How nodes that have halved their partitions work together with nodes that have not.
+/// How nodes that have divided their partitions work together with nodes that have not.
 ///
-/// A dot is unique only within its partition. If both halves gave the same dot to different writes, a node that still has the whole
-/// partition would take the second write for the first one, and ignore it. So the halves become independent step by step:
+/// A dot is unique only within its partition. If two parts gave the same dot to different writes, a node that still has the whole
+/// partition would take the second write for the first one, and ignore it. So the parts become independent step by step:
 ///
-/// 1. While some nodes may still have whole partitions, both halves take their dots from the same counters. Each new dot is added to
-///    the clocks of both halves, as a node with the whole partition adds it to its one clock.
-/// 2. When all nodes have halved their partitions, each half has its own clock. The halves still share their counters, because a
-///    node that is one stage behind adds each dot to both clocks.
-/// 3. When the clocks are separate on all nodes, each half has its own counters.
+/// 1. While some nodes may still have whole partitions, all parts take their dots from the same counters. Each new dot is added to
+///    the clocks of all parts, as a node with the whole partition adds it to its one clock.
+/// 2. When all nodes have divided their partitions, each part has its own clock. The parts still share their counters, because a
+///    node that is one stage behind adds each dot to all their clocks.
+/// 3. When the clocks are separate on all nodes, each part has its own counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Halving {
+pub struct Dividing {
     /// The whole partitions.
     pub from: Partitions,
     /// Whether the parts of a whole partition share their clock. If false, they share only their counters.
@@ -198,15 +199,15 @@ impl Topology {
         }
     }
 
-    /// How the halves of partitions depend on each other. `None` if they are independent.
-    pub fn halving(&self) -> Option<Halving> {
+    /// How the parts of divided partitions depend on each other. `None` if they are independent.
+    pub fn dividing(&self) -> Option<Dividing> {
         let change = self.change.as_ref()?;
         let shares_clocks = match change.stage {
             Stage::SharingClocks => true,
             Stage::SharingCounters => false,
             _ => return None,
         };
-        Some(Halving {
+        Some(Dividing {
             from: change.partitions_before,
             shares_clocks,
         })
@@ -347,10 +348,7 @@ impl Topology {
 
     /// Whether a node belongs to the ring that remains when the change has ended.
     pub fn will_remain(&self, node: NodeId) -> bool {
-        match &self.change {
-            Some(change) if !change.is_cancelled => change.next.member(node).is_some(),
-            _ => self.ring.member(node).is_some(),
-        }
+        self.final_ring().member(node).is_some()
     }
 
     /// The topology with which a change begins. `None` if another change is in progress.
@@ -419,6 +417,11 @@ impl Topology {
         self.stored_rings().any(Ring::has_machines)
     }
 
+    /// Whether any of its rings [has moved buckets](Ring::has_moved_buckets).
+    pub fn has_moved_buckets(&self) -> bool {
+        self.stored_rings().any(Ring::has_moved_buckets)
+    }
+
     /// All rings in its encoding.
     fn stored_rings(&self) -> impl Iterator<Item = &Ring> {
         let changes = self.change.iter();
@@ -447,13 +450,24 @@ impl Topology {
         new.filter(|_| defines).collect()
     }
 
-    /// In which regions the copies live when the change has ended.
-    pub fn regions_of(&self, placement: Placement) -> Option<&Regions> {
-        let ring = match &self.change {
+    /// The ring that remains when the change has ended.
+    pub fn final_ring(&self) -> &Ring {
+        match &self.change {
             Some(change) if !change.is_cancelled => &change.next,
             _ => &self.ring,
-        };
-        ring.regions_of(placement)
+        }
+    }
+
+    /// In which regions the copies live when the change has ended.
+    pub fn regions_of(&self, placement: Placement) -> Option<&Regions> {
+        self.final_ring().regions_of(placement)
+    }
+
+    /// The change that gives a bucket another shape, unless it is being cancelled. Only the number of `declared` counts.
+    pub fn move_of(&self, bucket: &Bucket, declared: Placement) -> Option<&RingChange> {
+        let [old, new] = [&self.ring, self.final_ring()].map(|ring| ring.shape_of_bucket(bucket, declared));
+        let moves = old.zip(new).is_some_and(|(old, new)| !old.has_same_places(&new));
+        self.change.as_ref().filter(|_| moves)
     }
 
     /// The topology in which these members are lost, so that the change in progress no longer waits for them. `None` if there is no
@@ -498,7 +512,7 @@ impl Topology {
         let change = self.change.as_ref()?;
         let next = match change.stage {
             Stage::Announced => Topology {
-                ring: self.ring.halved(change.next.partitions())?,
+                ring: self.ring.divided(change.next.layout())?,
                 ..self.with_stage(Stage::SharingClocks, change)
             },
             Stage::SharingClocks => self.with_stage(Stage::SharingCounters, change),
@@ -524,7 +538,7 @@ impl Topology {
     /// - If the new owners already take writes, they may have the only copies of some: they stood in for old owners that were away. So reads ask
     ///   the old owners again, and the next [`Topology::advance`] ends the change when the old owners have caught up with the new ones.
     /// - If the new owners are still copying, they [give their copies back](Topology::gives_back) first.
-    /// - If partitions have just been halved, they stay halved. The change ends when the halves are independent.
+    /// - If partitions have just been divided, they stay divided. The change ends when the parts are independent.
     /// - Otherwise the change ends at once.
     pub fn cancel(&self) -> Option<Topology> {
         self.cancel_without(&BTreeSet::new())

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use annulus_causality::{Actor, CausalContext, DecodeError, Dot, Reader, put_varint};
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::{PartitionId, PartitionMap, Partitions};
+use annulus_ring::{Layout, PartitionId, PartitionMap};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::log::LogBatch;
@@ -117,15 +117,15 @@ impl Clocks {
         Dot::new(actor, counter)
     }
 
-    /// Gives each part of a halved partition the clock and the last counter of the whole one.
-    pub(crate) fn halve(&mut self, partitions: Partitions) {
+    /// Gives each part of a divided partition the clock and the last counter of the whole one.
+    pub(crate) fn divide(&mut self, layout: &Layout) {
         for (whole, clock) in self.clocks.take_all() {
-            for part in partitions.overlapping(whole) {
+            for part in layout.parts_of(whole) {
                 self.clocks.insert(part, Clock::of(clock.dots.clone()));
             }
         }
         for (whole, last) in self.allocated.take_all() {
-            let parts = partitions.overlapping(whole).map(|part| (part, last));
+            let parts = layout.parts_of(whole).map(|part| (part, last));
             if !planted(Mutant::CountersLostInHalves) {
                 self.allocated.extend(parts);
             }
@@ -177,10 +177,10 @@ impl Clocks {
         self.entries_since_checkpoint = 0;
     }
 
-    pub(crate) fn replay(&mut self, batch: &LogBatch, partitions: Partitions) {
+    pub(crate) fn replay(&mut self, batch: &LogBatch, layout: &Layout) {
         self.entries_since_checkpoint += (batch.entries.len() + batch.joined.len()) as u64;
         for entry in &batch.entries {
-            for partition in partitions.overlapping(entry.partition) {
+            for partition in layout.parts_of(entry.partition) {
                 let clock = self.clocks.get_or_default(partition).dots_mut();
                 clock.insert_range(entry.actor, entry.counters.clone());
             }

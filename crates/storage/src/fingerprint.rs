@@ -4,6 +4,8 @@
 //! A fingerprint is the sum of `xxh3_64(scope)`, seeded with the object's digest, over all objects with live versions. It changes
 //! in the same batch as the objects. Sub-ranges with equal fingerprints hold equal versions, except with a probability of 2⁻⁶⁴.
 
+mod parting;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
@@ -12,7 +14,9 @@ use annulus_ring::{PartitionId, PartitionMap, Partitions, Position};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+pub(crate) use self::parting::Parting;
 use crate::record::{put_partition, read_partition};
+use crate::replica::placement_of;
 
 /// The number of sub-ranges in a partition that was never halved. When a partition is halved, each half keeps its own sub-ranges.
 pub const SUB_RANGES: usize = 16;
@@ -66,6 +70,7 @@ pub(crate) struct Fingerprints {
     changes: BTreeMap<SubRange, u64>,
     /// Writes to the keys that it covers update it. If fingerprints change in any other way, it is dropped, and the scrub begins the sub-range again.
     tally: RefCell<Option<Tally>>,
+    parting: Option<Box<Parting>>,
 }
 
 impl Fingerprints {
@@ -86,7 +91,24 @@ impl Fingerprints {
             {
                 tally.add(by);
             }
+            if let Some(parting) = self.parting.as_mut().filter(|parting| parting.has_read(at.0, key))
+                && let Some(to) = placement_of(key, parting.next())
+            {
+                parting.add(at, to, by);
+            }
         }
+    }
+
+    pub(crate) fn parting(&self) -> Option<&Parting> {
+        self.parting.as_deref()
+    }
+
+    pub(crate) fn parting_mut(&mut self) -> Option<&mut Parting> {
+        self.parting.as_deref_mut()
+    }
+
+    pub(crate) fn set_parting(&mut self, parting: Option<Parting>) {
+        self.parting = parting.map(Box::new);
     }
 
     pub(crate) fn tally(&self, at: Option<SubRange>) -> Option<Tally> {
@@ -111,6 +133,9 @@ impl Fingerprints {
     pub(crate) fn set(&mut self, partition: PartitionId, sums: [u64; SUB_RANGES]) {
         self.forget(partition);
         self.sums.insert(partition, sums);
+        self.parting
+            .iter_mut()
+            .for_each(|parting| parting.read_again(partition));
     }
 
     /// Removes a partition's fingerprints. The caller must write a checkpoint to make this durable.
@@ -118,23 +143,27 @@ impl Fingerprints {
         self.sums.remove(partition);
         self.tally.get_mut().take_if(|tally| tally.at.0 == partition);
         self.changes.retain(|(of, _), _| *of != partition);
+        self.parting.iter_mut().for_each(|parting| parting.forget(partition));
     }
 
-    /// Gives each part of a halved partition the fingerprints of its own sub-ranges.
-    pub(crate) fn halve(&mut self, partitions: Partitions) {
+    /// Gives each part of a divided partition the fingerprints of its own sub-ranges and buckets. If buckets are split off, the [`Parting`]
+    /// must be complete. The caller must write a checkpoint with the next batch, which makes the changes since the last commit durable too.
+    pub(crate) fn divide(&mut self, partitions: Partitions) {
         self.tally.take();
-        let per_part = sub_ranges(partitions);
-        for (whole, sums) in self.sums.take_all() {
-            for (part, own) in partitions.overlapping(whole).zip(sums.chunks(per_part)) {
-                let mut sums = [0; SUB_RANGES];
-                sums[..per_part].copy_from_slice(own);
-                self.sums.insert(part, sums);
-            }
-        }
-        for ((whole, index), by) in std::mem::take(&mut self.changes) {
-            let (part, index) = (usize::from(index) / per_part, usize::from(index) % per_part);
-            if let Some(part) = partitions.overlapping(whole).nth(part) {
-                self.changes.insert((part, index as u8), by);
+        self.changes.clear();
+        let (mut parting, per_part) = (self.parting.take(), sub_ranges(partitions));
+        for (mut whole, sums) in self.sums.take_all() {
+            let shares = match &mut parting {
+                Some(parting) => parting.shares(whole, sums),
+                None => vec![(whole.placement, sums)],
+            };
+            for (placement, sums) in shares {
+                whole.placement = placement;
+                for (part, own) in partitions.overlapping(whole).zip(sums.chunks(per_part)) {
+                    let mut sums = [0; SUB_RANGES];
+                    sums[..per_part].copy_from_slice(own);
+                    self.sums.insert(part, sums);
+                }
             }
         }
     }

@@ -8,12 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use annulus_causality::{CausalContext, DecodeError, Object, Reader, put_bytes, put_u8, put_varint};
-use annulus_ring::{Address, Bucket, Key, NodeId, PartitionId, Partitions, Placement, Position};
+use annulus_ring::{Address, Bucket, Key, Layout, NodeId, PartitionId};
 use bytes::Bytes;
 
 use crate::engine::EngineError;
 use crate::index::Liveness;
 use crate::record;
+use crate::replica::parse_listed;
 
 /// Default limit of hints for one owner: 256 MiB.
 pub const DEFAULT_HINT_LIMIT_BYTES: u64 = 256 << 20;
@@ -97,7 +98,7 @@ impl StoredHint {
         self.delta.encode(out);
     }
 
-    pub(crate) fn decode(reader: &mut Reader, partitions: Partitions) -> Result<StoredHint, DecodeError> {
+    pub(crate) fn decode(reader: &mut Reader, layout: &Layout) -> Result<StoredHint, DecodeError> {
         let placement = record::read_placement(reader)?;
         let bucket = Bucket::parse(&reader.string("bucket")?).map_err(|_| reader.malformed("bucket"))?;
         let key = Key::parse(reader.bytes("key")?).map_err(|_| reader.malformed("key"))?;
@@ -105,7 +106,7 @@ impl StoredHint {
         let dots = CausalContext::decode(reader)?;
         let delta = Object::decode(reader)?;
         Ok(StoredHint {
-            address: Address::new(bucket, key, placement, partitions),
+            address: layout.address(bucket, key, placement),
             dots,
             delta,
             expires_wall_ms,
@@ -137,8 +138,6 @@ pub(crate) fn parse_key(key: &[u8]) -> Option<(NodeId, u64)> {
 struct Entry {
     bytes: u64,
     expires_wall_ms: u64,
-    placement: Placement,
-    position: Position,
     /// See [`Address::scope`].
     scope: Bytes,
 }
@@ -201,8 +200,6 @@ impl Hints {
             Entry {
                 bytes,
                 expires_wall_ms: hint.expires_wall_ms,
-                placement: hint.address.partition.placement,
-                position: hint.address.position,
                 scope,
             },
         );
@@ -244,7 +241,7 @@ impl Hints {
     }
 
     /// Hints whose deadline has passed, oldest first, at most [`OVERDUE_AT_ONCE`].
-    pub(crate) fn overdue(&self, wall_ms: u64, partitions: Partitions) -> Vec<OverdueHint> {
+    pub(crate) fn overdue(&self, wall_ms: u64, layout: &Layout) -> Vec<OverdueHint> {
         let overdue = self.deadlines.iter().take_while(|(deadline, ..)| *deadline <= wall_ms);
         let overdue = overdue.take(OVERDUE_AT_ONCE).filter_map(|&(_, owner, sequence)| {
             let (_, entries) = self.owners.get(&owner)?;
@@ -252,7 +249,7 @@ impl Hints {
             Some(OverdueHint {
                 owner,
                 sequence,
-                partition: partitions.at(entry.placement, entry.position),
+                partition: parse_listed(&entry.scope, layout)?.partition,
             })
         });
         overdue.collect()

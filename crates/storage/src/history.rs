@@ -5,7 +5,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use annulus_causality::{DecodeError, Reader, put_varint};
-use annulus_ring::{PartitionId, Partitions};
+use annulus_ring::{Layout, PartitionId};
 
 use crate::record::{put_partition, read_partition};
 
@@ -76,12 +76,12 @@ impl History {
             .map(|(_, partition)| *partition)
     }
 
-    /// The parts of halved partitions have the gaps of the whole.
-    pub(crate) fn halve(&mut self, partitions: Partitions) {
+    /// The parts of divided partitions have the gaps of the whole.
+    pub(crate) fn divide(&mut self, layout: &Layout) {
         let gaps = std::mem::take(&mut self.gaps);
         let parts = gaps
             .into_iter()
-            .flat_map(|(batch, whole)| partitions.overlapping(whole).map(move |part| (batch, part)));
+            .flat_map(|(batch, whole)| layout.parts_of(whole).map(move |part| (batch, part)));
         self.gaps = parts.collect();
     }
 

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use annulus_causality::{CausalContext, DecodeError, Reader, put_bytes, put_varint};
-use annulus_ring::{PartitionId, Partitions};
+use annulus_ring::{Layout, PartitionId};
 use bytes::Bytes;
 
 /// Everything in `clock` has been incorporated for the keys in `from <= key < until`.
@@ -136,11 +136,11 @@ impl KnownRanges {
         Ok(())
     }
 
-    /// Gives each part of the halved partitions the ranges of the whole. Returns the whole partitions that had some.
-    pub(crate) fn halve(&mut self, partitions: Partitions) -> Vec<PartitionId> {
+    /// Gives each part of the divided partitions the ranges of the whole. Returns the whole partitions that had some.
+    pub(crate) fn divide(&mut self, layout: &Layout) -> Vec<PartitionId> {
         let wholes = std::mem::take(&mut self.partitions);
         for (whole, ranges) in &wholes {
-            let parts = partitions.overlapping(*whole).map(|part| (part, ranges.clone()));
+            let parts = layout.parts_of(*whole).map(|part| (part, ranges.clone()));
             self.partitions.extend(parts);
         }
         wholes.into_keys().collect()
@@ -155,7 +155,7 @@ impl KnownRanges {
 #[cfg(test)]
 mod tests {
     use annulus_causality::{Actor, Dot};
-    use annulus_ring::Placement;
+    use annulus_ring::{Partitions, Placement};
 
     use super::*;
 

@@ -52,7 +52,7 @@ impl Done {
 /// Dots of one actor that one batch added for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// The partition to whose clock the dots were added. Usually it contains the key. If partitions have been halved, it may also be:
+    /// The partition to whose clock the dots were added. Usually it contains the key. If partitions have been divided, it may also be:
     ///
     /// - the whole partition. The dots then count in the clocks of all its parts.
     /// - another part of the whole partition. Its clock lacked dots from the time when the parts shared one clock.
@@ -239,18 +239,18 @@ pub(crate) fn read_batch(engine: &impl Engine, number: u64) -> Result<Option<Log
     frame.map(|frame| read(&key, &frame)).transpose()
 }
 
-/// Reads the entries of one batch that concern a partition, without [`LogEntry::done`]. `None` if its record is gone.
+/// Reads the entries of one batch whose partition is wanted, without [`LogEntry::done`]. `None` if its record is gone.
 pub(crate) fn read_entries(
     engine: &impl Engine,
     number: u64,
-    partition: PartitionId,
+    is_wanted: impl Fn(PartitionId) -> bool,
 ) -> Result<Option<Vec<LogEntry>>, EngineError> {
     let key = key(number);
     let Some(frame) = engine.get(Space::Log, &key)? else {
         return Ok(None);
     };
     let mut reader = Reader::new(record::open(Space::Log, &key, frame)?);
-    let entries = decode_entries(&mut reader, |of| of.contains(partition));
+    let entries = decode_entries(&mut reader, is_wanted);
     entries
         .map(Some)
         .map_err(|error| record::damaged(Space::Log, &key, error.to_string()))

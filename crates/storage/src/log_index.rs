@@ -6,7 +6,7 @@ use std::collections::btree_map::Entry;
 use std::ops::RangeInclusive;
 
 use annulus_causality::{Actor, CausalContext};
-use annulus_ring::{PartitionId, PartitionMap, Partitions};
+use annulus_ring::{Layout, PartitionId, PartitionMap};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::batch_set::BatchSet;
@@ -105,11 +105,11 @@ impl LogIndex {
         }
     }
 
-    /// Gives each part of a halved partition all entries of the whole one. The clock of each part contains all these dots, so its owners
+    /// Gives each part of a divided partition all entries of the whole one. The clock of each part contains all these dots, so its owners
     /// may lack any of them.
-    pub(crate) fn halve(&mut self, partitions: Partitions) {
+    pub(crate) fn divide(&mut self, layout: &Layout) {
         for (whole, places) in self.partitions.take_all() {
-            let parts: Vec<PartitionId> = partitions.overlapping(whole).collect();
+            let parts: Vec<PartitionId> = layout.parts_of(whole).collect();
             for (_, place) in places.range(..) {
                 self.needed.add(place.batch, parts.len() - 1);
             }

@@ -1,5 +1,6 @@
 //! The replica: a node's objects, clocks, log and hints, which change together in atomic batches.
 
+mod abandoned;
 mod catch_up;
 mod changes;
 mod commit;
@@ -19,6 +20,7 @@ mod named;
 mod reading;
 mod recovery;
 mod scrub;
+mod splitting;
 mod supply;
 mod voided;
 mod volume;
@@ -30,9 +32,10 @@ use std::ops::ControlFlow;
 
 use annulus_causality::{Actor, CausalContext, Dot, Object, Span, Timestamp};
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::{Address, Halving, PartitionId, Partitions};
+use annulus_ring::{Address, Dividing, Layout, PartitionId, Partitions};
 use bytes::Bytes;
 
+use self::abandoned::Abandoned;
 use self::catch_up::Stream;
 pub use self::catch_up::{StreamRequest, Streamed, StreamedPart, Supplied, Supply};
 pub use self::changes::{LogPosition, LoggedChange, LoggedChanges};
@@ -40,7 +43,7 @@ pub use self::deleted::Forgotten;
 pub use self::expiry::Expiring;
 pub use self::groups::{GroupEntry, GroupState, StoredGroup};
 use self::index_check::Unchecked;
-pub(crate) use self::keys::SCOPE_OFFSET;
+pub(crate) use self::keys::{SCOPE_OFFSET, parse_listed, placement_of};
 use self::keys::{object_key, parse_scope, position_of};
 pub use self::layout::LayoutError;
 use self::recovery::RecoveringPartitions;
@@ -189,8 +192,8 @@ pub struct ReplicaSize {
 #[derive(Debug)]
 pub struct Replica<E> {
     engine: E,
-    partitions: Partitions,
-    halving: Option<Halving>,
+    layout: Layout,
+    dividing: Option<Dividing>,
     clocks: Clocks,
     hints: Hints,
     staged: Staged,
@@ -209,6 +212,7 @@ pub struct Replica<E> {
     /// Whether `recovering` differs from what is stored or staged.
     has_recovering_changed: bool,
     unchecked: Unchecked,
+    abandoned: Abandoned,
     next_batch: u64,
     /// See [`Replica::set_last_stamp`].
     last_stamp: Option<Timestamp>,
@@ -240,8 +244,8 @@ impl<E: Engine> Replica<E> {
     pub fn open(engine: E, new_partitions: Partitions) -> Result<Replica<E>, EngineError> {
         let mut replica = Replica {
             engine,
-            partitions: new_partitions,
-            halving: None,
+            layout: Layout::from(new_partitions),
+            dividing: None,
             clocks: Clocks::default(),
             hints: Hints::default(),
             staged: Staged::default(),
@@ -257,6 +261,7 @@ impl<E: Engine> Replica<E> {
             recovering: RecoveringPartitions::default(),
             has_recovering_changed: false,
             unchecked: Unchecked::default(),
+            abandoned: Abandoned::default(),
             next_batch: 1,
             last_stamp: None,
             layout_known: false,
@@ -290,6 +295,7 @@ impl<E: Engine> Replica<E> {
             .load_layout()
             .and_then(|()| self.load_recovering())
             .and_then(|()| self.load_unchecked())
+            .and_then(|()| self.load_abandoned())
             .and_then(|()| self.load_known_ranges())
             .and_then(|()| self.load_history())
             .and_then(|()| self.load_hints());
@@ -324,12 +330,12 @@ impl<E: Engine> Replica<E> {
         };
         let first = self.load_history_start(checkpoint)?;
         let (clocks, fingerprints, log_index) = (&mut self.clocks, &mut self.fingerprints, &mut self.log_index);
-        let (history, partitions, mut last) = (&mut self.history, self.partitions, checkpoint);
+        let (history, layout, mut last) = (&mut self.history, &self.layout, checkpoint);
         let batch_times = &mut self.batch_times;
         *batch_times = BatchTimes::default();
         log::read_since(&self.engine, first.saturating_sub(1), &mut |batch| {
             for entry in &batch.entries {
-                for partition in partitions.overlapping(entry.partition) {
+                for partition in layout.parts_of(entry.partition) {
                     // A partition without a clock was forgotten. No owner would release its entries.
                     if batch.number > checkpoint || !clocks.get(partition).is_empty() {
                         log_index.insert(partition, entry, batch.number);
@@ -341,10 +347,10 @@ impl<E: Engine> Replica<E> {
                 batch_times.note(batch.number, stamp.millis);
             }
             let gaps = batch.unnamed.iter();
-            gaps.flat_map(|whole| partitions.overlapping(*whole))
+            gaps.flat_map(|whole| layout.parts_of(*whole))
                 .for_each(|partition| history.add_gap(partition, batch.number));
             if batch.number > checkpoint {
-                clocks.replay(&batch, partitions);
+                clocks.replay(&batch, layout);
                 fingerprints.replay(&batch.fingerprint_changes);
                 last = batch.number;
                 last_stamp = batch.last_stamp.or(last_stamp);
@@ -432,8 +438,8 @@ impl<E: Engine> Replica<E> {
     ) -> Result<Applied, ApplyError> {
         self.check()?;
         debug_assert!(
-            address.partition.is_one_of(self.partitions),
-            "the address must follow halvings"
+            address.partition.is_one_of(self.layout.partitions()),
+            "the address must follow the layout"
         );
         let mut dots = Cow::Borrowed(dots);
         if !delta.dots().all(|dot| dots.contains(dot)) {
@@ -478,10 +484,10 @@ impl<E: Engine> Replica<E> {
 
     /// Adds the dots of each key to the clock and the log. Returns whether any was new.
     ///
-    /// While the parts of a halved partition share a clock, the dots are added to all of them.
+    /// While the parts of a divided partition share a clock, the dots are added to all of them.
     fn incorporate<'a>(&mut self, partition: PartitionId, brought: impl IntoIterator<Item = Brought<'a>>) -> bool {
-        let sharing = self.halving.filter(|halving| halving.shares_clocks);
-        let whole = sharing.map_or(partition, |halving| halving.from.containing(partition));
+        let sharing = self.dividing.filter(|dividing| dividing.shares_clocks);
+        let whole = sharing.map_or(partition, |dividing| self.layout.whole_in(dividing.from, partition));
         self.log_dots(partition, whole, brought)
     }
 
@@ -522,7 +528,10 @@ impl<E: Engine> Replica<E> {
                 self.remember_digest(key, &after);
             }
         }
-        let range = (partition, fingerprint::sub_range_of(position_of(key), self.partitions));
+        let range = (
+            partition,
+            fingerprint::sub_range_of(position_of(key), self.layout.partitions()),
+        );
         self.fingerprints.change(range, key, prints.0, prints.1);
         match Liveness::of(&after) {
             Liveness::Deleted if changed => self.stage_deleted(key),
@@ -548,10 +557,9 @@ impl<E: Engine> Replica<E> {
     /// Allocates a dot for a new write. No dot is allocated twice, even if its write was never stored.
     pub fn next_dot(&mut self, partition: PartitionId, actor: Actor) -> Dot {
         let whole = self
-            .halving
-            .map_or(partition, |halving| halving.from.containing(partition));
-        self.clocks
-            .next_dot(partition, actor, self.partitions.overlapping(whole))
+            .dividing
+            .map_or(partition, |dividing| self.layout.whole_in(dividing.from, partition));
+        self.clocks.next_dot(partition, actor, self.layout.parts_of(whole))
     }
 
     /// The counter of this actor's last dot, stored or allocated; 0 if there is none.
@@ -612,6 +620,7 @@ impl<E: Engine> Replica<E> {
             self.checkpoint_wanted,
             self.has_recovering_changed,
             self.unchecked.has_changed,
+            self.abandoned.has_changed,
         ];
         self.staged.bytes() + self.log.bytes() + others.into_iter().map(usize::from).sum::<usize>()
     }

@@ -149,8 +149,8 @@ fn stored_data_keeps_its_number_of_partitions() {
     let engine = engine_with_a_record_in_every_space();
     let asked = Partitions::new(64).unwrap();
     let mut replica = Replica::open(engine, asked).unwrap();
-    assert_eq!(replica.layout().count(), 1024);
-    let error = replica.set_layout(asked).unwrap_err();
+    assert_eq!(replica.layout().partitions().count(), 1024);
+    let error = replica.set_layout(&asked.into()).unwrap_err();
     assert!(
         matches!(
             error,
@@ -161,7 +161,7 @@ fn stored_data_keeps_its_number_of_partitions() {
         ),
         "{error}"
     );
-    assert_eq!(replica.layout().count(), 1024);
+    assert_eq!(replica.layout().partitions().count(), 1024);
 }
 
 #[test]
@@ -171,9 +171,9 @@ fn an_empty_replica_can_change_its_number_of_partitions() {
     replica.put_meta("name", b"value");
     replica.commit().unwrap();
     let asked = Partitions::new(64).unwrap();
-    replica.set_layout(asked).unwrap();
+    replica.set_layout(&asked.into()).unwrap();
     replica.commit().unwrap();
-    assert_eq!(open(&engine).unwrap().layout(), asked);
+    assert_eq!(open(&engine).unwrap().layout().partitions(), asked);
 }
 
 #[test]

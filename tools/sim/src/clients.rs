@@ -60,6 +60,10 @@ pub(crate) struct Clients {
     pub(crate) fewest_copies: (u8, u8),
     /// Whether copies may move to other regions. Meanwhile, writes with a local level also need owners there.
     pub(crate) copies_move: bool,
+    /// Whether buckets without regions may get several. From their declaration on, their default level is a local one.
+    pub(crate) may_get_regions: bool,
+    /// Whether buckets may get another number of copies.
+    pub(crate) buckets_move: bool,
 }
 
 impl Clients {
@@ -267,7 +271,10 @@ impl Clients {
                     .collect();
                 operation.counted = counted(options.r, found.region.as_deref());
                 if operation.session.is_none() {
-                    check_region(number, options.r, found.region.as_deref())?;
+                    // A read may have begun before its bucket had regions.
+                    if !self.may_get_regions {
+                        check_region(number, options.r, found.region.as_deref())?;
+                    }
                     if matches!(operation.counted, Counted::Region(_)) {
                         self.staleness
                             .read(&key, number, operation.start_us * MICROSECOND, found);
@@ -304,9 +311,16 @@ impl Clients {
                     // Only one region has answered. A later read may count owners in another one, which this ring does not have.
                     operation.counted = Counted::Region(region.to_owned());
                 }
+                if self.may_get_regions
+                    && written.region.is_none()
+                    && options.w.is_none_or(|level| level != level.without_regions())
+                {
+                    // Of the new owners, only those in some region may have answered.
+                    operation.counted = Counted::Region(String::new());
+                }
                 let (anywhere, in_region) = self.fewest_copies;
                 let fewest = if written.region.is_some() { in_region } else { anywhere };
-                check_written(number, written, &options, fewest).map_err(answers)?;
+                check_written(number, written, &options, (fewest, self.buckets_move)).map_err(answers)?;
                 if options.durability != Some(Durability::Memory) {
                     self.staleness.written(&key, number, at, written);
                     self.changes
@@ -450,12 +464,23 @@ fn check_region(number: u64, level: Option<Level>, region: Option<&str>) -> Resu
 /// Checks that an acknowledged write reached the required number of replicas.
 ///
 /// While the ring changes, the answer counts the owners in the ring with fewer of them. That can be fewer than required of the other ring.
-fn check_written(number: u64, written: &Written, options: &Options, fewest_copies: u8) -> Result<(), String> {
+fn check_written(
+    number: u64,
+    written: &Written,
+    options: &Options,
+    (fewest_copies, may_move): (u8, bool),
+) -> Result<(), String> {
     let Written {
         answered, fallbacks, n, ..
     } = *written;
     let required = options.w.unwrap_or(Level::Quorum).required(n).unwrap_or(n);
     let required = required.min(fewest_copies);
+    // A bucket that moves may have so few copies in the other ring, and needs a majority only of these.
+    let required = if may_move && options.w != Some(Level::All) {
+        required.min(fewest_copies / 2 + 1)
+    } else {
+        required
+    };
     if answered < required {
         return Err(format!(
             "write {number} required {required} of {n} replicas, but succeeded with {answered}"

@@ -36,7 +36,7 @@ impl World {
             .iter()
             .filter_map(|process| process.node.as_ref()?.topology());
         let topology = topologies.max_by_key(|topology| topology.epoch());
-        self.losses.change(&disk, others, (self.partitions, topology), change);
+        self.losses.change(&disk, others, (&self.layout, topology), change);
         self.harm.nodes.insert(disk.owner());
     }
 
@@ -82,12 +82,23 @@ impl World {
         };
         self.epoch = (topology.epoch(), self.now);
         let topology = topology.clone();
+        self.layout = topology.ring().layout().clone();
+        self.watch.dots.note_layout(&self.layout);
         for ring in [topology.ring()].into_iter().chain(topology.other_ring()) {
             self.fewest_copies = self.fewest_copies.min(ring.copies() as u8);
             let nodes_in = |region: &str| ring.members().iter().filter(|member| member.region == region).count() as u8;
             let placed = ring.placements().filter_map(|placement| ring.regions_of(placement));
             let copies = placed.flat_map(|regions| regions.iter().map(|(region, copies)| copies.min(nodes_in(region))));
             self.fewest_in_region = copies.fold(self.fewest_in_region, u8::min);
+            if ring.has_moved_buckets() {
+                // While a bucket gets or gives up regions, a write counts both kinds of owners.
+                let moved = ring.placements().filter(|placement| placement.is_definable());
+                let fewest = moved
+                    .map(|placement| ring.copies_of(placement))
+                    .fold(self.fewest_copies, u8::min);
+                self.fewest_copies = fewest.min(self.fewest_in_region);
+                self.fewest_in_region = self.fewest_copies;
+            }
         }
         for node in 0..self.count() {
             let process = &mut self.processes[node];

@@ -168,6 +168,9 @@ fn scope(mutant: Mutant) -> Scope {
             Some(5),
         ),
         Mutant::CountersLostInHalves => (&["halving"], &["own-keys", "churn"], None),
+        Mutant::BranchesMixed => (&["moved-bucket"], &["own-keys", "registers", "churn"], Some(4)),
+        Mutant::SessionLostInSplit => (&["moved-bucket", "no-catch-up", "isolate"], &["sessions"], Some(3)),
+        Mutant::OneLevelForBothRings => (&["moved-bucket", "slow-link"], &["registers"], Some(6)),
         Mutant::StageTooEarly => (&["ring-change", "isolate"], &["registers", "churn"], Some(5)),
         Mutant::OldEpochAccepted => (&["ring-change", "pause"], &["listings"], Some(5)),
         Mutant::TrimmedLogRead => (&["isolate"], &["own-keys", "listings"], Some(3)),
@@ -222,6 +225,7 @@ fn scope(mutant: Mutant) -> Scope {
             | Mutant::CrossesForEachOwner
             | Mutant::RestartForgetsLag
             | Mutant::StayingTrusted
+            | Mutant::OneLevelForBothRings
     );
     let names = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect();
     Scope {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use annulus_causality::{CausalContext, Dot, TokenKey};
 use annulus_coordinator::Operation;
 use annulus_protocol::Message;
-use annulus_ring::{Address, MAX_HALVINGS, NodeId, PartitionId, Partitions, Topology};
+use annulus_ring::{Address, Layout, MAX_HALVINGS, NodeId, PartitionId, Topology};
 use annulus_storage::Replica;
 
 use crate::clients::read_value;
@@ -70,27 +70,27 @@ impl Losses {
         &mut self,
         disk: &Disk,
         others: impl Iterator<Item = &'a Disk>,
-        (partitions, topology): (Partitions, Option<&Topology>),
+        (layout, topology): (&Layout, Option<&Topology>),
         change: impl FnOnce(&Disk),
     ) {
-        let before = Held::on(disk.copy(), partitions, Damage::Ignored);
+        let before = Held::on(disk.copy(), layout, Damage::Ignored);
         change(disk);
         let of_other = |other: &Disk| {
-            let mut held = Held::on(other.after_power_loss(), partitions, Damage::Excluded);
+            let mut held = Held::on(other.after_power_loss(), layout, Damage::Excluded);
             if let Some(topology) = topology {
-                held.stand_in(topology, other.owner(), disk.owner());
+                held.stand_in((layout, topology), other.owner(), disk.owner());
             }
             held
         };
         let mut left: Vec<Held> = others.map(of_other).collect();
-        left.push(Held::on(disk.copy(), partitions, Damage::Excluded));
+        left.push(Held::on(disk.copy(), layout, Damage::Excluded));
         self.count += 1;
         self.record(&before, &left);
     }
 
     /// Records the writes that only this disk holds. Its node was declared lost, so nobody asks it for them any more.
     pub(crate) fn abandon<'a>(&mut self, disk: &Disk, others: impl Iterator<Item = &'a Disk>, topology: &Topology) {
-        let before = Held::on(disk.copy(), topology.ring().partitions().original(), Damage::Ignored);
+        let before = Held::on(disk.copy(), topology.ring().layout(), Damage::Ignored);
         let left: Vec<Held> = others.map(|other| Held::in_ring(other, topology)).collect();
         self.count += 1;
         for (partition, lost) in self.record(&before, &left) {
@@ -127,13 +127,10 @@ impl Losses {
     }
 
     /// Whether the last copies of all these writes were on nodes that were declared lost.
-    pub(crate) fn are_abandoned(&self, partition: PartitionId, partitions: Partitions, dots: &CausalContext) -> bool {
+    pub(crate) fn are_abandoned(&self, partition: PartitionId, layout: &Layout, dots: &CausalContext) -> bool {
         let mut abandoned = CausalContext::new();
-        for part in smallest(partitions).overlapping(partition) {
-            self.abandoned
-                .get(&part)
-                .into_iter()
-                .for_each(|dots| abandoned.union(dots));
+        for part in smallest(layout).parts_of(partition) {
+            abandoned.union(&lost_in(&self.abandoned, layout, part));
         }
         dots.is_subset(&abandoned)
     }
@@ -142,12 +139,12 @@ impl Losses {
     pub(crate) fn left(
         &self,
         address: &Address,
-        partitions: Partitions,
+        layout: &Layout,
         key: &TokenKey,
         (number, token): (u64, &str),
     ) -> Left {
-        let partition = smallest(partitions).at(address.partition.placement, address.position);
-        let (owners, everywhere) = (self.owners.get(&partition), self.everywhere.get(&partition));
+        let mut address = address.clone();
+        address.relocate(&smallest(layout));
         // Without a readable token the write cannot be identified, so the checks expect nothing of it.
         let Ok(seen) = key.open(&address.scope(), token) else {
             return Left::Nowhere;
@@ -164,11 +161,14 @@ impl Losses {
                 .map(|(actor, counter)| Dot { actor, counter })
                 .chain(forwarded)
         };
-        let has = |lost: Option<&CausalContext>| lost.is_some_and(|lost| newest().any(|dot| lost.contains(dot)));
-        match (has(owners), has(everywhere)) {
+        let has = |lost: &Dots| {
+            let lost = lost_in(lost, layout, address.partition);
+            newest().any(|dot| lost.contains(dot))
+        };
+        match (has(&self.owners), has(&self.everywhere)) {
             (_, true) => Left::Nowhere,
             (true, false) => Left::AsHints,
-            (false, false) if has(self.near.get(&partition)) => Left::InOtherRegions,
+            (false, false) if has(&self.near) => Left::InOtherRegions,
             (false, false) => Left::AtAnOwner,
         }
     }
@@ -183,10 +183,11 @@ enum Damage {
 
 impl Held {
     /// Reads a disk. An unreadable disk holds nothing.
-    fn on(disk: Disk, partitions: Partitions, damage: Damage) -> Held {
+    fn on(disk: Disk, layout: &Layout, damage: Damage) -> Held {
         disk.mend();
         let mut held = Held::default();
-        let Ok(replica) = Replica::open(disk, partitions) else {
+        let smallest = smallest(layout);
+        let Ok(replica) = Replica::open(disk, layout.partitions().original()) else {
             return held;
         };
         let damaged = match damage {
@@ -198,13 +199,13 @@ impl Held {
         };
         for partition in replica.partitions().filter(|partition| !damaged.contains(partition)) {
             let clock = replica.clock(partition);
-            let parts = smallest(partitions).overlapping(partition);
+            let parts = smallest.parts_of(partition);
             held.owned.extend(parts.map(|part| (part, clock.clone())));
         }
         for owner in replica.hint_summary().into_keys() {
-            for hint in replica.hints(owner, 0, usize::MAX).unwrap_or_default() {
-                let part = smallest(partitions).at(hint.address.partition.placement, hint.address.position);
-                held.hinted.entry(part).or_default().union(&hint.dots);
+            for mut hint in replica.hints(owner, 0, usize::MAX).unwrap_or_default() {
+                hint.address.relocate(&smallest);
+                held.hinted.entry(hint.address.partition).or_default().union(&hint.dots);
             }
         }
         held
@@ -212,20 +213,20 @@ impl Held {
 
     /// Reads a disk as after a power loss. What its node has handed over is no copy, even if it has not deleted it yet.
     fn in_ring(disk: &Disk, topology: &Topology) -> Held {
-        let layout = topology.ring().partitions();
-        let mut held = Held::on(disk.after_power_loss(), layout.original(), Damage::Excluded);
+        let layout = topology.ring().layout();
+        let mut held = Held::on(disk.after_power_loss(), layout, Damage::Excluded);
         held.owned
-            .retain(|part, _| topology.is_holder(disk.owner(), layout.containing(*part)));
+            .retain(|part, _| topology.is_holder(disk.owner(), layout.whole_in(layout.partitions(), *part)));
         held
     }
 
     /// Sets aside the copies of `node` that `lost` need not fetch before it answers reads again.
-    fn stand_in(&mut self, topology: &Topology, node: NodeId, lost: NodeId) {
+    fn stand_in(&mut self, (layout, topology): (&Layout, &Topology), node: NodeId, lost: NodeId) {
         let region = |node| topology.member(node).map(|member| &member.region);
         // A new owner may have given its copies back before the loss, and deletes them then.
         let gives_back = topology.gives_back();
         for (part, dots) in std::mem::take(&mut self.owned) {
-            let partition = topology.ring().partitions().containing(part);
+            let partition = layout.whole_in(topology.ring().partitions(), part);
             let owners = topology.preference_list(partition).owners;
             // The only owner in a region is not excused: it must notice its loss.
             let has_neighbour = || {
@@ -233,7 +234,7 @@ impl Held {
                     .iter()
                     .any(|owner| *owner != lost && region(*owner) == region(lost))
             };
-            let is_far = part.placement.is_regional()
+            let is_far = topology.ring().is_regional(partition.placement)
                 && owners.contains(&lost)
                 && region(node) != region(lost)
                 && has_neighbour();
@@ -254,9 +255,26 @@ impl Held {
     }
 }
 
-fn smallest(partitions: Partitions) -> Partitions {
+/// The same splits, with partitions that cannot be halved any more.
+fn smallest(layout: &Layout) -> Layout {
+    let partitions = layout.partitions().original();
     let smallest = partitions.halved_to(partitions.count() << MAX_HALVINGS);
-    smallest.expect("a simulated ring has few partitions")
+    layout.with_partitions(smallest.expect("a simulated ring has few partitions"))
+}
+
+/// What was lost of one of the [`smallest`] partitions, also before it was split off.
+fn lost_in(lost: &Dots, layout: &Layout, part: PartitionId) -> CausalContext {
+    if part.splits() == 0 {
+        return lost.get(&part).cloned().unwrap_or_default();
+    }
+    let mut all = CausalContext::new();
+    for (_, dots) in lost
+        .iter()
+        .filter(|(whole, _)| whole.index == part.index && layout.is_part_of(part, **whole))
+    {
+        all.union(dots);
+    }
+    all
 }
 
 fn without(dots: &CausalContext, held: Option<&CausalContext>) -> CausalContext {

@@ -222,7 +222,7 @@ impl World {
             self.index(owner)
                 .is_some_and(|owner| self.region_in_ring(owner, from) != self.region_in_ring(to, from))
         };
-        if let Some(owner) = hints::asked_for(&message).filter(|owner| is_cross_region(*owner)) {
+        if let Some(owner) = hints::asked_for(self, &message).filter(|owner| is_cross_region(*owner)) {
             let detail = format!("n{} asks n{} to keep a hint for {owner}", from + 1, to + 1);
             self.violated("no hints for other regions", detail);
         }

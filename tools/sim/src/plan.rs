@@ -5,6 +5,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod linked;
+mod moves;
 pub(crate) mod regions;
 pub(crate) mod strong;
 
@@ -287,6 +288,7 @@ impl Plan {
                 }
             }
         }
+        plan.draw_moves(scope);
         plan
     }
 
@@ -526,8 +528,8 @@ impl Scope {
     fn allows_fault(&self, fault: usize) -> bool {
         let fault = faults::ALL[fault];
         if self.faults.is_empty() {
-            // [`Plan::draw_regions`] and [`Plan::draw_strong`] draw the others.
-            !fault.needs_regions() && !fault.needs_strong()
+            // [`Plan::draw_regions`], [`Plan::draw_strong`] and [`Plan::draw_moves`] draw the others.
+            !fault.needs_regions() && !fault.needs_strong() && !fault.is_drawn_apart()
         } else {
             self.faults.iter().any(|name| name == fault.name())
         }

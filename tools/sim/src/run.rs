@@ -114,6 +114,8 @@ pub fn run(plan: &Plan, readable: Readable) -> Report {
         replies: BTreeMap::new(),
     };
     run.clients.copies_move = plan.moves_copies();
+    run.clients.buckets_move = !run.world.movable.is_empty();
+    run.clients.may_get_regions = plan.regions.is_some() && run.clients.buckets_move;
     run.clients.staleness.is_checked = plan.only_regions_go_away();
     if let Err(violation) = run.run_stages() {
         run.world.watch.violations.push(violation);
@@ -212,8 +214,9 @@ impl Run<'_> {
         for (index, workload) in workloads::ALL.iter().enumerate() {
             let regional = placed.iter().find(|bucket| bucket.workload == index);
             let spec = regional.map(|bucket| bucket.spec()).or_else(|| workload.bucket());
-            let Some(spec) = spec else { continue };
             let bucket = Bucket::parse(workload.name()).expect("a workload's name is a bucket's");
+            let spec = spec.or_else(|| self.world.movable.contains(&bucket).then(Default::default));
+            let Some(spec) = spec else { continue };
             let request = Request::DeclareBucket(bucket, spec);
             self.wait_until(FORMS_WITHIN, "a bucket is declared", |run| {
                 let reply = run.ask(0, request.clone());
@@ -642,7 +645,8 @@ impl Run<'_> {
         let placement = placement.unwrap_or(Placement::anywhere(self.plan.replicas));
         let bucket = Bucket::parse(bucket).expect("a workload's name is a bucket's");
         let key = Key::parse(key.into_bytes()).expect("a workload's key is short");
-        Address::new(bucket, key, placement, self.world.partitions())
+        let layout = self.world.layout.with_partitions(self.world.partitions());
+        layout.address(bucket, key, placement)
     }
 }
 

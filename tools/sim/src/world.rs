@@ -8,7 +8,7 @@ use std::time::Duration;
 use annulus_coordinator::Reply;
 use annulus_node::{Call, Effect, Input, Node, Now, Settings, Severity, Usage};
 use annulus_protocol::{Heartbeat, Message};
-use annulus_ring::{MachineName, NodeId, NodeName, Partitions};
+use annulus_ring::{Bucket, Layout, MachineName, NodeId, NodeName, Partitions};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -158,6 +158,10 @@ pub(crate) struct World {
     operations: u64,
     /// The latest epoch that a node uses, and since when.
     pub(crate) epoch: (u64, Nanos),
+    /// The layout of the latest ring.
+    pub(crate) layout: Layout,
+    /// The buckets that an operator may move.
+    pub(crate) movable: Vec<Bucket>,
     /// The smallest number of copies in any ring so far.
     pub(crate) fewest_copies: u8,
     /// The smallest number of copies of a bucket in any region so far.
@@ -194,6 +198,8 @@ impl World {
             cut_off: Vec::new(),
             operations: 0,
             epoch: (0, 0),
+            layout: Layout::from(partitions),
+            movable: plan.movable(),
             fewest_copies: u8::MAX,
             fewest_in_region: u8::MAX,
             is_calm: true,
@@ -230,6 +236,7 @@ impl World {
             settings.scrub_interval = SCRUB_INTERVAL;
             // Partitions should come back while their former records are still being deleted.
             settings.discard_bytes = 1;
+            (settings.split_bytes, settings.always_moves) = (1, !world.movable.is_empty());
             settings.discard_pause = Duration::from_millis(200);
             if let Some(strong) = &plan.strong {
                 settings.strong_groups = strong.groups;

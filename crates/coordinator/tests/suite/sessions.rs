@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Timestamp, TokenError, TokenKey, Version};
 use annulus_coordinator::{MAX_SESSION_BYTES, Mode, Participants, ReadRound, ReadStep, ReadVerdict, Session, Spread};
-use annulus_ring::{Address, Bucket, Key, NodeId, PartitionId, Partitions, Placement};
+use annulus_ring::{Address, Bucket, Key, Layout, NodeId, PartitionId, Partitions, Placement};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -202,7 +202,7 @@ proptest! {
         let (plain, left_out) = session.seal_plain(&KEY);
         let plain = Session::open(&KEY, &plain).unwrap();
         for (partition, seen) in naive {
-            prop_assert_eq!((session.seen(partition), plain.seen(partition), left_out), (seen.clone(), seen, 0));
+            prop_assert_eq!((session.seen(&Layout::default(), partition), plain.seen(&Layout::default(), partition), left_out), (seen.clone(), seen, 0));
         }
     }
 
@@ -225,7 +225,7 @@ proptest! {
             // All owners have a write if they have a later one of the same clock.
             let is_everywhere = known_everywhere[*index as usize]
                 || seen.iter().any(|(of, more, spread)| of == index && more >= writes && *spread == Spread::Everywhere);
-            let is_remembered = clock(3, *writes).is_subset(&session.seen(numbered(*index)));
+            let is_remembered = clock(3, *writes).is_subset(&session.seen(&Layout::default(), numbered(*index)));
             let is_found = session.forgotten().is_some_and(|least| is_everywhere || least <= *spread);
             prop_assert!(is_remembered || is_found, "{writes} writes to {index}, {spread:?}, {:?}", session.forgotten());
         }
@@ -279,9 +279,14 @@ fn what_was_seen_in_one_half_does_not_count_in_the_other() {
     for partitions in [whole, halves] {
         // A node that still has the whole partition must not mix the two either.
         let partition = session.partition_of(&address(beside, partitions));
-        assert_eq!(session.seen(partition), seen(&[1]), "{} partitions", partitions.count());
+        assert_eq!(
+            session.seen(&Layout::default(), partition),
+            seen(&[1]),
+            "{} partitions",
+            partitions.count()
+        );
         let partition = session.partition_of(&address(0, partitions));
-        assert_eq!(session.seen(partition), seen(&[1, 2]));
+        assert_eq!(session.seen(&Layout::default(), partition), seen(&[1, 2]));
     }
 }
 
@@ -304,7 +309,7 @@ fn what_was_used_last_is_remembered_longest() {
         session.shorten(MAX_SESSION_BYTES, |_, _| false);
     }
     let remembered: Vec<u32> = (0..1000)
-        .filter(|index| !session.seen(numbered(*index)).is_empty())
+        .filter(|index| !session.seen(&Layout::default(), numbered(*index)).is_empty())
         .collect();
     assert!(remembered.len() >= FIT, "{} partitions", remembered.len());
     assert_eq!(remembered[0] as usize, 1000 - remembered.len());
@@ -320,7 +325,7 @@ fn what_few_owners_have_is_forgotten_last() {
         session.shorten(MAX_SESSION_BYTES, |_, _| false);
     }
     assert_eq!(
-        (session.seen(numbered(0)), session.forgotten()),
+        (session.seen(&Layout::default(), numbered(0)), session.forgotten()),
         (clock(3, 9), Some(Spread::Majority))
     );
 }

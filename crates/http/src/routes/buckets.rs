@@ -114,8 +114,21 @@ fn not_json(text: &str) -> Problem {
 fn parse(bucket: &Bucket, body: &[u8]) -> Result<BucketSpec, Problem> {
     let members = members(body)?;
     let spec = settings(bucket, &members)?;
-    let regions = regions(members.get("regions"), members.get("home"))?;
-    Ok(BucketSpec { regions, ..spec })
+    let (copies, gives_up_regions) = (
+        members.get("regions"),
+        members.get("regions").is_some_and(is_empty_object),
+    );
+    let regions = regions(copies.filter(|_| !gives_up_regions), members.get("home"))?;
+    Ok(BucketSpec {
+        regions,
+        gives_up_regions,
+        ..spec
+    })
+}
+
+/// `"regions":{}` gives up regions.
+fn is_empty_object(value: &Value) -> bool {
+    value.as_object().is_some_and(Map::is_empty)
 }
 
 /// A member that is `null` gets its default, and one that is absent stays as it is.
@@ -130,7 +143,8 @@ fn parse_patch(bucket: &Bucket, body: &[u8]) -> Result<BucketPatch, Problem> {
     let members = members(body)?;
     let spec = settings(bucket, &members)?;
     let given = |name| members.get(name).filter(|value| !value.is_null());
-    let regions = given("regions").map(copies_by_region).transpose()?;
+    let regions = given("regions").filter(|copies| !is_empty_object(copies));
+    let regions = regions.map(copies_by_region).transpose()?;
     let home = given("home").map(|home| text("home", home)).transpose()?;
     Ok(BucketPatch {
         consistency: patch(&members, "consistency", spec.consistency),
@@ -219,7 +233,7 @@ fn copies_by_region(copies: &Value) -> Result<BTreeMap<String, u8>, Problem> {
 }
 
 fn is_member(name: &str) -> bool {
-    matches!(name, "bucket" | "survives") || MEMBERS.split(", ").any(|member| member == name)
+    matches!(name, "bucket" | "survives" | "change") || MEMBERS.split(", ").any(|member| member == name)
 }
 
 fn set(spec: &mut BucketSpec, bucket: &Bucket, name: &str, value: &Value) -> Result<(), Problem> {
@@ -235,11 +249,11 @@ fn set(spec: &mut BucketSpec, bucket: &Bucket, name: &str, value: &Value) -> Res
         "conflicts" => spec.conflicts = Some(conflicts(text("conflicts", value)?)?),
         "ttl" => spec.ttl = Some(parameters::ttl(text("ttl", value)?)?),
         "max_siblings" => spec.max_siblings = Some(number("max_siblings", value, 1..=1024)? as u16),
-        // GET returns this member, `declared` and `survives`, so PUT must accept them.
+        // GET returns this member, `declared`, `survives` and `change`, so PUT must accept them.
         "bucket" if value == bucket.as_str() => {}
         "bucket" => return Err(invalid("bucket", "it must be the bucket in the path")),
         "declared" if value.is_boolean() => {}
-        "survives" if value.is_string() => {}
+        "survives" | "change" if value.is_string() => {}
         _ => {
             let detail = format!("a declaration has no member {name:?}; its members are {MEMBERS}");
             return Err(UNKNOWN_PARAMETER.because(detail).fact("parameter", name));
@@ -327,6 +341,7 @@ pub(super) fn document(view: &BucketView) -> api::Declaration {
         n: view.n,
         regions: regions.map(copies),
         home: regions.and_then(Regions::home).map(str::to_owned),
+        change: view.change.map(|id| id.to_string()),
         r: quorum(config.r),
         w: quorum(config.w),
         sloppy: config.mode == Mode::Sloppy,

@@ -584,6 +584,7 @@ fn change() -> api::RingChangeStatus {
 
 fn view(bucket: Bucket, config: BucketConfig, is_declared: bool) -> BucketView {
     BucketView {
+        change: None,
         n: config.placement.eventual().number(),
         survives: config.placement.is_strong().then_some(api::Survives::Node),
         bucket,

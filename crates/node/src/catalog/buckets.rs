@@ -158,11 +158,18 @@ fn decode_era(reader: &mut Reader) -> Result<(Bucket, Era), DecodeError> {
 }
 
 impl Catalog {
+    /// The configuration of a bucket, with the placement that it has now.
     pub(crate) fn bucket_config(&self, cluster: &Cluster, bucket: &Bucket) -> BucketConfig {
-        self.buckets()
-            .config(bucket)
-            .cloned()
-            .unwrap_or_else(|| default_config(cluster.usual_placement()))
+        let declared = self.buckets().config(bucket).cloned();
+        let mut config = declared.unwrap_or_else(|| default_config(cluster.usual_placement()));
+        config.placement = cluster.placement_of(bucket, config.placement);
+        config
+    }
+
+    /// The declared buckets, each with the placement that it has now.
+    pub(crate) fn placements<'a>(&'a self, cluster: &'a Cluster) -> impl Iterator<Item = (&'a Bucket, Placement)> {
+        let declared = self.buckets().declared();
+        declared.map(|(bucket, config)| (bucket, cluster.placement_of(bucket, config.placement)))
     }
 
     /// The version of a bucket's declaration. 0 if this node knows none.
@@ -172,7 +179,7 @@ impl Catalog {
 
     /// The placement with the fewest copies that a bucket has.
     pub(crate) fn least_copied(&self, cluster: &Cluster) -> Placement {
-        let declared = self.buckets().declared().map(|(_, config)| config.placement);
+        let declared = self.placements(cluster).map(|(_, placement)| placement);
         let all = declared.filter(|placement| cluster.copies_of(*placement) > 0);
         all.chain([cluster.usual_placement()])
             .min_by_key(|placement| cluster.copies_of(*placement))

@@ -126,7 +126,7 @@ impl Catalog {
         let hold = Hold {
             rank: rank.unwrap_or(least),
             is_ranked: rank.is_some(),
-            placement: self.bucket_config(cluster, &bucket).placement,
+            placement: self.bucket_config(cluster, &bucket).placement.declared(),
             since: Some(cluster.now()),
         };
         let holds = self.holds.all.entry(bucket).or_default();
@@ -191,9 +191,12 @@ impl Catalog {
         let Some(holds) = self.holds.all.get(bucket) else {
             return false;
         };
+        let (placement, present) = (
+            placement.declared(),
+            self.bucket_config(cluster, bucket).placement.declared(),
+        );
         let is_late = |hold: &Hold| hold.placement == placement && hold.age(cluster) < IN_FLIGHT;
-        self.is_held(bucket)
-            || (self.bucket_config(cluster, bucket).placement != placement && holds.iter().any(is_late))
+        self.is_held(bucket) || (present != placement && holds.iter().any(is_late))
     }
 
     /// # Errors

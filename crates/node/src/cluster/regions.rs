@@ -65,6 +65,20 @@ impl Cluster {
         member.map_or("", |member| &member.region)
     }
 
+    /// Whether the owners that answer reads of a placement live in given regions.
+    pub(crate) fn is_regional(&self, placement: Placement) -> bool {
+        placement.is_definable()
+            && self
+                .topology()
+                .is_none_or(|topology| topology.ring().is_regional(placement))
+    }
+
+    /// The same for the owners that writes need in addition, while the ring changes.
+    pub(crate) fn is_regional_in_other_ring(&self, placement: Placement) -> bool {
+        let other = || self.topology().and_then(Topology::other_ring);
+        placement.is_definable() && other().is_some_and(|ring| ring.is_regional(placement))
+    }
+
     /// In which regions the copies of a bucket live now, if it says so.
     pub(crate) fn regions_of(&self, placement: Placement) -> Option<&Regions> {
         self.topology()?.ring().regions_of(placement)
@@ -197,7 +211,7 @@ impl Cluster {
 
     /// The regions whose owners have answered and count, for the client. `None` if the bucket has no regions.
     pub(crate) fn regions_answering(&self, partition: PartitionId, quorum: &Quorum) -> Option<String> {
-        if !partition.placement.is_regional() {
+        if !self.is_regional(partition.placement) {
             return None;
         }
         let mut regions: Vec<&str> = quorum.answerers().map(|node| self.region_of(node)).collect();
@@ -213,7 +227,7 @@ impl Cluster {
     /// The other owners in this node's region that answer reads of a partition. If the bucket has no regions, or no other copy here: all others.
     pub(crate) fn near_owners(&self, partition: PartitionId) -> Vec<NodeId> {
         let others = self.other_owners(partition);
-        if !partition.placement.is_regional() {
+        if !self.is_regional(partition.placement) {
             return others;
         }
         let here = self.region_of(self.me);

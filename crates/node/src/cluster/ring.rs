@@ -7,7 +7,7 @@ use annulus_coordinator::Failure;
 use annulus_membership::{ClusterId, Secret};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Message, Refusal};
-use annulus_ring::{Address, Bucket, Key, NodeId, PartitionId, Placement, Topology};
+use annulus_ring::{Address, Bucket, Key, NodeId, PartitionId, Placement, Ring, Topology};
 
 use crate::cluster::distance::Distances;
 use crate::cluster::{Cluster, records};
@@ -92,12 +92,19 @@ impl Cluster {
     /// How many copies of each key a placement has if the cluster has enough nodes.
     pub(crate) fn copies_of(&self, placement: Placement) -> u8 {
         let ring = self.topology().map(Topology::ring);
-        ring.map_or(placement.copies_anywhere(), |ring| ring.copies_of(placement))
+        ring.map_or(placement.fixed_copies().unwrap_or(0), |ring| ring.copies_of(placement))
     }
 
-    pub(crate) fn address(&self, bucket: &Bucket, key: &Key, placement: Placement) -> Result<Address, Failure> {
-        let partitions = self.formed()?.topology.ring().partitions();
-        Ok(Address::new(bucket.clone(), key.clone(), placement, partitions))
+    /// The placement that a bucket has now. Only the number of `declared` counts.
+    pub(crate) fn placement_of(&self, bucket: &Bucket, declared: Placement) -> Placement {
+        let layout = self.topology().map(Topology::ring).map(Ring::layout);
+        layout.map_or(declared, |layout| layout.placement_of(bucket, declared))
+    }
+
+    /// Only the number of `declared` counts.
+    pub(crate) fn address(&self, bucket: &Bucket, key: &Key, declared: Placement) -> Result<Address, Failure> {
+        let layout = self.formed()?.topology.ring().layout();
+        Ok(layout.address(bucket.clone(), key.clone(), declared))
     }
 
     /// Refuses a peer's request from an epoch in which the key may have had other owners.

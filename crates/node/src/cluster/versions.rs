@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use annulus_coordinator::Failure;
 use annulus_membership::MACHINES_SINCE;
-use annulus_protocol::{BACKUPS_SINCE, CHECKS_SINCE, GROUPS_SINCE, LINKS_SINCE, PINS_SINCE, RANKS_SINCE};
+use annulus_protocol::{BACKUPS_SINCE, CHECKS_SINCE, GROUPS_SINCE, LINKS_SINCE, MOVES_SINCE, PINS_SINCE, RANKS_SINCE};
 use annulus_ring::{Member, NodeId, Topology};
 
 use crate::cluster::Cluster;
@@ -93,12 +93,19 @@ impl Cluster {
         )
     }
 
+    /// Whether no node is known to run a version that cannot move buckets. A move waits for members that are down, and they must be upgraded
+    /// to return.
+    pub(crate) fn all_nodes_know_moves(&self) -> bool {
+        self.settings.newest_protocol >= MOVES_SINCE && self.nodes_before(MOVES_SINCE).is_empty()
+    }
+
     /// Refuses a topology that some node could not read.
     pub(crate) fn check_all_can_read(&self, present: &Topology, next: &Topology) -> Result<(), Failure> {
         type IsUsed = fn(&Topology) -> bool;
-        let features: [(IsUsed, u16, &str); 2] = [
+        let features: [(IsUsed, u16, &str); 3] = [
             (Topology::was_pinned_or_renamed, PINS_SINCE, "a pin or a renamed region"),
             (Topology::has_machines, MACHINES_SINCE, "a ring with machines"),
+            (Topology::has_moved_buckets, MOVES_SINCE, "moving a bucket"),
         ];
         let Some(change) = next.change() else { return Ok(()) };
         for (is_used, since, what) in features.into_iter().filter(|(is_used, ..)| is_used(next)) {

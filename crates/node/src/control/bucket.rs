@@ -9,14 +9,14 @@ use annulus_coordinator::{
     Answer, BucketConfig, BucketSpec, BucketView, Failure, Level, ListRequest, Mode, Options, Outcome, Reply,
 };
 use annulus_protocol::BucketRecord;
-use annulus_ring::{Bucket, Group, NodeId, Placement, Regions};
+use annulus_ring::{Bucket, Group, NodeId, Placement, Regions, Shape};
 use bytes::Bytes;
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::control::bucket_config::declared_config;
 use crate::control::declare::{Declaration, DeclareWork, declare_for, replicate};
-use crate::control::declaring::Declaring;
+use crate::control::declaring::{Declaring, Way};
 use crate::control::holding::{ask_to_hold, release};
 use crate::control::{Behaviour, Control, ControlPlane};
 use crate::requester::{Requester, TaskId};
@@ -49,7 +49,7 @@ impl Behaviour for Task<EmptyCheck> {
     }
 
     fn on_peer_lost(self: Box<Self>, _: &mut ControlPlane, control: &mut Control<'_>, _: NodeId) {
-        refuse_without_all_nodes(control, &self);
+        refuse_without_all_nodes(control, *self);
     }
 
     /// Checks for keys again after a pause. At the deadline, the request ends.
@@ -57,21 +57,21 @@ impl Behaviour for Task<EmptyCheck> {
         if self.work.waiting.is_empty() && control.cluster.now() < self.deadline {
             return check_for_keys(control, self);
         }
-        refuse_declaration(control, &self, timed_out(1, 0, Outcome::None));
+        refuse_declaration(control, *self, timed_out(1, 0, Outcome::None));
     }
 }
 
-/// Stores a bucket's declaration, or only checks that it could be stored if [`Declaring::is_trial`]. `regional` is the bucket's placement
-/// if the declaration says in which regions its copies live.
+/// Stores a bucket's declaration, or only checks that it could be stored if [`Declaring::is_trial`]. `chosen` is the bucket's placement,
+/// unless its `n` says which.
 pub(super) fn declare_bucket(
     control: &mut Control<'_>,
     mut declaring: Declaring,
     spec: &BucketSpec,
-    regional: Option<Placement>,
+    chosen: Option<Placement>,
 ) {
     let (requester, bucket) = (declaring.requester, declaring.bucket.clone());
     let current = control.catalog.bucket_config(control.cluster, &bucket);
-    let config = match declared_config(control.cluster, spec, regional) {
+    let config = match declared_config(control.cluster, spec, chosen) {
         Ok(config) => config,
         Err(failure) => return control.reply(requester, Err(failure)),
     };
@@ -80,7 +80,7 @@ pub(super) fn declare_bucket(
         && control.cluster.all_nodes_know_eras()
         && !config.conflicts.is_typed()
         && !current.conflicts.is_typed();
-    let check = if config.placement != current.placement {
+    let check = if declaring.way != Way::Moves {
         Some(Level::All)
     } else if config.conflicts != current.conflicts && !fits_keys {
         Some(Level::Quorum)
@@ -91,20 +91,23 @@ pub(super) fn declare_bucket(
     start_declare(control, requester, bucket, Some(config), check, Some(declaring));
 }
 
-pub(crate) fn drop_bucket(control: &mut Control<'_>, requester: Requester, bucket: Bucket) {
+/// Removes a bucket's declaration, or only checks that it could be removed if [`Declaring::is_trial`].
+pub(super) fn drop_bucket(control: &mut Control<'_>, declaring: Declaring) {
+    let (requester, bucket) = (declaring.requester, declaring.bucket.clone());
     if control.catalog.buckets().config(&bucket).is_none() {
         let failure = Failure::NoSuchBucket {
             bucket: bucket.as_str().into(),
         };
         return control.reply(requester, Err(failure));
     }
-    start_declare(control, requester, bucket, None, Some(Level::All), None);
+    let trial = declaring.is_trial().then_some(declaring);
+    start_declare(control, requester, bucket, None, Some(Level::All), trial);
 }
 
 /// Declares or drops a bucket. If the bucket must be empty for this, a listing checks that first. `check` says how many owners of
 /// each partition it asks.
 ///
-/// Keys are stored by their bucket's `n`, and can be read only with the same `n`. So if it changes, *all* owners must say that they
+/// Keys are stored by the number of their bucket's placement, and can be read only with the same one. So if it changes, *all* owners must say that they
 /// have no keys, and all nodes must store the record. Otherwise a node that was away could bring keys that nobody can read.
 fn start_declare(
     control: &mut Control<'_>,
@@ -206,11 +209,7 @@ pub(super) fn on_checked(control: &mut Control<'_>, id: TaskId, reply: Reply) {
         Ok(Answer::Page(page)) if page.keys.is_empty() && page.next.is_none() => return on_empty(control, task),
         Ok(_) => Failure::BucketHoldsKeys {
             bucket: record.bucket.as_str().into(),
-            detail: why_keys_prevent(
-                record,
-                control.catalog.bucket_config(control.cluster, &record.bucket).placement,
-            )
-            .into(),
+            detail: why_keys_prevent(control, &task.work).into(),
         },
         // After a restart, owners soon count in strict listings again.
         Err(_) if control.cluster.members_if_all_reachable().is_some() && retry_at < task.deadline => {
@@ -218,7 +217,7 @@ pub(super) fn on_checked(control: &mut Control<'_>, id: TaskId, reply: Reply) {
         }
         Err(failure) => failure,
     };
-    refuse_declaration(control, &task, failure);
+    refuse_declaration(control, *task, failure);
 }
 
 /// Goes on with a declaration whose bucket has no keys.
@@ -243,7 +242,7 @@ fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
             "bucket {} is being declared at the same time; try again",
             work.record.bucket
         );
-        refuse_declaration(control, &task, Failure::NotReady { reason });
+        refuse_declaration(control, *task, Failure::NotReady { reason });
     } else if is_moved && !work.is_held {
         ask_to_hold_writes(control, task);
     } else {
@@ -257,10 +256,10 @@ fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
 /// Asks all nodes to hold back the bucket's writes. Then its keys are looked for again.
 fn ask_to_hold_writes(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
     if control.cluster.members_if_all_reachable().is_none() {
-        return refuse_without_all_nodes(control, &task);
+        return refuse_without_all_nodes(control, *task);
     }
     if let Err(failure) = control.cluster.check_all_keep_holds() {
-        return refuse_declaration(control, &task, failure);
+        return refuse_declaration(control, *task, failure);
     }
     let (request, work) = (task.id, &mut task.work);
     (work.is_held, work.owners) = (true, Level::All);
@@ -272,7 +271,7 @@ fn ask_to_hold_writes(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>
 }
 
 /// A node that has not promised could take writes that the declaration would hide.
-fn refuse_without_all_nodes(control: &mut Control<'_>, task: &Task<EmptyCheck>) {
+fn refuse_without_all_nodes(control: &mut Control<'_>, task: Task<EmptyCheck>) {
     let cluster = &*control.cluster;
     let reachable = cluster.count_members(|member| cluster.is_reachable(member));
     let all = cluster.member_count();
@@ -288,9 +287,15 @@ pub(super) fn on_held(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>
     control.tasks.keep(task);
 }
 
-fn refuse_declaration(control: &mut Control<'_>, task: &Task<EmptyCheck>, failure: Failure) {
+fn refuse_declaration(control: &mut Control<'_>, task: Task<EmptyCheck>, failure: Failure) {
     release_held_writes(control, &task.work);
-    control.reply(task.requester, Err(failure));
+    match task.work.declaring {
+        Some(mut declaring) if declaring.way == Way::ShortOrMoves => {
+            declaring.move_instead();
+            control.resumed.push_back(declaring);
+        }
+        _ => control.reply(task.requester, Err(failure)),
+    }
 }
 
 fn release_held_writes(control: &mut Control<'_>, check: &EmptyCheck) {
@@ -304,22 +309,34 @@ fn changes_placement(cluster: &Cluster, catalog: &Catalog, bucket: &Bucket, conf
     let present = catalog.bucket_config(cluster, bucket);
     let next = config.map_or(cluster.usual_placement(), |config| config.placement);
     // In a strong bucket, no value may be left behind as a counter either.
-    next != present.placement
+    next != present.placement.declared()
         || (next.is_strong() && config.is_some_and(|config| config.conflicts != present.conflicts))
 }
 
-pub(super) fn bucket_view(cluster: &Cluster, bucket: Bucket, config: BucketConfig, is_declared: bool) -> BucketView {
-    let regions = cluster
-        .topology()
-        .and_then(|topology| topology.regions_of(config.placement));
+/// A bucket that is moving shows the shape that it will have.
+pub(super) fn bucket_view(
+    cluster: &Cluster,
+    bucket: Bucket,
+    mut config: BucketConfig,
+    is_declared: bool,
+) -> BucketView {
+    let (topology, placement) = (cluster.topology(), config.placement);
+    let shape = match topology {
+        Some(topology) => topology.final_ring().shape_of_bucket(&bucket, placement),
+        None => placement.fixed_copies().map(Shape::Anywhere),
+    };
+    let regions = shape.as_ref().and_then(Shape::regions);
+    if let Some(Shape::Anywhere(_)) = shape {
+        (config.r, config.w) = (config.r.without_regions(), config.w.without_regions());
+    }
     BucketView {
-        bucket,
-        n: regions.map_or(config.placement.copies_anywhere(), Regions::copies),
-        survives: config
-            .placement
-            .is_strong()
-            .then(|| survives(cluster, config.placement, regions)),
+        n: shape.as_ref().map_or(0, Shape::copies),
+        survives: placement.is_strong().then(|| survives(cluster, placement, regions)),
         regions: regions.cloned(),
+        change: topology
+            .and_then(|topology| topology.move_of(&bucket, placement))
+            .map(|change| change.id),
+        bucket,
         config,
         is_declared,
     }
@@ -345,30 +362,42 @@ pub(crate) fn read_bucket(cluster: &Cluster, catalog: &Catalog, bucket: Bucket) 
 }
 
 /// Tells the client why a bucket that has keys cannot get this record, and what to do.
-fn why_keys_prevent(record: &BucketRecord, present: Placement) -> &'static str {
-    match &record.config {
+fn why_keys_prevent(control: &Control<'_>, check: &EmptyCheck) -> &'static str {
+    let present = control
+        .catalog
+        .bucket_config(control.cluster, &check.record.bucket)
+        .placement;
+    let keeps_number = check
+        .declaring
+        .as_ref()
+        .is_some_and(|declaring| declaring.way == Way::Moves);
+    match &check.record.config {
+        None => "only an empty bucket can be deleted; delete its keys first",
         Some(config) if config.placement.is_strong() != present.is_strong() => {
             "`consistency` can change only while it is empty, and a declaration without it means `eventual`; PATCH and `annulus bucket set` change only \
              what they name; for the other kind, declare another bucket, and copy the keys with `annulus bucket copy`"
         }
-        Some(config) if config.placement.is_regional() && present.is_regional() && config.placement != present => {
-            "it shares its placement with other buckets; move all of them with one request to /v1/cluster/changes"
-        }
-        Some(config) if config.placement == present => {
+        Some(_) if keeps_number => {
             "while it has keys, `conflicts` can change only between `siblings` and `lww`, and only if the request names it and all nodes are known to be upgraded; a \
              declaration without `conflicts` means `siblings`; PATCH and `annulus bucket set` change only what they name"
         }
-        Some(_) if present.is_regional() => {
-            "its copies live in regions, and the declaration must name `regions` as long as it has keys"
+        Some(_) if present.is_strong() && !present.is_definable() => {
+            "a strong bucket without `regions` shares its groups with others, so `n` and `regions` can change only while it is empty; declare another \
+             bucket, and copy the keys with `annulus bucket copy`"
         }
-        Some(config) if config.placement.is_regional() => {
-            "a bucket that has keys cannot get `regions`; declare another bucket with `regions`, and copy the keys with `annulus bucket \
-             copy`"
+        Some(_) if !control.cluster.all_nodes_know_moves() => {
+            "a bucket that has keys gets another `n`, or gets or gives up `regions`, only when all nodes run this version; upgrade the others first; \
+             a declaration without `n` means the cluster's number"
+        }
+        Some(config) if config.placement.is_strong() && config.placement.is_definable() => {
+            "it is strong, and shares its placement with other buckets; move all of them with one request to /v1/cluster/changes"
+        }
+        Some(_) if control.cluster.is_regional(present) => {
+            "its copies live in regions, and the declaration must name `regions` as long as it has keys; `\"regions\":{}` gives them up; PATCH and \
+             `annulus bucket set` change only what they name"
         }
         Some(_) => {
-            "n can change only while it is empty; delete the keys first, or declare another bucket; a declaration without `n` \
-             means the cluster's number; PATCH and `annulus bucket set` change only what they name"
+            "a declaration without `n` means the cluster's number, and moves no keys; name `n`; PATCH and `annulus bucket set` change only what they name"
         }
-        None => "only an empty bucket can be deleted; delete its keys first",
     }
 }

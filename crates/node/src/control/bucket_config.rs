@@ -3,7 +3,7 @@
 use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{BucketConfig, BucketSpec, Counted, Failure};
 use annulus_coordinator::{Consistency, Durability, Level, Mode, Options, refuse_quorums};
-use annulus_ring::{Placement, Regions};
+use annulus_ring::{Placement, Shape};
 
 use crate::catalog::default_config;
 use crate::cluster::Cluster;
@@ -11,27 +11,38 @@ use crate::cluster::Cluster;
 /// The largest `max_siblings` a bucket may declare.
 const MAX_SIBLINGS: u16 = 1024;
 
-/// `regional` is the bucket's placement if the declaration says in which regions its copies live.
+/// Where a declaration wants the copies to live.
+pub(super) fn declared_shape(cluster: &Cluster, spec: &BucketSpec) -> Result<Shape, Failure> {
+    let (parameter, detail) = match (&spec.regions, spec.n, cluster.replicas()) {
+        (Some(regions), Some(n), _) if n != regions.copies() => {
+            let copies = regions.copies();
+            (
+                "regions",
+                format!("they have {copies} copies together, and `n` is {n}; leave `n` out"),
+            )
+        }
+        (Some(regions), ..) => return Ok(Shape::InRegions(regions.clone())),
+        (None, Some(n), most) if !(1..=most).contains(&n) => (
+            "n",
+            format!("{n} is not from 1 to {most}, the cluster's replication factor"),
+        ),
+        (None, n, usual) => return Ok(Shape::Anywhere(n.unwrap_or(usual))),
+    };
+    Err(Failure::Invalid { parameter, detail })
+}
+
+/// `chosen` is the bucket's placement, unless its `n` says which.
 pub(super) fn declared_config(
     cluster: &Cluster,
     spec: &BucketSpec,
-    regional: Option<Placement>,
+    chosen: Option<Placement>,
 ) -> Result<BucketConfig, Failure> {
-    let defaults = default_config(regional.unwrap_or(cluster.usual_placement()));
+    let n = declared_shape(cluster, spec)?.copies();
+    let placement = chosen.unwrap_or_else(|| Placement::anywhere(n));
+    let defaults = default_config(placement);
     let invalid = |parameter, detail| Err(Failure::Invalid { parameter, detail });
-    let copies = spec.regions.as_ref().map(Regions::copies);
-    let n = copies.or(spec.n).unwrap_or(cluster.replicas());
-    if regional.is_none() && !(1..=cluster.replicas()).contains(&n) {
-        return invalid(
-            "n",
-            format!(
-                "{n} is not from 1 to {}, the cluster's replication factor",
-                cluster.replicas()
-            ),
-        );
-    }
     for (parameter, level) in [("r", spec.r), ("w", spec.w)] {
-        if let Some(level) = level.filter(|level| level.counted() != Counted::All && regional.is_none()) {
+        if let Some(level) = level.filter(|level| level.counted() != Counted::All && spec.regions.is_none()) {
             return invalid(
                 parameter,
                 format!("{level} needs `regions`, which say where the copies live"),
@@ -68,12 +79,11 @@ pub(super) fn declared_config(
             ConflictPolicy::Siblings | ConflictPolicy::LastWriteWins => {}
         }
     }
-    let placement = regional.unwrap_or_else(|| Placement::anywhere(n));
     if spec.consistency == Some(Consistency::Strong) {
         return strong_config(cluster, spec, placement);
     }
     Ok(BucketConfig {
-        placement,
+        placement: placement.declared(),
         r: spec.r.unwrap_or(defaults.r),
         w: spec.w.unwrap_or(defaults.w),
         mode: spec.mode.unwrap_or(defaults.mode),

@@ -33,6 +33,19 @@ pub(crate) enum Asked {
     Whole(BucketSpec),
     /// Other values for some settings.
     Patch(BucketPatch),
+    /// No declaration any more.
+    Removal,
+}
+
+/// How the bucket gets the shape that a request asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Way {
+    /// It must be empty.
+    Short,
+    /// It moves unless all nodes say that it is empty.
+    ShortOrMoves,
+    /// It keeps the number of its placement, and moves if it has another shape.
+    Moves,
 }
 
 /// A request to declare a bucket.
@@ -44,6 +57,7 @@ pub(crate) struct Declaring {
     pub(crate) deadline: Instant,
     /// Whether it waits for another declaration of its bucket.
     pub(crate) is_held_up: bool,
+    pub(crate) way: Way,
     asked: Asked,
     step: Step,
     /// What the request last tried to store.
@@ -93,20 +107,22 @@ impl Declaring {
             bucket,
             deadline: cluster.now() + cluster.settings().timeout.max(PATIENCE),
             step: match asked {
-                Asked::Whole(_) => Step::Ready,
+                Asked::Whole(_) | Asked::Removal => Step::Ready,
                 Asked::Patch(_) => Step::Learning,
             },
             asked,
             is_held_up: false,
+            way: Way::Short,
             edit: None,
             rounds: 0,
         }
     }
 
-    /// The whole declaration that the client wants, given what this node knows now.
-    pub(super) fn spec(&self, cluster: &Cluster, catalog: &Catalog) -> Result<BucketSpec, Failure> {
+    /// The whole declaration that the client wants, given what this node knows now. `None` if it wants none.
+    pub(super) fn spec(&self, cluster: &Cluster, catalog: &Catalog) -> Result<Option<BucketSpec>, Failure> {
         let patch = match &self.asked {
-            Asked::Whole(spec) => return Ok(spec.clone()),
+            Asked::Whole(spec) => return Ok(Some(spec.clone())),
+            Asked::Removal => return Ok(None),
             Asked::Patch(patch) => patch,
         };
         let present = bucket_view(
@@ -115,10 +131,15 @@ impl Declaring {
             catalog.bucket_config(cluster, &self.bucket),
             true,
         );
-        if present.config.placement.is_regional() && present.regions.is_none() {
+        if present.n == 0 {
             return Err(cluster.no_owners(present.config.placement));
         }
-        patch.applied_to(&present)
+        patch.applied_to(&present).map(Some)
+    }
+
+    /// The short way has failed, so the request begins again as a move.
+    pub(super) fn move_instead(&mut self) {
+        (self.way, self.step) = (Way::Moves, Step::Ready);
     }
 
     /// Begins the trial, unless the declaration has passed it. Returns whether it did.
@@ -137,9 +158,11 @@ impl Declaring {
 
     /// The request is about to store this configuration.
     pub(super) fn note_config(&mut self, cluster: &Cluster, catalog: &Catalog, config: &BucketConfig) {
+        let mut before = catalog.bucket_config(cluster, &self.bucket);
+        before.placement = before.placement.declared();
         self.edit = Some(Edit {
             base: catalog.declared_version(&self.bucket),
-            before: catalog.bucket_config(cluster, &self.bucket),
+            before,
             after: config.clone(),
         });
     }
@@ -201,7 +224,7 @@ pub(super) fn on_replicated(
     if let (Step::Learning, Err(Failure::QuorumUnreachable { outcome, .. })) = (declaring.step, &mut reply) {
         *outcome = Outcome::None;
     }
-    if reply.is_err() || matches!(declaring.asked, Asked::Whole(_)) {
+    if reply.is_err() || !matches!(declaring.asked, Asked::Patch(_)) {
         return control.reply(declaring.requester, reply);
     }
     declaring.step = match declaring.step {

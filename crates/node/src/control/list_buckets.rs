@@ -232,7 +232,25 @@ fn undeclared_buckets(control: &Control<'_>, after: Option<&Bucket>) -> BucketsP
 
 fn buckets_view(cluster: &Cluster, catalog: &Catalog, work: BucketsWork) -> BucketsView {
     let defaults = default_config(cluster.usual_placement());
-    let undeclared = work.found.into_iter().map(|bucket| (bucket, defaults.clone(), false));
+    // Those that have moved live on other nodes than the ones whose answers count.
+    let rings = cluster
+        .topology()
+        .into_iter()
+        .flat_map(|topology| [topology.ring(), topology.final_ring()]);
+    let moved = rings.flat_map(|ring| {
+        let usual = ring.shape_of(ring.usual_placement());
+        let branches = ring
+            .layout()
+            .branches()
+            .filter(|branch| branch.declared() == ring.usual_placement());
+        let elsewhere = branches.filter(move |branch| ring.shape_of(*branch) != usual);
+        elsewhere.flat_map(|branch| ring.layout().buckets_in(branch).cloned())
+    });
+    let undeclared = work
+        .found
+        .into_iter()
+        .chain(moved)
+        .map(|bucket| (bucket, defaults.clone(), false));
     let declared = catalog.buckets().declared();
     let declared = declared.map(|(bucket, config)| (bucket.clone(), config.clone(), true));
     // A bucket can be declared after a node has named it.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use annulus_membership::MACHINES_SINCE;
-use annulus_protocol::{GROUPS_SINCE, LINKS_SINCE, LinkProgress, Message};
+use annulus_protocol::{GROUPS_SINCE, LINKS_SINCE, LinkProgress, MOVES_SINCE, Message};
 use annulus_ring::{NodeId, Topology};
 
 use crate::catalog::{Catalog, Changed, Kind, Record};
@@ -122,6 +122,8 @@ pub(crate) fn refuse_older_peers(cluster: &mut Cluster, catalog: &Catalog) {
         cluster.membership_mut().require_protocol(GROUPS_SINCE);
     } else if cluster.topology().is_some_and(Topology::has_machines) {
         cluster.membership_mut().require_protocol(MACHINES_SINCE);
+    } else if cluster.topology().is_some_and(Topology::has_moved_buckets) {
+        cluster.membership_mut().require_protocol(MOVES_SINCE);
     } else if catalog.links().has_had_any() {
         cluster.membership_mut().require_protocol(LINKS_SINCE);
     }

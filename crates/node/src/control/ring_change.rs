@@ -6,6 +6,7 @@
 mod awaited;
 mod founding;
 mod machines;
+mod moving;
 mod pin;
 mod placing;
 pub(crate) mod plan;

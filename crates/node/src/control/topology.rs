@@ -150,6 +150,7 @@ pub(crate) fn note_cluster(control: &mut Control<'_>) {
         has_had_links: control.catalog.links().has_had_any(),
         needs_format_6: formed.topology.was_pinned_or_renamed()
             || formed.topology.has_machines()
+            || formed.topology.has_moved_buckets()
             || control.cluster.has_groups(),
     });
 }
@@ -216,8 +217,8 @@ fn stage_in_words(topology: &Topology) -> &'static str {
         None => "",
         Some(change) if change.is_cancelled => "; its change is being cancelled",
         Some(change) => match change.stage {
-            Stage::Announced => "; its partitions will be halved",
-            Stage::SharingClocks | Stage::SharingCounters => "; its partitions have just been halved",
+            Stage::Announced => "; its partitions will be divided",
+            Stage::SharingClocks | Stage::SharingCounters => "; its partitions have just been divided",
             Stage::Copying => "; it is changing, and new owners copy their data",
             Stage::WritingBoth => "; it is changing, and new owners take part in writes",
             Stage::ReadingNew => "; it is changing, and new owners answer reads",

@@ -28,7 +28,8 @@ pub(super) fn participants(
 ) -> RequestNodes {
     // Near owners do not come first: concurrent writes through different coordinators become siblings.
     let order = |owner| store.penalty(cluster, owner);
-    if address.partition.placement.is_regional() {
+    let placement = address.partition.placement;
+    if cluster.is_regional(placement) || cluster.is_regional_in_other_ring(placement) {
         return regional_participants(cluster, store, address, options, stores, true, order);
     }
     let mut who = in_order(cluster, store, address, options.mode, stores, order);
@@ -43,7 +44,7 @@ pub(super) fn participants(
 pub(super) fn readers(cx: &Context<'_>, address: &Address, options: &ResolvedOptions) -> RequestNodes {
     let (cluster, store) = (cx.cluster, &*cx.store);
     let order = |owner| (reading_order(cluster, store, owner), !cx.outbox.is_last_receiver(owner));
-    if address.partition.placement.is_regional() {
+    if cluster.is_regional(address.partition.placement) {
         return regional_participants(cluster, store, address, options, Stores::Nothing, false, order);
     }
     let mut who = in_order(cluster, store, address, options.mode, Stores::Nothing, order);

@@ -8,3 +8,4 @@ pub(crate) mod handoff;
 pub(crate) mod leftovers;
 mod pace;
 pub(crate) mod scrub;
+pub(crate) mod splitting;

@@ -25,7 +25,7 @@ use annulus_causality::CausalContext;
 use annulus_coordinator::{Answer, EventKind, Failure, Outcome, Reply};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Message;
-use annulus_ring::{NodeId, PartitionId, Partitions};
+use annulus_ring::{Layout, NodeId, PartitionId, Partitions};
 
 use self::change::LastTotals;
 use self::forward::Unresolved;
@@ -91,8 +91,8 @@ pub(crate) trait Behaviour: AnyTask {
     /// A request that the task has made as [`Requester::Task`] was answered. A task that makes such requests must implement this.
     fn on_reply(self: Box<Self>, _requests: &mut Requests, _cx: &mut Context<'_>, _place: usize, _reply: Reply) {}
 
-    /// Partitions were halved.
-    fn on_split(&mut self, _partitions: Partitions) {}
+    /// Partitions were divided.
+    fn on_divided(&mut self, _layout: &Layout) {}
 
     /// The dots that the task may still bring to an owner.
     fn dots(&self) -> CausalContext {
@@ -132,16 +132,16 @@ impl Requests {
         }
     }
 
-    /// Requests in progress find their partitions again after these were halved.
-    pub(super) fn split_if_halved(&mut self, store: &Store) {
-        let partitions = store.replica.layout();
-        if self.partitions == partitions {
+    /// Requests in progress find their partitions again after these were divided.
+    pub(super) fn follow_layout(&mut self, store: &Store) {
+        let layout = store.replica.layout();
+        if self.partitions == layout.partitions() {
             return;
         }
-        self.partitions = partitions;
-        self.tasks.iter_mut().for_each(|task| task.on_split(partitions));
+        self.partitions = layout.partitions();
+        self.tasks.iter_mut().for_each(|task| task.on_divided(layout));
         for (whole, dots) in std::mem::take(&mut self.unused) {
-            let parts = partitions.overlapping(whole).map(|part| (part, dots.clone()));
+            let parts = layout.parts_of(whole).map(|part| (part, dots.clone()));
             self.unused.extend(parts);
         }
     }

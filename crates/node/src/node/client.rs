@@ -5,7 +5,7 @@ use annulus_coordinator::{Answer, Failure, Request};
 
 use crate::control::access::on_access;
 use crate::control::backup::on_backup_request;
-use crate::control::bucket::{drop_bucket, read_bucket};
+use crate::control::bucket::read_bucket;
 use crate::control::consumer::{check_consumer_rights, consumer_views, delete_consumer, put_consumer, read_consumer};
 use crate::control::declaring::{Asked, Declaring};
 use crate::control::links::operator::on_link_request;
@@ -70,7 +70,10 @@ impl Node {
                 let declaring = Declaring::new(control.cluster, requester, bucket, Asked::Patch(*patch));
                 return plane.ring_changes.declare(control, declaring);
             }
-            Request::DropBucket(bucket) => return drop_bucket(control, requester, bucket),
+            Request::DropBucket(bucket) => {
+                let declaring = Declaring::new(control.cluster, requester, bucket, Asked::Removal);
+                return plane.ring_changes.declare(control, declaring);
+            }
             Request::GetBucket(bucket) => control
                 .store
                 .readiness(control.cluster)

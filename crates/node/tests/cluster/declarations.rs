@@ -44,7 +44,7 @@ fn a_declaration_reaches_all_nodes_and_survives_restarts() {
 }
 
 #[test]
-fn type_and_n_cannot_change_while_a_bucket_has_keys() {
+fn only_an_empty_bucket_changes_its_type_or_is_deleted() {
     let mut world = World::formed(3);
     world.put(id("n1"), "k", "v", None, Options::default()).unwrap();
     assert!(matches!(
@@ -55,10 +55,6 @@ fn type_and_n_cannot_change_while_a_bucket_has_keys() {
         n: Some(2),
         ..BucketSpec::default()
     };
-    assert!(matches!(
-        world.ask(id("n2"), Request::DeclareBucket(bucket(), n.clone())),
-        Err(Failure::BucketHoldsKeys { .. })
-    ));
     let same = BucketSpec {
         max_siblings: Some(5),
         ..BucketSpec::default()
@@ -118,29 +114,30 @@ fn a_node_that_missed_the_keys_cannot_declare_their_bucket_empty() {
 
 /// The node that is away may have the only copy of a write with `w=1`.
 #[test]
-fn n_changes_only_while_all_owners_can_be_asked() {
+fn a_bucket_counts_as_empty_only_if_all_owners_say_so() {
     let mut world = World::formed(3);
     world.kill(id("n3"));
+    let moved = world.ask(id("n1"), Request::DeclareBucket(bucket(), one_copy()));
     assert!(
-        world
-            .ask(id("n1"), Request::DeclareBucket(bucket(), one_copy()))
-            .is_err()
+        matches!(&moved, Ok(Answer::Bucket(view)) if view.change.is_some()),
+        "{moved:?}"
     );
+    // For another type, a majority is enough.
+    let other = Bucket::parse("other").unwrap();
     assert!(
         world
-            .ask(id("n1"), Request::DeclareBucket(bucket(), counters()))
+            .ask(id("n1"), Request::DeclareBucket(other.clone(), counters()))
             .is_ok()
     );
     world.start(id("n3"));
     world.advance(Duration::from_secs(5));
+    let at_once = world.ask(id("n1"), Request::DeclareBucket(other, one_copy()));
     assert!(
-        world
-            .ask(id("n1"), Request::DeclareBucket(bucket(), one_copy()))
-            .is_ok()
+        matches!(&at_once, Ok(Answer::Bucket(view)) if view.change.is_none() && view.n == 1),
+        "{at_once:?}"
     );
 }
 
-/// A restarted node first has to catch up with the others. Clients need not know that.
 #[test]
 fn a_bucket_can_be_declared_right_after_a_restart() {
     let mut world = World::formed(3);
@@ -472,9 +469,11 @@ fn a_bucket_whose_only_key_is_a_hint_keeps_its_placement() {
         n: Some(2),
         ..BucketSpec::default()
     };
-    world
-        .ask(owners[0], Request::DeclareBucket(bucket(), spec))
-        .unwrap_err();
+    let moved = world.ask(owners[0], Request::DeclareBucket(bucket(), spec));
+    assert!(
+        matches!(&moved, Ok(Answer::Bucket(view)) if view.change.is_some()),
+        "{moved:?}"
+    );
     world.watch.lose.clear();
     world.advance(30 * SECOND);
     assert_eq!(values(&world.get(owners[0], "k", strict()).unwrap()), ["v"]);

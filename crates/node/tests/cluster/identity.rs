@@ -50,7 +50,7 @@ fn forward_of(origin: NodeId, number: u64, key: &str) -> Message {
     };
     let identity = Some(Box::new(WriteIdentity {
         placement: Placement::anywhere(1),
-        dot_bits: 0,
+        divisions: 0,
         dot: Dot::new(actor, number + 1),
         modified: Timestamp {
             millis: 1_800_000_000_000,

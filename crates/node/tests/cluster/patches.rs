@@ -43,7 +43,7 @@ fn a_patch_keeps_the_other_settings_of_a_bucket_with_keys() {
     world.ask(id("n3"), patch(|patch| patch.ttl = Patch::Reset)).unwrap();
     expected.ttl = None;
     for refused in [
-        patch(|patch| patch.n = Patch::Reset),
+        patch(|patch| (patch.n, patch.conflicts) = (Patch::Reset, Patch::Set(ConflictPolicy::Counter))),
         patch(|patch| patch.conflicts = Patch::Set(ConflictPolicy::Counter)),
     ] {
         let refused = world.ask(id("n1"), refused);

@@ -299,7 +299,7 @@ fn a_hint_from_the_far_future_is_stored_and_does_not_advance_the_clock() {
     let object = annulus_causality::Object::new(vec![(dot, version)], dots.clone());
     let at = annulus_protocol::WireKey {
         placement: Placement::anywhere(3),
-        dot_bits: 0,
+        divisions: 0,
         bucket: annulus_ring::Bucket::parse("b").unwrap(),
         key: annulus_ring::Key::parse("k").unwrap(),
     };

@@ -425,7 +425,7 @@ fn writes_of_an_old_epoch_are_refused() {
             kind: DeltaKind::Write,
             at: WireKey {
                 placement: Placement::anywhere(3),
-                dot_bits: 0,
+                divisions: 0,
                 bucket: address.bucket,
                 key: address.key,
             },

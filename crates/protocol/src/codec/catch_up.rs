@@ -11,7 +11,7 @@ wire_struct!(ClockRange { first, count, hash });
 
 impl Wire for PartitionId {
     fn put(&self, out: &mut Vec<u8>, protocol: u16) {
-        self.placement.put(out, protocol);
+        self.placement.declared().put(out, protocol);
         self.number().put(out, protocol);
     }
 
@@ -20,7 +20,8 @@ impl Wire for PartitionId {
             Placement::read(reader, what, protocol)?,
             u32::read(reader, what, protocol)?,
         );
-        PartitionId::numbered(placement, number).ok_or_else(|| reader.malformed(what))
+        let partition = PartitionId::numbered(placement, number).filter(|_| placement.branch() == 0);
+        partition.ok_or_else(|| reader.malformed(what))
     }
 }
 

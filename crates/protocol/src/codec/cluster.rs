@@ -24,13 +24,27 @@ impl Wire for NodeId {
     }
 }
 
+/// Set in the number of a placement if its branch follows.
+const HAS_BRANCH: u8 = 0x80;
+
 impl Wire for Placement {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
-        self.number().put(out, protocol);
+    fn put(&self, out: &mut Vec<u8>, _: u16) {
+        match self.branch() {
+            0 => out.push(self.number()),
+            branch => out.extend([self.number() | HAS_BRANCH, branch]),
+        }
     }
 
     fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
-        Placement::numbered(u8::read(reader, what, protocol)?).ok_or_else(|| reader.malformed(what))
+        let number = u8::read(reader, what, protocol)?;
+        let mut placement = Placement::numbered(number & !HAS_BRANCH);
+        if number & HAS_BRANCH != 0 {
+            let branch = u8::read(reader, what, protocol)?;
+            placement = placement
+                .filter(|_| branch > 0)
+                .and_then(|declared| declared.with_branch(branch));
+        }
+        placement.ok_or_else(|| reader.malformed(what))
     }
 }
 

@@ -8,7 +8,7 @@ use crate::message::{Asks, Delta, DeltaKind, HintOffer, Known, Refusal, WireKey}
 
 wire_struct!(WireKey {
     placement,
-    dot_bits,
+    divisions,
     bucket,
     key
 });

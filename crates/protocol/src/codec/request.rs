@@ -16,7 +16,7 @@ wire_struct!(RequestId {
 
 wire_struct!(WriteIdentity {
     placement,
-    dot_bits,
+    divisions,
     dot,
     modified,
     expires,

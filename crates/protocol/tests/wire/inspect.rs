@@ -28,7 +28,7 @@ pub(crate) fn timeline(number: u32, text: &str) -> Box<Timeline> {
 fn question(bucket: Bucket, key: Key) -> Question {
     Question::Key(WireKey {
         placement: Placement::anywhere(3),
-        dot_bits: 10,
+        divisions: 10,
         bucket,
         key,
     })

@@ -32,7 +32,7 @@ pub(crate) fn key() -> Key {
 fn at() -> WireKey {
     WireKey {
         placement: Placement::anywhere(3),
-        dot_bits: 10,
+        divisions: 10,
         bucket: bucket(),
         key: key(),
     }
@@ -167,7 +167,7 @@ fn forward() -> Message {
     };
     let identity = Some(Box::new(WriteIdentity {
         placement: Placement::anywhere(3),
-        dot_bits: 10,
+        divisions: 10,
         dot: Dot::new(actor, 21),
         modified: Timestamp {
             millis: 1_790_000_000_000,

@@ -101,9 +101,9 @@ fn object() -> impl Strategy<Value = Object> {
 }
 
 fn wire_key() -> impl Strategy<Value = WireKey> {
-    (placement(), any::<u8>(), bucket(), key()).prop_map(|(placement, dot_bits, bucket, key)| WireKey {
+    (placement(), any::<u8>(), bucket(), key()).prop_map(|(placement, divisions, bucket, key)| WireKey {
         placement,
-        dot_bits,
+        divisions,
         bucket,
         key,
     })
@@ -574,9 +574,9 @@ fn identity() -> impl Strategy<Value = WriteIdentity> {
         context(),
     )
         .prop_map(
-            |((placement, dot_bits), dot, modified, expires, unused)| WriteIdentity {
+            |((placement, divisions), dot, modified, expires, unused)| WriteIdentity {
                 placement,
-                dot_bits,
+                divisions,
                 dot,
                 modified,
                 expires,

@@ -14,7 +14,7 @@ impl Ring {
     /// Whether some machine has several copies of a key, because there are fewer machines than copies.
     pub fn has_too_few_machines(&self) -> bool {
         // The planner spreads all partitions over equally many machines.
-        let first = |placement| self.preference_list(self.partitions.id(placement, 0));
+        let first = |placement| self.preference_list(self.partitions().id(placement, 0));
         self.placements()
             .any(|placement| self.share_a_machine(first(placement).owners))
     }

@@ -49,7 +49,8 @@ impl Topology {
 
     /// All placements that can have data: those of the ring, and then the strong ones that are founded.
     pub fn placements(&self) -> impl Iterator<Item = Placement> + '_ {
-        let strong = self.ring().placements().map(Placement::strong);
+        let numbers = self.ring().placements().filter(|placement| placement.branch() == 0);
+        let strong = numbers.map(Placement::strong);
         let founded = strong.filter(|placement| self.is_founded(*placement));
         self.ring().placements().chain(founded)
     }

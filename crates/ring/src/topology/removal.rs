@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use super::{Moves, RingChange, Stage, Topology};
 use crate::member::Member;
 use crate::planner::{movement, plan};
-use crate::regions::Regions;
-use crate::ring::Ring;
+use crate::ring::{Ring, Shape};
 
 impl Topology {
     /// The change that follows a cancelled one and removes the lost nodes. `None` if it is not needed, or if no other node remains.
@@ -80,21 +79,23 @@ impl Topology {
             }
         }
         let next = plan(Some(&self.ring), members, self.ring.partitions(), self.ring.replicas()).ok()?;
-        let has_owners = |regions: &&Regions| {
+        let has_owners = |shape: &Shape| {
             let mut members = next.members().iter();
-            members.any(|member| regions.copies_in(&member.region) > 0)
+            shape
+                .regions()
+                .is_none_or(|regions| members.any(|member| regions.copies_in(&member.region) > 0))
         };
         // Copies that were leaving regions which are now lost go where they were going.
         let moved = next.placements().filter_map(|placement| {
-            next.regions_of(placement).filter(|regions| !has_owners(regions))?;
-            let regions = later().filter_map(|ring| ring.regions_of(placement)).find(has_owners)?;
-            Some((placement, regions.clone()))
+            next.shape_of(placement).filter(|shape| !has_owners(shape))?;
+            let shape = later().filter_map(|ring| ring.shape_of(placement)).find(has_owners)?;
+            Some((placement, shape))
         });
         let moved: BTreeMap<_, _> = moved.collect();
         if moved.is_empty() {
             Some(next)
         } else {
-            next.with_regions(moved).ok()
+            next.with_shapes(moved).ok()
         }
     }
 }

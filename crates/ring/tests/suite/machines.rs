@@ -115,7 +115,7 @@ proptest! {
         prop_assume!(!members.is_empty());
         let ring = plan_with_pin(None, members, partitions(16), replicas, &Pin::new(["r"])).unwrap();
         let regions = Regions::new([("r", replicas)], None).unwrap();
-        let regional = Placement::all_regional().next().unwrap();
+        let regional = Placement::all_definable().next().unwrap();
         let ring = ring.with_regions([(regional, regions)].into()).unwrap();
         let next = ring.with_successors(&[(replaced.get(ring.members()).id(), successor)].into()).unwrap();
         next.placements().for_each(|placement| assert_spread(&next, placement));

@@ -3,6 +3,7 @@
 
 mod common;
 mod golden;
+mod layout;
 mod least_movement;
 mod machines;
 mod parse;

@@ -24,7 +24,7 @@ fn members(regions: &[(&str, usize)]) -> Vec<Member> {
 }
 
 fn regional(number: usize) -> Placement {
-    Placement::all_regional().nth(number).unwrap()
+    Placement::all_definable().nth(number).unwrap()
 }
 
 fn defined(ring: &Ring, placement: Placement, copies: &[(&str, u8)]) -> Ring {

@@ -25,12 +25,12 @@ fn fit_together(one: &Topology, other: &Topology) -> bool {
     })
 }
 
-/// See [`annulus_ring::Halving`]: while one node has whole partitions, the others share clocks. While one shares clocks, the
+/// See [`annulus_ring::Dividing`]: while one node has whole partitions, the others share clocks. While one shares clocks, the
 /// others share counters.
 fn halve_together(earlier: &Topology, later: &Topology) -> bool {
     let has_halved = earlier.ring().partitions() != later.ring().partitions();
-    let shares_clocks = |topology: &Topology| topology.halving().is_some_and(|halving| halving.shares_clocks);
-    (!has_halved || shares_clocks(later)) && (!shares_clocks(earlier) || later.halving().is_some())
+    let shares_clocks = |topology: &Topology| topology.dividing().is_some_and(|dividing| dividing.shares_clocks);
+    (!has_halved || shares_clocks(later)) && (!shares_clocks(earlier) || later.dividing().is_some())
 }
 
 proptest! {

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use annulus_causality::{CausalContext, Object};
-use annulus_ring::{Address, PartitionId};
+use annulus_mutants::{Mutant, planted};
+use annulus_ring::{Address, PartitionId, Placement};
 use bytes::Bytes;
 
-use super::keys::address_of;
+use super::keys::{address_of, placement_of};
 use super::{
     ApplyError, Brought, Replica, SCOPE_OFFSET, Source, check_clock, check_plausible, object_key, position_of,
 };
@@ -26,7 +27,7 @@ pub(super) const OBJECT_BYTES: usize = 64;
 
 /// An object sent to an owner that is missing some of its dots.
 ///
-/// After partitions were halved, its key may lie in another part of the whole. Then the object is empty, and only the dots count.
+/// After partitions were divided, its key may lie in another part of the whole. Then the object is empty, and only the dots count.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Supplied {
     /// The key.
@@ -173,7 +174,7 @@ impl<E: Engine> Replica<E> {
             };
             for entry in batch.entries {
                 let start = *entry.counters.start();
-                for partition in self.partitions.overlapping(entry.partition) {
+                for partition in self.layout.parts_of(entry.partition) {
                     self.log_index.forget_entry(partition, entry.actor, start, oldest);
                 }
             }
@@ -224,10 +225,11 @@ impl<E: Engine> Replica<E> {
         Ok(())
     }
 
-    /// The dots of a key in another part of the partition that was halved.
+    /// The dots of a key in another part of the partition that was divided.
     fn dots_elsewhere(&self, partition: PartitionId, supplied: Supplied) -> Result<(Bytes, CausalContext), ApplyError> {
-        let original = self.partitions.original();
-        let was_here = original.containing(supplied.address.partition) == original.containing(partition);
+        let original = self.layout.partitions().original();
+        let was_here =
+            self.layout.whole_in(original, supplied.address.partition) == self.layout.whole_in(original, partition);
         if !was_here || !supplied.object.versions().is_empty() {
             return Err(ApplyError::Misplaced { partition });
         }
@@ -279,7 +281,7 @@ impl<E: Engine> Replica<E> {
     ) -> Result<Streamed, EngineError> {
         self.check()?;
         let ours = self.fingerprints(partition);
-        let starts: Vec<Bytes> = (0..sub_ranges(self.partitions))
+        let starts: Vec<Bytes> = (0..sub_ranges(self.layout.partitions()))
             .map(|index| self.sub_range_start(partition, index))
             .collect();
         let end = self.partition_end(partition);
@@ -299,15 +301,15 @@ impl<E: Engine> Replica<E> {
             .enumerate()
             .find(|(index, start)| **start > from && (stays || is_equal(*index)));
         let limit = next.map_or(&end, |(_, start)| start);
-        let (frames, stopped) = self.frames(&from, limit, max_bytes)?;
+        let (frames, stopped) = self.frames(partition, &from, limit, max_bytes)?;
         let until = stopped.unwrap_or_else(|| limit.clone());
         let mut objects = Vec::new();
         let mut sums = [0_u64; SUB_RANGES];
         for (key, frame) in frames {
             let object = read_object(&key, frame)?;
-            let sum = &mut sums[usize::from(sub_range_of(position_of(&key), self.partitions))];
+            let sum = &mut sums[usize::from(sub_range_of(position_of(&key), self.layout.partitions()))];
             *sum = sum.wrapping_add(fingerprint::of(&key[SCOPE_OFFSET..], &object));
-            let address = address_of(&key, self.partitions)
+            let address = address_of(&key, &self.layout)
                 .ok_or_else(|| record::damaged(Space::Object, &key, "it names no key"))?;
             objects.push(Supplied {
                 address,
@@ -340,7 +342,7 @@ impl<E: Engine> Replica<E> {
         let until = self.sub_range_start(partition, index + 1);
         let mut next = Some(self.sub_range_start(partition, index));
         while let Some(from) = next {
-            let (frames, stopped) = self.frames(&from, &until, max_bytes)?;
+            let (frames, stopped) = self.frames(partition, &from, &until, max_bytes)?;
             for (key, frame) in frames {
                 let object = read_object(&key, frame)?;
                 if !object.context().is_subset(clock) || object.replaced().is_some() {
@@ -435,7 +437,7 @@ impl<E: Engine> Replica<E> {
     /// Joins a piece with the stored objects between its beginning and `end`. The result includes objects that only this replica
     /// has. Does not stage anything.
     fn join_piece(&self, partition: PartitionId, part: Streamed, end: &Bytes) -> Result<Vec<Joined>, ApplyError> {
-        let (mut held, _) = self.frames(&part.from, end, usize::MAX)?;
+        let (mut held, _) = self.frames(partition, &part.from, end, usize::MAX)?;
         let mut known = KnownCache::default();
         let voided = self.voided(partition, &part.clock);
         let mut joined = Vec::with_capacity(part.objects.len());
@@ -500,7 +502,7 @@ impl<E: Engine> Replica<E> {
         let mut fingerprints = self.fingerprints(partition);
         let stream = self.streams.get(&partition);
         if let Some(stream) = stream.filter(|stream| stream.is_changed) {
-            let index = sub_range_of(position_of(&stream.cursor), self.partitions);
+            let index = sub_range_of(position_of(&stream.cursor), self.layout.partitions());
             let fingerprint = &mut fingerprints[usize::from(index)];
             // The sender's fingerprint is probably the same, so send a different one.
             *fingerprint = !*fingerprint;
@@ -534,26 +536,46 @@ impl<E: Engine> Replica<E> {
         }
     }
 
-    /// Reads object records in `from <= key < until`, including staged ones. Stops at about `max_bytes`, but returns at least one
-    /// record.
-    pub(super) fn frames(&self, from: &Bytes, until: &Bytes, max_bytes: usize) -> Result<Frames, EngineError> {
+    /// Reads a partition's object records in `from <= key < until`, including staged ones. Stops after looking at about `max_bytes`, and at
+    /// least one record. Records of other placements count towards that, so it may stop before it has found any.
+    pub(super) fn frames(
+        &self,
+        partition: PartitionId,
+        from: &Bytes,
+        until: &Bytes,
+        max_bytes: usize,
+    ) -> Result<Frames, EngineError> {
+        let is_wanted = |placement| placement == partition.placement || planted(Mutant::BranchesMixed);
+        self.frames_of(&is_wanted, from, until, max_bytes)
+    }
+
+    /// The same for all partitions in this range whose placement is wanted.
+    pub(super) fn frames_of(
+        &self,
+        is_wanted: &dyn Fn(Placement) -> bool,
+        from: &Bytes,
+        until: &Bytes,
+        max_bytes: usize,
+    ) -> Result<Frames, EngineError> {
+        let is_wanted = |key: &[u8]| placement_of(key, &self.layout).is_none_or(is_wanted);
         let mut frames = BTreeMap::new();
         let mut stopped = None;
         let mut bytes = 0;
         self.engine.scan(Space::Object, from, Some(until), &mut |key, frame| {
-            let key = Bytes::copy_from_slice(key);
             if bytes >= max_bytes {
-                stopped = Some(key);
+                stopped = Some(Bytes::copy_from_slice(key));
                 return ControlFlow::Break(());
             }
             bytes += frame.len() + OBJECT_BYTES;
-            frames.insert(key, Bytes::copy_from_slice(frame));
+            if is_wanted(key) {
+                frames.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(frame));
+            }
             ControlFlow::Continue(())
         })?;
-        for (key, frame) in self
+        let staged = self
             .staged
-            .range(Space::Object, from, stopped.as_ref().unwrap_or(until))
-        {
+            .range(Space::Object, from, stopped.as_ref().unwrap_or(until));
+        for (key, frame) in staged.filter(|(key, _)| is_wanted(key)) {
             match frame {
                 Some(frame) => _ = frames.insert(key.clone(), frame.clone()),
                 None => _ = frames.remove(key),
@@ -564,10 +586,10 @@ impl<E: Engine> Replica<E> {
 
     /// The smallest key of a sub-range. After the last one, the partition's end.
     pub(super) fn sub_range_start(&self, partition: PartitionId, index: usize) -> Bytes {
-        if index >= sub_ranges(self.partitions) {
+        if index >= sub_ranges(self.layout.partitions()) {
             return self.partition_end(partition);
         }
-        let position = first_position(partition.index, index as u8, self.partitions);
+        let position = first_position(partition.index, index as u8, self.layout.partitions());
         let mut key = vec![partition.placement.number()];
         key.extend_from_slice(&position.0.to_be_bytes());
         key.into()
@@ -575,7 +597,7 @@ impl<E: Engine> Replica<E> {
 
     /// The smallest key after the partition.
     pub(super) fn partition_end(&self, partition: PartitionId) -> Bytes {
-        let (_, last) = self.partitions.range(partition.index);
+        let (_, last) = self.layout.partitions().range(partition.index);
         let mut key = vec![partition.placement.number()];
         match last.0.checked_add(1) {
             Some(next) => key.extend_from_slice(&next.to_be_bytes()),

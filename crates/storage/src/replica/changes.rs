@@ -168,12 +168,12 @@ impl<E: Engine> Replica<E> {
                 }
                 looks += 1;
                 if entry.done == Done::Unchanged
-                    || entry.partition.placement != placement
+                    || entry.partition.placement.number() != placement.number()
                     || !entry.scope.starts_with(&scope)
                 {
                     continue;
                 }
-                let address = parse_scope(placement, &entry.scope, self.partitions);
+                let address = parse_scope(placement, &entry.scope, &self.layout);
                 let address = address.filter(|address| is_wanted(address.partition));
                 found.changes.extend(address.map(|address| LoggedChange {
                     address,
@@ -203,10 +203,11 @@ impl<E: Engine> Replica<E> {
     /// The changes in a bucket that are not committed yet.
     pub fn staged_changes(&self, bucket: &Bucket, placement: Placement) -> impl Iterator<Item = LoggedChange> {
         let entries = self.log.entries().iter().enumerate();
-        let changes =
-            entries.filter(move |(_, entry)| entry.done != Done::Unchanged && entry.partition.placement == placement);
+        let changes = entries.filter(move |(_, entry)| {
+            entry.done != Done::Unchanged && entry.partition.placement.number() == placement.number()
+        });
         changes.filter_map(move |(index, entry)| {
-            let address = parse_scope(placement, &entry.scope, self.partitions)?;
+            let address = parse_scope(placement, &entry.scope, &self.layout)?;
             (address.bucket == *bucket).then(|| self.staged_entry(address, index, entry))
         })
     }
@@ -232,8 +233,8 @@ impl<E: Engine> Replica<E> {
             .log
             .entries()
             .iter()
-            .filter(move |entry| entry.partition.placement == placement);
-        entries.filter_map(move |entry| parse_scope(placement, &entry.scope, self.partitions))
+            .filter(move |entry| entry.partition.placement.number() == placement.number());
+        entries.filter_map(move |entry| parse_scope(placement, &entry.scope, &self.layout))
     }
 
     /// The keys that the log names from a position on, each as `bucket ‖ 0 ‖ key`. `None` if others may have changed, too.
@@ -283,8 +284,8 @@ impl<E: Engine> Replica<E> {
         }
         // Add all dots at once: streamed objects arrive in key order, and would otherwise split the clock into many small ranges.
         if !all.is_empty() {
-            self.partitions
-                .overlapping(whole)
+            self.layout
+                .parts_of(whole)
                 .for_each(|part| self.clocks.receive(part, &all, received));
         }
         !all.is_empty()
@@ -313,7 +314,7 @@ impl<E: Engine> Replica<E> {
             done,
             is_incidental,
         };
-        for part in self.partitions.overlapping(whole) {
+        for part in self.layout.parts_of(whole) {
             self.log_index.insert(part, &entry, self.next_batch);
         }
         self.log.push(entry, self.wall_ms);

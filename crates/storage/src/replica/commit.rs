@@ -20,6 +20,7 @@ impl<E: Engine> Replica<E> {
         self.check()?;
         self.stage_changed_recovering();
         self.stage_changed_unchecked();
+        self.stage_changed_abandoned();
         if self.staged.is_empty() && self.log.is_empty() && self.fingerprints.is_unchanged() && !self.checkpoint_wanted
         {
             return Ok(None);

@@ -52,7 +52,7 @@ impl<E: Engine> Replica<E> {
 
     /// The dots incorporated for the key of an object.
     pub(crate) fn known_at(&self, key: &[u8]) -> CausalContext {
-        match partition_of(key, self.partitions) {
+        match partition_of(key, &self.layout) {
             Some(partition) => self.known(partition, key).into_owned(),
             None => CausalContext::new(),
         }
@@ -60,13 +60,13 @@ impl<E: Engine> Replica<E> {
 
     /// The address of the object with this key. `None` if the key is damaged.
     pub(crate) fn address_of(&self, key: &Bytes) -> Option<Address> {
-        keys::address_of(key, self.partitions)
+        keys::address_of(key, &self.layout)
     }
 
     /// The keys that this replica has hints for, in the order of objects.
     pub(crate) fn hinted_keys(&self) -> BTreeMap<Bytes, Address> {
         let scopes = self.hints.scopes(&[], &[u8::MAX]);
-        let addresses = scopes.filter_map(|(scope, _)| parse_listed(scope, self.partitions));
+        let addresses = scopes.filter_map(|(scope, _)| parse_listed(scope, &self.layout));
         addresses.map(|address| (object_key(&address), address)).collect()
     }
 

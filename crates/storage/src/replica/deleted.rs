@@ -47,7 +47,7 @@ impl<E: Engine> Replica<E> {
             let Some(Ok((_, Some(deletion)))) = frame.map(|frame| index::open(&scope, &frame)) else {
                 continue;
             };
-            let Some(address) = parse_listed(&scope, self.partitions) else {
+            let Some(address) = parse_listed(&scope, &self.layout) else {
                 continue;
             };
             let key = object_key(&address);

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 
 use annulus_causality::Object;
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::PartitionId;
+use annulus_ring::{PartitionId, Placement};
 use bytes::Bytes;
 
 use super::catch_up::read_object;
@@ -32,12 +32,16 @@ impl<E: Engine> Replica<E> {
             self.known_ranges.forget(partition, &start, &until);
             self.stage_known_ranges(partition);
             self.checkpoint_wanted = true;
+            if self.layout.has_branches(partition.placement) {
+                self.abandoned.add(partition);
+            }
         }
         self.finish_recovery(partition);
     }
 
     /// Removes objects of unwanted partitions, beginning at `from`. Their clocks must have been [forgotten](Self::forget). Stops after about
-    /// `budget` bytes, and returns where the next call has to go on, or `None` at the end of the data.
+    /// `budget` bytes, and returns where the next call has to go on, or `None` at the end of the data. After partitions were forgotten, the
+    /// calls must begin again with the empty key.
     pub fn discard(
         &mut self,
         mut from: Bytes,
@@ -47,10 +51,14 @@ impl<E: Engine> Replica<E> {
         self.check()?;
         while budget > 0 {
             let Some(partition) = self.partition_from(&from)? else {
+                self.abandoned.retain(wanted);
                 return Ok(None);
             };
             let until = self.partition_end(partition);
-            if wanted(partition) {
+            let neighbours = self.sharing_range_of(partition);
+            let unwanted = neighbours.filter(|partition| !wanted(*partition) && self.may_have_objects(*partition));
+            let unwanted: Vec<Placement> = unwanted.map(|partition| partition.placement).collect();
+            if unwanted.is_empty() {
                 budget = budget.saturating_sub(LOOK_BYTES);
                 from = until;
                 continue;
@@ -61,7 +69,7 @@ impl<E: Engine> Replica<E> {
                 from = start;
             }
             let stopped;
-            (stopped, budget) = self.discard_range(&from, &until, budget)?;
+            (stopped, budget) = self.discard_range(&unwanted, &from, &until, budget)?;
             from = stopped.unwrap_or(until);
         }
         Ok(Some(from))
@@ -76,14 +84,26 @@ impl<E: Engine> Replica<E> {
         firsts.chain(next).collect()
     }
 
-    /// Removes objects of about `budget` bytes. Returns where it has stopped before `until`, and what is left of the budget.
+    /// All partitions whose objects lie in the same range of keys as those of this one, and this one itself.
+    fn sharing_range_of(&self, partition: PartitionId) -> impl Iterator<Item = PartitionId> + '_ {
+        let declared = partition.placement.declared();
+        let branches = self
+            .layout
+            .branches()
+            .filter(move |branch| branch.declared() == declared);
+        let id = move |placement| self.layout.partitions().id(placement, partition.index);
+        branches.chain([declared]).map(id)
+    }
+
+    /// Removes the objects of these placements among about `budget` bytes. Returns where it has stopped before `until`, and what is left of the budget.
     pub(super) fn discard_range(
         &mut self,
+        placements: &[Placement],
         from: &Bytes,
         until: &Bytes,
         mut budget: usize,
     ) -> Result<(Option<Bytes>, usize), EngineError> {
-        let (frames, stopped) = self.frames(from, until, budget)?;
+        let (frames, stopped) = self.frames_of(&|placement| placements.contains(&placement), from, until, budget)?;
         for (key, frame) in frames {
             budget = budget.saturating_sub(key.len() + frame.len());
             let expires = read_object(&key, frame).ok().and_then(|object| object.first_expiry());
@@ -91,14 +111,16 @@ impl<E: Engine> Replica<E> {
             index::stage(&mut self.staged, &key, Liveness::Forever, Liveness::Absent);
             self.stage_record(key, None);
         }
-        Ok((stopped, budget))
+        // Records of other placements may have used it up.
+        let left = if stopped.is_some() { 0 } else { budget };
+        Ok((stopped, left))
     }
 
     /// The partition of the first object at or after this key.
     fn partition_from(&self, from: &[u8]) -> Result<Option<PartitionId>, EngineError> {
         let mut first = None;
         self.engine.scan(Space::Object, from, None, &mut |key, _| {
-            first = partition_of(key, self.partitions);
+            first = partition_of(key, &self.layout);
             ControlFlow::Break(())
         })?;
         Ok(first)
@@ -108,8 +130,8 @@ impl<E: Engine> Replica<E> {
         let until = self.partition_end(partition);
         let mut next = Some(self.sub_range_start(partition, 0));
         while let Some(from) = next {
-            // There may be none although there are more after them: deletes that are not committed yet leave them out.
-            let (frames, stopped) = self.frames(&from, &until, 1)?;
+            // There may be none although there are more after them: deletes that are not committed yet, and other placements, leave them out.
+            let (frames, stopped) = self.frames(partition, &from, &until, 1)?;
             if !frames.is_empty() {
                 return Ok(true);
             }

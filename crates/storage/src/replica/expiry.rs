@@ -97,7 +97,7 @@ impl<E: Engine> Replica<E> {
                 .map_or(0, |expires| u64::from_be_bytes(*expires) & !kind);
             let object_key = Bytes::copy_from_slice(key.get(8..).unwrap_or_default());
             // Skip invalid keys: they do no harm.
-            let address = address_of(&object_key, self.partitions);
+            let address = address_of(&object_key, &self.layout);
             found.extend(address.map(|address| Expiring { address, expires }));
             if found.len() < limit {
                 ControlFlow::Continue(())

@@ -66,8 +66,8 @@ impl<E: Engine> Replica<E> {
         max_bytes: usize,
     ) -> Vec<Fetch> {
         let start_of = |index| self.sub_range_start(partition, index);
-        let ahead =
-            (0..sub_ranges(self.partitions)).filter(|index| from.is_none_or(|from| *from < start_of(index + 1)));
+        let ahead = (0..sub_ranges(self.layout.partitions()))
+            .filter(|index| from.is_none_or(|from| *from < start_of(index + 1)));
         if let (Some(from), Some(index)) = (from, ahead.clone().next())
             && start_of(index) < *from
         {

@@ -114,7 +114,7 @@ impl<E: Engine> Replica<E> {
     /// The first failure. The other writes are staged all the same, and the clock lacks the dots of the failed ones.
     pub fn apply_writes(&mut self, group: Group, writes: Writes) -> Result<(), ApplyError> {
         let (after, mut result) = (writes.after.clone(), Ok(()));
-        let partition = group.partition(self.partitions);
+        let partition = group.partition(self.layout.partitions());
         for (
             dot,
             KeyWrite {
@@ -125,7 +125,7 @@ impl<E: Engine> Replica<E> {
             },
         ) in writes.with_dots(group)
         {
-            let address = Address::new(bucket, key, group.placement, self.partitions);
+            let address = Address::new(bucket, key, group.placement, self.layout.partitions());
             let applied = if address.partition != partition {
                 Err(ApplyError::Misplaced { partition })
             } else if self.clock(partition).contains(dot) {
@@ -145,13 +145,14 @@ impl<E: Engine> Replica<E> {
     /// Adds the dots of a frontier without their writes. Only a planted bug does that.
     #[doc(hidden)]
     pub fn assume(&mut self, group: Group, frontier: &Frontier) {
-        self.join_clock(group.partition(self.partitions), &frontier.dots(group));
+        self.join_clock(group.partition(self.layout.partitions()), &frontier.dots(group));
     }
 
     /// Removes a partition with all its objects, at once.
     pub fn erase(&mut self, partition: PartitionId) -> Result<(), EngineError> {
         self.forget(partition);
         self.discard_range(
+            &[partition.placement],
             &self.sub_range_start(partition, 0),
             &self.partition_end(partition),
             usize::MAX,

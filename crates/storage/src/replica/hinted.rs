@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use annulus_causality::{CausalContext, DecodeError, Object, Reader};
-use annulus_ring::{Address, NodeId, Partitions};
+use annulus_ring::{Address, Layout, NodeId};
 use bytes::Bytes;
 
 use super::Replica;
@@ -16,11 +16,11 @@ impl<E: Engine> Replica<E> {
     /// Loads the hints. Damaged ones are remembered and skipped, so that the others can still be delivered.
     pub(super) fn load_hints(&mut self) -> Result<(), EngineError> {
         self.hints.reset();
-        let (hints, damaged, partitions) = (&mut self.hints, self.damaged_hints.get_mut(), self.partitions);
+        let (hints, damaged, layout) = (&mut self.hints, self.damaged_hints.get_mut(), &self.layout);
         damaged.clear();
         self.engine.scan(Space::Hint, &[], None, &mut |key, frame| {
             let place = hints::parse_key(key);
-            let hint = read_hint(key, Bytes::copy_from_slice(frame), partitions);
+            let hint = read_hint(key, Bytes::copy_from_slice(frame), layout);
             match (place, hint) {
                 (Some((owner, sequence)), Ok(hint)) => hints.insert(owner, sequence, &hint, frame.len()),
                 (place, _) => {
@@ -129,7 +129,7 @@ impl<E: Engine> Replica<E> {
         let hint = payload.and_then(|payload| {
             let payload = payload.ok_or_else(|| record::damaged(Space::Hint, &key, "it is missing"))?;
             record::decode(Space::Hint, &key, payload, |reader| {
-                StoredHint::decode(reader, self.partitions)
+                StoredHint::decode(reader, &self.layout)
             })
         });
         if matches!(hint, Err(EngineError::Damaged { .. })) {
@@ -161,7 +161,7 @@ impl<E: Engine> Replica<E> {
 
     /// Returns hints that have passed their deadline, oldest first, at most 4096.
     pub fn overdue_hints(&self, wall_ms: u64) -> Vec<OverdueHint> {
-        self.hints.overdue(wall_ms, self.partitions)
+        self.hints.overdue(wall_ms, &self.layout)
     }
 
     /// Sets a new deadline for a hint. A restart restores the original one.
@@ -190,8 +190,8 @@ impl<E: Engine> Replica<E> {
     }
 }
 
-fn read_hint(key: &[u8], frame: Bytes, partitions: Partitions) -> Result<StoredHint, EngineError> {
+fn read_hint(key: &[u8], frame: Bytes, layout: &Layout) -> Result<StoredHint, EngineError> {
     let payload = record::open(Space::Hint, key, frame)?;
-    let decode = |reader: &mut Reader| -> Result<StoredHint, DecodeError> { StoredHint::decode(reader, partitions) };
+    let decode = |reader: &mut Reader| -> Result<StoredHint, DecodeError> { StoredHint::decode(reader, layout) };
     record::decode(Space::Hint, key, payload, decode)
 }

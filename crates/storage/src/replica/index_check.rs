@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use annulus_causality::put_varint;
-use annulus_ring::{Address, PartitionId, Partitions};
+use annulus_ring::{Address, Layout, PartitionId};
 use bytes::Bytes;
 
 use super::catch_up::read_object;
@@ -46,10 +46,10 @@ impl Unchecked {
         self.now.is_empty() && self.next.is_empty()
     }
 
-    pub(super) fn halve(&mut self, partitions: Partitions) {
+    pub(super) fn divide(&mut self, layout: &Layout) {
         for wholes in [&mut self.now, &mut self.next] {
             let parts = std::mem::take(wholes).into_iter();
-            *wholes = parts.flat_map(|whole| partitions.overlapping(whole)).collect();
+            *wholes = parts.flat_map(|whole| layout.parts_of(whole)).collect();
         }
         self.has_changed |= !self.is_empty();
     }
@@ -117,7 +117,7 @@ impl<E: Engine> Replica<E> {
                 return ControlFlow::Break(());
             }
             looked += 1;
-            let address = parse_listed(&scope, self.partitions);
+            let address = parse_listed(&scope, &self.layout);
             listed.extend(address.filter(|address| now.contains(&address.partition)));
             ControlFlow::Continue(())
         })?;
@@ -144,7 +144,7 @@ impl<E: Engine> Replica<E> {
         }
         let mut kept = Vec::with_capacity(page.keys.len());
         for key in page.keys.drain(..) {
-            let address = Address::new(query.bucket.clone(), key, query.placement, self.partitions);
+            let address = self.layout.address(query.bucket.clone(), key, query.placement);
             let exists = !self.unchecked.contains(address.partition)
                 || query.lists.includes(self.liveness(&address)?)
                 || query

@@ -1,9 +1,9 @@
-//! The number of partitions of a replica. Once the replica stores data, its partitions can only be halved.
+//! The partitions of a replica. Once the replica stores data, they can only be [divided](Layout).
 
 use std::ops::ControlFlow;
 
-use annulus_causality::put_varint;
-use annulus_ring::{Halving, Partitions};
+use annulus_causality::{put_bytes, put_varint};
+use annulus_ring::{Dividing, Layout, Partitions};
 use bytes::Bytes;
 
 use super::{CLOCKS, Replica};
@@ -11,14 +11,16 @@ use crate::engine::{Engine, EngineError, Space};
 use crate::record;
 
 const LAYOUT: &[u8] = b"layout";
+/// A split that was not prepared has about this much in memory at a time.
+const READ_BYTES: usize = 1 << 20;
 
-/// Why the number of partitions was not changed.
+/// Why the layout was not changed.
 #[derive(Debug, thiserror::Error)]
 pub enum LayoutError {
     /// The engine failed, so it is unknown whether the replica stores data.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// The requested partitions do not result from halving the stored ones. Clocks, log and fingerprints belong to the stored ones.
+    /// The requested partitions do not result from dividing the stored ones. Clocks, log and fingerprints belong to the stored ones.
     #[error("the stored data has {stored} partitions, but {asked} were requested; nothing was changed")]
     OtherPartitions {
         /// The stored number.
@@ -26,60 +28,71 @@ pub enum LayoutError {
         /// The requested number.
         asked: u32,
     },
+    /// Buckets of the stored data were split off, and are not in the requested layout.
+    #[error("the stored data has moved buckets that the ring does not know; nothing was changed")]
+    OtherSplits,
 }
 
 impl<E: Engine> Replica<E> {
-    /// The number of partitions.
-    pub fn layout(&self) -> Partitions {
-        self.partitions
+    /// Which partition each key belongs to.
+    pub fn layout(&self) -> &Layout {
+        &self.layout
     }
 
-    /// Sets the number of partitions. Partitions with data can only be halved. That rewrites no object: each part inherits the clock and
-    /// the log of the whole.
+    /// Sets the layout. Partitions with data can only be divided. That rewrites no object: each part inherits the clock and the log of the
+    /// whole. A split reads all objects of its placement, unless it was [prepared](Replica::prepare_split).
     ///
     /// # Errors
-    /// [`LayoutError::OtherPartitions`] if the replica stores data, and the partitions do not result from halving the present ones.
-    /// Nothing was changed.
-    pub fn set_layout(&mut self, partitions: Partitions) -> Result<(), LayoutError> {
+    /// If the replica stores data, and the layout does not [follow](Layout::follows) the present one. Nothing was changed.
+    pub fn set_layout(&mut self, layout: &Layout) -> Result<(), LayoutError> {
         self.check()?;
-        if partitions == self.partitions {
+        if *layout == self.layout {
             return Ok(());
         }
-        if partitions.is_halved_from(self.partitions) {
+        let (stored, asked) = (self.layout.partitions(), layout.partitions());
+        if layout.follows(&self.layout) {
             // This is necessary even without data: the parts must not use a dot that was already allocated in the whole partition.
-            self.halve(partitions);
+            self.divide(layout)?;
         } else if !self.is_empty()? {
-            return Err(LayoutError::OtherPartitions {
-                stored: self.partitions.count(),
-                asked: partitions.count(),
+            return Err(if layout.with_partitions(stored).follows(&self.layout) {
+                LayoutError::OtherPartitions {
+                    stored: stored.count(),
+                    asked: asked.count(),
+                }
+            } else {
+                LayoutError::OtherSplits
             });
         }
-        self.partitions = partitions;
+        self.layout = layout.clone();
         self.stage_layout();
         Ok(())
     }
 
-    /// Sets how the parts of halved partitions depend on each other.
-    pub fn set_halving(&mut self, halving: Option<Halving>) {
-        self.halving = halving;
+    /// Sets how the parts of divided partitions depend on each other.
+    pub fn set_dividing(&mut self, dividing: Option<Dividing>) {
+        self.dividing = dividing;
     }
 
-    fn halve(&mut self, partitions: Partitions) {
-        self.clocks.halve(partitions);
-        self.fingerprints.halve(partitions);
-        self.log_index.halve(partitions);
-        self.history.halve(partitions);
-        self.halve_recovering(partitions);
-        self.unchecked.halve(partitions);
-        for whole in self.known_ranges.halve(partitions) {
+    fn divide(&mut self, layout: &Layout) -> Result<(), EngineError> {
+        self.expect_layout(layout);
+        while self.unprepared_partitions() > 0 {
+            self.prepare_split(READ_BYTES)?;
+        }
+        self.abandoned = self.abandoned_in(layout)?;
+        self.clocks.divide(layout);
+        self.fingerprints.divide(layout.partitions());
+        self.log_index.divide(layout);
+        self.history.divide(layout);
+        self.divide_recovering(layout);
+        self.unchecked.divide(layout);
+        for whole in self.known_ranges.divide(layout) {
             self.stage_known_ranges(whole);
-            partitions
-                .overlapping(whole)
-                .for_each(|part| self.stage_known_ranges(part));
+            layout.parts_of(whole).for_each(|part| self.stage_known_ranges(part));
         }
         self.streams.clear();
         // Earlier log records have changes of the whole partitions' fingerprints. After a checkpoint, no restart replays them.
         self.checkpoint_wanted = true;
+        Ok(())
     }
 
     /// Whether the replica has no clock, log entry, hint or object.
@@ -98,13 +111,17 @@ impl<E: Engine> Replica<E> {
         let payload = self.staged.read(&self.engine, Space::Meta, LAYOUT)?;
         self.layout_known = payload.is_some();
         if let Some(payload) = payload {
-            self.partitions = record::decode(Space::Meta, LAYOUT, payload, |reader| {
+            self.layout = record::decode(Space::Meta, LAYOUT, payload, |reader| {
                 let mut count = || Ok(u32::try_from(reader.varint("partitions")?).unwrap_or(0));
                 let (original, now) = (count()?, count()?);
                 let partitions = Partitions::new(original)
                     .ok()
                     .and_then(|original| original.halved_to(now));
-                partitions.ok_or_else(|| reader.malformed("partitions"))
+                let partitions = partitions.ok_or_else(|| reader.malformed("partitions"))?;
+                if reader.is_empty() {
+                    return Ok(Layout::from(partitions));
+                }
+                Layout::decode_splits(partitions, &reader.bytes("splits")?).ok_or_else(|| reader.malformed("splits"))
             })?;
         }
         Ok(())
@@ -113,7 +130,7 @@ impl<E: Engine> Replica<E> {
     /// The clocks are stored in the same batch as the layout, so they belong to its partitions. Otherwise they count as damaged.
     pub(super) fn check_layout_of_clocks(&self) -> Result<(), EngineError> {
         let mut partitions = self.clocks.partitions();
-        match partitions.find(|partition| !partition.is_one_of(self.partitions)) {
+        match partitions.find(|partition| !partition.is_one_of(self.layout.partitions())) {
             None => Ok(()),
             Some(partition) => Err(record::damaged(
                 Space::Meta,
@@ -124,9 +141,15 @@ impl<E: Engine> Replica<E> {
     }
 
     pub(super) fn stage_layout(&mut self) {
-        let counts = [self.partitions.original(), self.partitions].map(|partitions| u64::from(partitions.count()));
+        let partitions = self.layout.partitions();
+        let counts = [partitions.original(), partitions].map(|partitions| u64::from(partitions.count()));
         let frame = record::seal(Space::Meta, LAYOUT, |out| {
             counts.into_iter().for_each(|count| put_varint(out, count));
+            if partitions.splits() > 0 {
+                let mut splits = Vec::new();
+                self.layout.encode_splits(&mut splits);
+                put_bytes(out, &splits);
+            }
         });
         self.staged.put(Space::Meta, Bytes::from_static(LAYOUT), frame);
         self.layout_known = true;

@@ -84,7 +84,7 @@ impl<E: Engine> Replica<E> {
     /// Returns an empty object for a key without a record, unless the index lists the key. Then the record was lost, and must not
     /// read as a delete. Exception: the index of a recovered partition may still list keys that were lost before.
     pub(super) fn absent(&self, key: &[u8]) -> Result<Object, EngineError> {
-        if partition_of(key, self.partitions).is_some_and(|partition| self.unchecked.contains(partition)) {
+        if partition_of(key, &self.layout).is_some_and(|partition| self.unchecked.contains(partition)) {
             return Ok(Object::default());
         }
         let known = self

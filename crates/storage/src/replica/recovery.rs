@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use annulus_causality::{CausalContext, DecodeError, Reader, put_u8, put_varint};
-use annulus_ring::{Address, PartitionId, Partitions};
+use annulus_ring::{Address, Layout, PartitionId};
 use bytes::Bytes;
 
 use super::catch_up::read_object;
@@ -42,9 +42,9 @@ impl RecoveringPartitions {
         }
     }
 
-    fn halve(&mut self, partitions: Partitions) {
+    fn divide(&mut self, layout: &Layout) {
         let wholes = std::mem::take(&mut self.exceptions).into_iter();
-        self.exceptions = wholes.flat_map(|whole| partitions.overlapping(whole)).collect();
+        self.exceptions = wholes.flat_map(|whole| layout.parts_of(whole)).collect();
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
@@ -117,9 +117,9 @@ impl<E: Engine> Replica<E> {
         self.drop_covered_ranges(partition);
     }
 
-    /// The parts of halved partitions are recovering if the whole was.
-    pub(super) fn halve_recovering(&mut self, partitions: Partitions) {
-        self.recovering.halve(partitions);
+    /// The parts of divided partitions are recovering if the whole was.
+    pub(super) fn divide_recovering(&mut self, layout: &Layout) {
+        self.recovering.divide(layout);
         self.stage_recovering();
     }
 
@@ -160,7 +160,7 @@ impl<E: Engine> Replica<E> {
         let fingerprints = self.fingerprints(partition);
         let was_empty =
             self.clocks.get(partition).is_empty() && fingerprints == [0; SUB_RANGES] && self.lost.get_mut().is_empty();
-        if was_empty && !self.has_objects(partition)? {
+        if was_empty && !(self.may_have_objects(partition) && self.has_objects(partition)?) {
             // The usual case for a partition that this node has just been given.
             self.recovering.set(partition, true);
             self.stage_recovering();
@@ -168,13 +168,17 @@ impl<E: Engine> Replica<E> {
         }
         let mut scan = Scan::default();
         let mut intact = [false; SUB_RANGES];
-        for (index, fingerprint) in fingerprints.into_iter().take(sub_ranges(self.partitions)).enumerate() {
+        for (index, fingerprint) in fingerprints
+            .into_iter()
+            .take(sub_ranges(self.layout.partitions()))
+            .enumerate()
+        {
             let damaged = scan.damaged.len();
             self.scan_sub_range(partition, index, &mut scan)?;
             intact[index] = scan.damaged.len() == damaged && scan.sums[index] == fingerprint;
         }
         self.keep_intact_ranges(partition, intact);
-        let is_here = |key: &Bytes| partition_of(key, self.partitions) == Some(partition);
+        let is_here = |key: &Bytes| partition_of(key, &self.layout) == Some(partition);
         let lost = self.lost.get_mut().extract_if(.., |key| is_here(key));
         lost.for_each(|key| self.staged.delete(Space::Index, index::scope_of(&key)));
         self.reset_to(partition, scan);
@@ -188,7 +192,11 @@ impl<E: Engine> Replica<E> {
     /// Keeps the partition's clock as a known range for each intact sub-range, before the clock is reduced.
     fn keep_intact_ranges(&mut self, partition: PartitionId, intact: [bool; SUB_RANGES]) {
         let clock = self.clocks.get(partition).clone();
-        for (index, is_intact) in intact.into_iter().take(sub_ranges(self.partitions)).enumerate() {
+        for (index, is_intact) in intact
+            .into_iter()
+            .take(sub_ranges(self.layout.partitions()))
+            .enumerate()
+        {
             let (from, until) = (
                 self.sub_range_start(partition, index),
                 self.sub_range_start(partition, index + 1),
@@ -204,12 +212,12 @@ impl<E: Engine> Replica<E> {
     }
 
     fn rebuild_indexes(&mut self, partition: PartitionId) -> Result<(), EngineError> {
-        for index in 0..sub_ranges(self.partitions) {
+        for index in 0..sub_ranges(self.layout.partitions()) {
             let (from, until) = (
                 self.sub_range_start(partition, index),
                 self.sub_range_start(partition, index + 1),
             );
-            let (frames, _) = self.frames(&from, &until, usize::MAX)?;
+            let (frames, _) = self.frames(partition, &from, &until, usize::MAX)?;
             for (key, frame) in frames {
                 let object = read_object(&key, frame)?;
                 match Liveness::of(&object) {
@@ -225,7 +233,7 @@ impl<E: Engine> Replica<E> {
     /// Adds a sub-range's objects to a scan.
     fn scan_sub_range(&self, partition: PartitionId, index: usize, scan: &mut Scan) -> Result<(), EngineError> {
         let [from, until] = [index, index + 1].map(|index| self.sub_range_start(partition, index));
-        let (frames, _) = self.frames(&from, &until, usize::MAX)?;
+        let (frames, _) = self.frames(partition, &from, &until, usize::MAX)?;
         frames
             .into_iter()
             .for_each(|(key, frame)| self.scan_record(key, frame, scan));
@@ -250,7 +258,7 @@ impl<E: Engine> Replica<E> {
     fn scan_record(&self, key: Bytes, frame: Bytes, scan: &mut Scan) {
         match read_object(&key, frame) {
             Ok(object) => {
-                let sum = &mut scan.sums[usize::from(sub_range_of(position_of(&key), self.partitions))];
+                let sum = &mut scan.sums[usize::from(sub_range_of(position_of(&key), self.layout.partitions()))];
                 *sum = sum.wrapping_add(fingerprint::of(&key[SCOPE_OFFSET..], &object));
                 scan.dots.extend(object.dots());
             }
@@ -288,7 +296,7 @@ impl<E: Engine> Replica<E> {
         logged.into_iter().for_each(|key| self.staged.delete(Space::Log, key));
         let mut scans = BTreeMap::<PartitionId, Scan>::new();
         self.engine.scan(Space::Object, &[], None, &mut |key, frame| {
-            if let Some(partition) = partition_of(key, self.partitions) {
+            if let Some(partition) = partition_of(key, &self.layout) {
                 let scan = scans.entry(partition).or_default();
                 self.scan_record(Bytes::copy_from_slice(key), Bytes::copy_from_slice(frame), scan);
             }
@@ -312,7 +320,7 @@ impl<E: Engine> Replica<E> {
 
 #[cfg(test)]
 mod tests {
-    use annulus_ring::Placement;
+    use annulus_ring::{Partitions, Placement};
 
     use super::*;
 

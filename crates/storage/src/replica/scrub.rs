@@ -55,7 +55,7 @@ impl<E: Engine> Replica<E> {
             }
             let [next, until] = self.bounds_of(at);
             let mut tally = kept.take().unwrap_or(Tally { at, next, sum: 0 });
-            let (frames, stopped) = self.frames(&tally.next, &until, max_bytes - scrubbed.bytes)?;
+            let (frames, stopped) = self.frames(partition, &tally.next, &until, max_bytes - scrubbed.bytes)?;
             for (key, frame) in frames {
                 scrubbed.bytes += key.len() + frame.len();
                 match read_object(&key, frame) {
@@ -103,7 +103,10 @@ impl<E: Engine> Replica<E> {
 
     /// The sub-ranges of the partitions with data, from this one on.
     fn sub_ranges_from(&self, from: Option<SubRange>) -> impl Iterator<Item = SubRange> {
-        let (first, count) = (from.map(|(partition, _)| partition), sub_ranges(self.partitions) as u8);
+        let (first, count) = (
+            from.map(|(partition, _)| partition),
+            sub_ranges(self.layout.partitions()) as u8,
+        );
         let partitions = self
             .clocks
             .partitions()

@@ -113,7 +113,7 @@ impl<E: Engine> Replica<E> {
         let addresses = entries
             .flatten()
             .filter(|entry| missing.contains(Dot::new(entry.actor, *entry.counters.end())))
-            .filter_map(|entry| parse_scope(partition.placement, &entry.scope, self.partitions));
+            .filter_map(|entry| parse_scope(partition.placement, &entry.scope, &self.layout));
         self.fetch_keys(addresses, max_bytes)
     }
 
@@ -135,16 +135,16 @@ impl<E: Engine> Replica<E> {
             let staged = self.log.entries().iter();
             return Ok(Some(
                 staged
-                    .filter(|entry| entry.partition.contains(partition))
+                    .filter(|entry| self.layout.is_part_of(partition, entry.partition))
                     .cloned()
                     .collect(),
             ));
         }
-        log::read_entries(&self.engine, batch, partition)
+        log::read_entries(&self.engine, batch, |whole| self.layout.is_part_of(partition, whole))
     }
 
     fn supplied(&self, partition: PartitionId, scope: &Bytes, dots: CausalContext) -> Result<Supplied, EngineError> {
-        let address = parse_scope(partition.placement, scope, self.partitions)
+        let address = parse_scope(partition.placement, scope, &self.layout)
             .ok_or_else(|| record::damaged(Space::Log, scope, "it names no key"))?;
         let key = object_key(&address);
         let object = if address.partition == partition {

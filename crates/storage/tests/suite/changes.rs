@@ -172,7 +172,7 @@ fn a_stream_leaves_a_gap_in_the_log_of_its_receiver() {
     let halved = Partitions::default()
         .halved_to(2 * Partitions::default().count())
         .unwrap();
-    receiver.replica.set_layout(halved).unwrap();
+    receiver.replica.set_layout(&halved.into()).unwrap();
     receiver.replica.commit().unwrap();
     let parts: Vec<_> = halved.overlapping(partition).collect();
     assert_eq!((parts.len(), gaps(&receiver, start)), (2, parts.clone()));

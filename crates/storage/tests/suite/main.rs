@@ -4,9 +4,10 @@
 mod buckets;
 mod catching_up;
 mod changes;
+mod dividing;
 mod fetching;
-mod halving;
 mod replica;
 mod scrub;
+mod splitting;
 mod stopped;
 mod streams;

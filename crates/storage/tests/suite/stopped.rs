@@ -29,7 +29,7 @@ impl Node {
 
     /// Writes or deletes a key here, and on the other nodes that can be reached.
     fn write(&mut self, key: &str, value: Option<&str>, others: &mut [&mut Node]) {
-        let at = address(key, self.replica.layout());
+        let at = address(key, self.replica.layout().partitions());
         let dot = self.replica.next_dot(at.partition, self.actor);
         let version = value.map(|value| {
             let value = value.to_owned().into();
@@ -39,7 +39,7 @@ impl Node {
         let delta = delta.write(dot, version, None, ConflictPolicy::Siblings);
         let dots = CausalContext::from_iter([dot]);
         for node in others.iter_mut().map(|node| &mut **node).chain([self]) {
-            let at = address(key, node.replica.layout());
+            let at = address(key, node.replica.layout().partitions());
             node.replica.apply(&at, delta.clone(), &dots).unwrap();
             node.replica.commit().unwrap();
         }
@@ -97,9 +97,9 @@ fn deletes_win_over_old_copies_and_concurrent_values_stay() {
     a.write("siblings", Some("one"), &mut []);
     b.write("siblings", Some("two"), &mut []);
     // The partitions of one node were halved, those of the other not yet.
-    let count = b.replica.layout().count();
+    let count = b.replica.layout().partitions().count();
     b.replica
-        .set_layout(b.replica.layout().halved_to(2 * count).unwrap())
+        .set_layout(&b.replica.layout().partitions().halved_to(2 * count).unwrap().into())
         .unwrap();
     b.replica.commit().unwrap();
     let expected = [

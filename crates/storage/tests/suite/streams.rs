@@ -171,7 +171,7 @@ fn a_stream_ends_although_its_partition_is_written_to() {
 fn a_partition_that_is_discarded_loses_its_clock_first() {
     let engine = MemoryEngine::default();
     let mut replica = Replica::open(engine.clone(), Partitions::new(1).unwrap()).unwrap();
-    let partition = replica.layout().id(Placement::anywhere(3), 0);
+    let partition = replica.layout().partitions().id(Placement::anywhere(3), 0);
     // More batches than one commit removes from the log.
     for counter in 1..=100 {
         let mut address = address_of(&counter.to_string());

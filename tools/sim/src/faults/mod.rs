@@ -23,6 +23,7 @@ mod lone_hints;
 mod lone_writes;
 mod lost_answer;
 mod lost_record;
+mod moved_bucket;
 mod moved_copies;
 mod moved_voters;
 mod old_copy_alone;
@@ -57,6 +58,7 @@ use rand::{RngExt, SeedableRng};
 
 pub(crate) use self::conflicts::CHANGING;
 pub(crate) use self::declared_lost::{add_lost_regions, return_lost_nodes};
+pub(crate) use self::moved_bucket::NAME as MOVED_BUCKET;
 use crate::queue::Nanos;
 use crate::world::World;
 
@@ -105,6 +107,10 @@ pub(crate) trait Fault: Sync {
     fn needs_strong(&self) -> bool {
         false
     }
+    /// Whether a plan draws it after all others, because it cannot go with some of them.
+    fn is_drawn_apart(&self) -> bool {
+        false
+    }
     /// The shortest useful duration.
     fn least(&self) -> Nanos {
         1
@@ -124,7 +130,7 @@ pub(crate) trait Fault: Sync {
     fn end(&self, _world: &mut World, _dice: Dice) {}
 }
 
-pub(crate) const ALL: [&dyn Fault; 56] = [
+pub(crate) const ALL: [&dyn Fault; 57] = [
     &administrators::Administrators,
     &astray::Astray,
     &bit_rot::BitRot,
@@ -149,6 +155,7 @@ pub(crate) const ALL: [&dyn Fault; 56] = [
     &lone_writes::LoneWrites,
     &lost_answer::LostAnswer,
     &lost_record::LostRecord,
+    &moved_bucket::MovedBucket,
     &moved_copies::MovedCopies,
     &reshaped::MOVED_NODE,
     &moved_voters::MovedVoters,

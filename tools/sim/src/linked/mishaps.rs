@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use annulus_causality::{ConflictPolicy, Keep, Object};
 use annulus_coordinator::{LinkTask, Request};
-use annulus_ring::{Address, Placement};
+use annulus_ring::Placement;
 use annulus_storage::Replica;
 
 use super::clients::{self, Bucket, Fate, KEYS};
@@ -185,8 +185,10 @@ impl Run<'_> {
             .filter_map(|disk| Replica::open(disk, world.partitions()).ok())
             .collect();
         let read = |((bucket, policy), key): (Bucket, u32)| {
-            let address = Address::new(named(bucket), clients::key(key), placement, world.partitions());
-            let objects = replicas.iter().filter_map(|replica| replica.read(&address).ok());
+            let address = |replica: &Replica<_>| replica.layout().address(named(bucket), clients::key(key), placement);
+            let objects = replicas
+                .iter()
+                .filter_map(|replica| replica.read(&address(replica)).ok());
             let shown = objects.fold(Object::default(), Object::join).shown(0, policy);
             ((bucket, key), clients::numbers_in(policy, &shown))
         };

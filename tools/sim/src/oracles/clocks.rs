@@ -36,7 +36,7 @@ pub(crate) fn check(world: &World) -> Result<(), String> {
                 let closed = CausalContext::closed_below(node, incarnation);
                 // A lost node that returns still delivers its hints, perhaps after the others have closed the incarnation. It stays open until
                 // its node restarts again.
-                let is_late = || world.losses.are_abandoned(partition, world.partitions(), &finished);
+                let is_late = || world.losses.are_abandoned(partition, &world.layout, &finished);
                 if !finished.is_empty() && finished != closed && !is_late() {
                     return Err(format!(
                         "the clock of partition {partition} on n{} still lists {finished} of finished incarnations",

@@ -3,30 +3,35 @@
 use std::collections::BTreeMap;
 
 use annulus_causality::Dot;
-use annulus_protocol::Delta;
-use annulus_ring::{Placement, Position};
+use annulus_protocol::{Delta, WireKey};
+use annulus_ring::{Layout, Placement};
 use annulus_storage::MAX_COUNTER;
 
 /// A write that was sent.
 #[derive(Debug)]
 struct Sent {
-    position: Position,
+    at: WireKey,
     content: u64,
-    /// The smallest [`annulus_protocol::WireKey::dot_bits`] with which it was sent.
-    dot_bits: u8,
+    /// The smallest [`annulus_protocol::WireKey::divisions`] with which it was sent.
+    divisions: u8,
 }
 
-/// All dots that were sent with a value, by `n`.
+/// All dots that were sent with a value, by the number of their placement.
 #[derive(Debug, Default)]
 pub(crate) struct Dots {
     seen: BTreeMap<(Placement, Dot), Vec<Sent>>,
+    /// By how often their partitions were divided.
+    layouts: BTreeMap<u8, Layout>,
 }
 
 impl Dots {
+    pub(crate) fn note_layout(&mut self, layout: &Layout) {
+        self.layouts.insert(layout.partitions().divisions(), layout.clone());
+    }
+
     /// # Errors
     /// If a dot was seen before with another value, or with another key of the same partition.
     pub(crate) fn delta(&mut self, delta: &Delta) -> Result<(), String> {
-        let position = Position::within(delta.at.placement, &delta.at.bucket, &delta.at.key);
         for (dot, version) in delta.object.versions() {
             if dot.counter > MAX_COUNTER {
                 return Err(format!("the counter of {dot} is above the maximum"));
@@ -34,25 +39,27 @@ impl Dots {
             let mut content = version.content_hash() as u64;
             content ^= version.modified.millis.rotate_left(20) ^ u64::from(version.modified.logical);
             content ^= version.expires.unwrap_or(0).rotate_left(40);
-            let dot_bits = delta.at.dot_bits;
-            let seen = self.seen.entry((delta.at.placement, *dot)).or_default();
+            let divisions = delta.at.divisions;
+            let seen = self.seen.entry((delta.at.placement.declared(), *dot)).or_default();
             let mut is_known = false;
             for sent in seen.iter_mut() {
-                if sent.position == position {
+                if (&sent.at.bucket, &sent.at.key) == (&delta.at.bucket, &delta.at.key) {
                     if sent.content != content {
                         return Err(format!("{dot} was used for two values"));
                     }
                     is_known = true;
-                    sent.dot_bits = sent.dot_bits.min(dot_bits);
-                } else if common_bits(sent.position, position) >= u32::from(sent.dot_bits.min(dot_bits)) {
+                    sent.divisions = sent.divisions.min(divisions);
+                } else if let Some(layout) = self.layouts.get(&sent.divisions.min(divisions))
+                    && are_together(layout, &sent.at, &delta.at)
+                {
                     return Err(format!("{dot} was used for values of two keys in one partition"));
                 }
             }
             if !is_known {
                 seen.push(Sent {
-                    position,
+                    at: delta.at.clone(),
                     content,
-                    dot_bits,
+                    divisions,
                 });
             }
         }
@@ -60,6 +67,11 @@ impl Dots {
     }
 }
 
-fn common_bits(one: Position, other: Position) -> u32 {
-    (one.0 ^ other.0).leading_zeros()
+fn are_together(layout: &Layout, one: &WireKey, other: &WireKey) -> bool {
+    let partition = |at: &WireKey| {
+        layout
+            .address(at.bucket.clone(), at.key.clone(), at.placement)
+            .partition
+    };
+    partition(one) == partition(other)
 }

@@ -64,8 +64,8 @@ impl Durable {
             return Ok(());
         }
         let replica = Replica::open(disk.after_power_loss(), partitions);
-        // The partition may have been halved since.
-        address.relocate(replica.as_ref().map_or(partitions, Replica::layout));
+        // The partition may have been divided since.
+        replica.iter().for_each(|replica| address.relocate(replica.layout()));
         match replica {
             Ok(replica) if dots.is_subset(replica.clock(address.partition)) => Ok(()),
             // The node has handed the partition over since.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use annulus_node::Usage;
 use annulus_protocol::{Message, PeerWrite};
-use annulus_ring::NodeId;
+use annulus_ring::{Bucket, NodeId, Placement};
 use annulus_storage::{Hint, Replica};
 
 use crate::world::World;
@@ -23,11 +23,20 @@ pub(crate) fn sent(message: &Message, usage: impl FnOnce() -> Usage) -> Result<(
 }
 
 /// The owner whose hint a node is asked to keep, if the bucket says in which regions its copies live.
-pub(crate) fn asked_for(message: &Message) -> Option<NodeId> {
+pub(crate) fn asked_for(world: &World, message: &Message) -> Option<NodeId> {
     match message {
-        Message::Write(PeerWrite { hint_for, delta, .. }) if delta.at.placement.is_regional() => *hint_for,
+        Message::Write(PeerWrite { hint_for, delta, .. })
+            if stays_regional(world, &delta.at.bucket, delta.at.placement) =>
+        {
+            *hint_for
+        }
         _ => None,
     }
+}
+
+/// A bucket that may give up its regions may have hints anywhere.
+fn stays_regional(world: &World, bucket: &Bucket, placement: Placement) -> bool {
+    placement.is_definable() && !world.movable.contains(bucket)
 }
 
 /// The last hint that a node keeps for each owner in a dark region, by node and owner.
@@ -48,7 +57,9 @@ pub(crate) fn compare(world: &World, keepers: &[usize], dark: &[NodeId]) -> Resu
         let last = world.watch.noted_hints.get(&(keeper, owner));
         let is_new = |hint: &&Hint| last.is_some_and(|last| hint.sequence > *last);
         let mut new = hints.iter().filter(is_new);
-        if let Some(hint) = new.find(|hint| hint.address.partition.placement.is_regional()) {
+        if let Some(hint) =
+            new.find(|hint| stays_regional(world, &hint.address.bucket, hint.address.partition.placement))
+        {
             return Err(format!(
                 "n{} has stored a hint for {}/{}, whose owner {owner} is in a dark region",
                 keeper + 1,

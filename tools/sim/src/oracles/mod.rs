@@ -34,7 +34,7 @@ pub struct Violation {
 pub(crate) struct Watch {
     pub(crate) violations: Vec<Violation>,
     pub(crate) durable: durable::Durable,
-    dots: dots::Dots,
+    pub(crate) dots: dots::Dots,
     pub(crate) epochs: epochs::Epochs,
     pub(crate) cross_region: regions::CrossRegionWrites,
     pub(crate) noted_hints: hints::Noted,

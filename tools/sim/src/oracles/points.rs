@@ -78,7 +78,7 @@ impl Facts {
     }
 
     fn look_at_key(&mut self, world: &World, topology: &Topology, mut address: Address) {
-        address.relocate(topology.ring().partitions());
+        address.relocate(topology.ring().layout());
         let owners = topology.preference_list(address.partition).owners;
         let copies: Vec<Option<(Object, bool)>> = owners.iter().map(|owner| copy_of(world, *owner, &address)).collect();
         let fates = self.versions.entry(name_of(&address)).or_default();
@@ -99,7 +99,7 @@ impl Facts {
                 have.count() > counted().count() / 2
             };
             let in_a_region = || (0..owners.len()).any(|one| is_most_of(&|other| region_of(one) == region_of(other)));
-            is_most_of(&|_| true) || (address.partition.placement.is_regional() && in_a_region())
+            is_most_of(&|_| true) || (topology.ring().is_regional(address.partition.placement) && in_a_region())
         };
         let now = (world.now, world.losses.count());
         for (dot, fate) in fates {

@@ -62,7 +62,7 @@ impl CrossRegionWrites {
         dots: &CausalContext,
         region: usize,
     ) -> Result<(), String> {
-        if !placement.is_regional() {
+        if !placement.is_definable() {
             return Ok(());
         }
         // A write may also bring dots that were never used, and so may the next one. Its own dot is the newest of its actor.

@@ -91,7 +91,7 @@ impl Run<'_> {
                 number,
                 self.world
                     .losses
-                    .left(&address, self.world.partitions(), &token_key, (number, token)),
+                    .left(&address, &self.world.layout, &token_key, (number, token)),
             ))
         });
         left.collect()
@@ -104,7 +104,7 @@ impl Run<'_> {
         let address = self.address(bucket, key.to_owned());
         let token = self.clients.tokens.get(&write.number)?;
         let written = token_key.open(&address.scope(), token).ok()?;
-        let seen = session.seen(session.partition_of(&address));
+        let seen = session.seen(&self.world.layout, session.partition_of(&address));
         Some(session.forgotten().is_some() && !written.is_subset(&seen))
     }
 

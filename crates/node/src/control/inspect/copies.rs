@@ -71,7 +71,7 @@ pub(super) fn explanation(
     findings: BTreeMap<NodeId, Finding>,
 ) -> Result<Explanation, Failure> {
     let topology = &cluster.formed()?.topology;
-    address.relocate(topology.ring().partitions());
+    address.relocate(topology.ring().layout());
     let about_key = |(node, finding)| match finding {
         Finding::Key(finding) => Some((node, *finding)),
         Finding::Node(_) => None,

@@ -200,7 +200,7 @@ fn overview(control: &Control<'_>, mut findings: BTreeMap<NodeId, Finding>, late
             .groups
             .view(cluster, control.store)
             .unwrap_or_default(),
-        partitions: control.store.replica().layout().count(),
+        partitions: control.store.replica().layout().partitions().count(),
         regions: control.store.region_views(cluster),
         change: is_changing.then(|| change_views(cluster, control.store).swap_remove(0)),
         consumers: consumer_views(cluster, control.catalog, control.store),

@@ -1,23 +1,28 @@
-//! Gives buckets their places: the regions in which their copies live.
+//! Gives a declared bucket its placement, and changes the ring first if that is needed.
 //!
-//! The ring defines what each regional placement means, and each bucket has a placement of its own as long as there are numbers left. So the
-//! copies of one bucket can move to other regions like the data of any changing ring, and no key is stored anew.
+//! An empty bucket takes the *short way*: its declaration names another placement. One with regions gets a placement of its own as long as there
+//! are numbers left. A bucket that may have keys keeps the number of its placement, and [moves](super::moving).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_api as api;
 use annulus_coordinator::{BucketSpec, Consistency, Failure};
-use annulus_ring::{Bucket, Member, NodeId, Placement, Regions, Ring, Topology};
+use annulus_ring::{Bucket, Member, NodeId, Placement, Regions, Ring, Shape, Topology};
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::control::Control;
-use crate::control::bucket::declare_bucket;
-use crate::control::bucket_config::declared_config;
-use crate::control::declaring::{Declaring, advance_declaration};
+use crate::control::bucket::{declare_bucket, drop_bucket};
+use crate::control::bucket_config::{declared_config, declared_shape};
+use crate::control::declaring::{Declaring, Way, advance_declaration};
 use crate::control::ring_change::founding::{is_unused, plan_founding, plan_reuse};
-use crate::control::ring_change::plan::{describe_plan, moves, with_absent};
+use crate::control::ring_change::moving::{Move, Planned, is_alone, plan_moves};
+use crate::control::ring_change::plan::{describe_plan, moves};
 use crate::control::ring_change::{RingChanges, Wish, busy, check_voters};
+
+const GROUPS_ARE_CLOSED: &str =
+    "the groups that the bucket would get are closed; they open when all nodes are up, and none knows a bucket in them";
+const RING_IS_CHANGING: &str = "the bucket's copies get other places only after the change of the ring in progress; \
+                                `annulus ring changes` shows what it waits for";
 
 /// What a declaration needs before it can be stored.
 enum Needs {
@@ -43,19 +48,25 @@ impl RingChanges {
 
     /// Stores a declaration. If its copies need other places, the ring changes first.
     pub(super) fn place(&mut self, control: &mut Control<'_>, mut declaring: Declaring) {
-        let spec = match declaring.spec(control.cluster, control.catalog) {
-            Ok(spec) => spec,
-            Err(failure) => return control.reply(declaring.requester, Err(failure)),
-        };
-        let (regional, needs) = match needs_of(control, &declaring.bucket, &spec) {
-            Ok(needs) => needs,
+        let planned = declaring.spec(control.cluster, control.catalog).and_then(|spec| {
+            let (placement, needs) = match &spec {
+                Some(spec) => needs_of(control, &mut declaring, spec)?,
+                None => (None, needs_of_removal(control, &declaring.bucket)?),
+            };
+            Ok((spec, placement, needs))
+        });
+        let (spec, placement, needs) = match planned {
+            Ok(planned) => planned,
             Err(failure) => return control.reply(declaring.requester, Err(failure)),
         };
         // Without a trial, the ring would change for a declaration that is then refused.
         if matches!(needs, Needs::Nothing)
             || (!matches!(needs, Needs::Turn | Needs::Catalogs) && declaring.begin_trial())
         {
-            return declare_bucket(control, declaring, &spec, regional);
+            return match spec {
+                Some(spec) => declare_bucket(control, declaring, &spec, placement),
+                None => drop_bucket(control, declaring),
+            };
         }
         let failure = match needs {
             Needs::Topology(topology) if self.is_free() => match check_voters(control.cluster) {
@@ -63,13 +74,14 @@ impl RingChanges {
                 Err(failure) => failure,
             },
             _ if control.cluster.now() < declaring.deadline => {
- declaring.is_held_up = matches!(needs, Needs::Turn);
- return self.placing.push(declaring); }
+                declaring.is_held_up = matches!(needs, Needs::Turn);
+                return self.placing.push(declaring);
+            }
             Needs::Turn => control.catalog.why_held(control.cluster, &declaring.bucket),
-Needs::Catalogs => Failure::NotReady { reason: "the groups that the bucket would get are closed; they open when all nodes are up, and none knows a bucket in them".to_owned() },
-            _ => busy(
-                "the bucket's copies get other places only after the change of the ring in progress; `annulus ring changes` shows what it waits for",
-            ),
+            Needs::Catalogs => Failure::NotReady {
+                reason: GROUPS_ARE_CLOSED.to_owned(),
+            },
+            _ => busy(RING_IS_CHANGING),
         };
         control.reply(declaring.requester, Err(failure));
     }
@@ -90,9 +102,13 @@ Needs::Catalogs => Failure::NotReady { reason: "the groups that the bucket would
     }
 }
 
-/// The placement that a declaration gets if it has regions, and what it needs.
-fn needs_of(control: &Control<'_>, bucket: &Bucket, spec: &BucketSpec) -> Result<(Option<Placement>, Needs), Failure> {
-    let cluster = &*control.cluster;
+/// The placement that a declaration gets, and what it needs. `None` stands for the placement that its `n` says.
+fn needs_of(
+    control: &Control<'_>,
+    declaring: &mut Declaring,
+    spec: &BucketSpec,
+) -> Result<(Option<Placement>, Needs), Failure> {
+    let (cluster, bucket) = (&*control.cluster, &declaring.bucket);
     // This declaration could replace the one that is to come, after writes were acknowledged under that.
     if control.catalog.is_held(bucket) {
         return Ok((None, Needs::Turn));
@@ -103,32 +119,121 @@ fn needs_of(control: &Control<'_>, bucket: &Bucket, spec: &BucketSpec) -> Result
             bucket: bucket.as_str().to_owned(),
         });
     }
-    let regional = spec
-        .regions
-        .as_ref()
-        .map(|regions| needs_of_regions(control, bucket, spec, regions));
-    let (regional, needs) = regional.transpose()?.unzip();
-    let needs = needs.unwrap_or(Needs::Nothing);
+    let (chosen, needs) = needs_of_shape(control, declaring, spec)?;
     if !is_strong || !matches!(needs, Needs::Nothing) {
-        return Ok((regional, needs));
+        return Ok((chosen, needs));
     }
-    let placement = declared_config(cluster, spec, regional)?.placement;
+    let placement = declared_config(cluster, spec, chosen)?.placement;
     if cluster.formed()?.topology.is_founded(placement) {
         let needs = match plan_reuse(control, placement) {
             None => Needs::Nothing,
             Some(next) if is_unused(control, placement) => Needs::Topology(Box::new(next)),
             Some(_) => Needs::Catalogs,
         };
-        return Ok((regional, needs));
+        return Ok((chosen, needs));
     }
     let founding = plan_founding(cluster, placement)?;
     Ok((
-        regional,
+        chosen,
         founding.map_or(Needs::EndOfChange, |next| Needs::Topology(Box::new(next))),
     ))
 }
 
-/// The placement that a declaration with these regions gets, and what that needs.
+/// Decides whether the bucket stays as it is, moves, or takes the short way.
+fn needs_of_shape(
+    control: &Control<'_>,
+    declaring: &mut Declaring,
+    spec: &BucketSpec,
+) -> Result<(Option<Placement>, Needs), Failure> {
+    let (cluster, catalog, bucket) = (&*control.cluster, &*control.catalog, declaring.bucket.clone());
+    let wanted = declared_shape(cluster, spec)?;
+    let ring = cluster.formed()?.topology.final_ring();
+    let placement = ring
+        .layout()
+        .placement_of(&bucket, catalog.bucket_config(cluster, &bucket).placement);
+    let present = ring.shape_of(placement);
+    let is_strong = spec.consistency == Some(Consistency::Strong);
+    let is_same_kind = placement.is_strong() == is_strong;
+    if is_same_kind && present.as_ref().is_some_and(|present| present.has_same_places(&wanted)) {
+        declaring.way = Way::Moves;
+        return Ok((Some(placement), Needs::Nothing));
+    }
+    // A program's old declaration must not undo a move by what it leaves out.
+    let has_regions = present.is_none_or(|present| present.regions().is_some());
+    let is_named = spec.regions.is_some() || spec.gives_up_regions || (spec.n.is_some() && !has_regions);
+    let is_alone = is_alone(catalog, ring.layout(), placement, &BTreeSet::from([bucket.clone()]));
+    // Nodes of protocol 10 know this kind of move too.
+    let is_redefinition = is_alone && has_regions && spec.regions.is_some();
+    let may_move = is_same_kind
+        && is_named
+        && (is_alone || !is_strong)
+        && (is_redefinition || (cluster.all_nodes_know_moves() && check_voters(cluster).is_ok()));
+    let must_move = is_redefinition
+        || placement.branch() > 0
+        || declaring.way == Way::Moves
+        || (cluster.settings().always_moves && catalog.buckets().config(&bucket).is_some())
+        || cluster.members_if_all_reachable().is_none()
+        || catalog.followers(&bucket).next().is_some();
+    if !(may_move && must_move) {
+        match needs_of_short_way(control, &bucket, spec, &wanted) {
+            Err(Failure::LimitReached { .. }) if may_move => {}
+            needs => {
+                declaring.way = if may_move { Way::ShortOrMoves } else { Way::Short };
+                return needs;
+            }
+        }
+    }
+    declaring.way = Way::Moves;
+    Ok((Some(placement), needs_of_move(control, bucket, placement, wanted)?))
+}
+
+fn needs_of_short_way(
+    control: &Control<'_>,
+    bucket: &Bucket,
+    spec: &BucketSpec,
+    wanted: &Shape,
+) -> Result<(Option<Placement>, Needs), Failure> {
+    match wanted {
+        Shape::InRegions(regions) => {
+            needs_of_regions(control, bucket, spec, regions).map(|(placement, needs)| (Some(placement), needs))
+        }
+        Shape::Anywhere(_) if spec.consistency == Some(Consistency::Strong) => Ok((None, Needs::Nothing)),
+        Shape::Anywhere(copies) => Ok((None, needs_of_return(control, bucket, *copies)?)),
+    }
+}
+
+fn needs_of_removal(control: &Control<'_>, bucket: &Bucket) -> Result<Needs, Failure> {
+    if control.catalog.buckets().config(bucket).is_none() {
+        return Ok(Needs::Nothing);
+    }
+    needs_of_return(control, bucket, control.cluster.replicas())
+}
+
+/// A bucket that was once split off from the placement with so many copies returns to its branch. That must then have the same shape.
+fn needs_of_return(control: &Control<'_>, bucket: &Bucket, copies: u8) -> Result<Needs, Failure> {
+    let (declared, wanted) = (Placement::anywhere(copies), Shape::Anywhere(copies));
+    let ring = control.cluster.formed()?.topology.final_ring();
+    if ring.shape_of_bucket(bucket, declared).as_ref() == Some(&wanted) {
+        return Ok(Needs::Nothing);
+    }
+    needs_of_move(control, bucket.clone(), declared, wanted)
+}
+
+fn needs_of_move(control: &Control<'_>, bucket: Bucket, declared: Placement, to: Shape) -> Result<Needs, Failure> {
+    let topology = &control.cluster.formed()?.topology;
+    if topology.change().is_some() && !topology.has_taken_effect() {
+        to.regions()
+            .map_or(Ok(()), |regions| check_regions(topology.final_ring(), regions))?;
+        return Ok(Needs::EndOfChange);
+    }
+    let Planned { next, view } = plan_moves(control, topology, vec![Move { bucket, declared, to }])?;
+    let next = topology
+        .define(next.clone())
+        .or_else(|| topology.begin(next, BTreeSet::new(), moves(&view)));
+    Ok(next.map_or(Needs::EndOfChange, |next| Needs::Topology(Box::new(next))))
+}
+
+/// The placement that a declaration with these regions gets on the short way, and what that needs.
 fn needs_of_regions(
     control: &Control<'_>,
     bucket: &Bucket,
@@ -137,12 +242,6 @@ fn needs_of_regions(
 ) -> Result<(Placement, Needs), Failure> {
     let cluster = &*control.cluster;
     let topology = &cluster.formed()?.topology;
-    if spec.n.is_some_and(|n| n != regions.copies()) {
-        let (n, copies) = (spec.n.unwrap_or_default(), regions.copies());
-        return Err(invalid(format!(
-            "they have {copies} copies together, and `n` is {n}; leave `n` out"
-        )));
-    }
     if cluster.has_older_peers() {
         let reason =
             "copies can have regions only once all nodes run this version; upgrade the others first".to_owned();
@@ -154,9 +253,8 @@ fn needs_of_regions(
         .filter(|_| topology.ring().regions_of(placement).is_some());
     let is_in_use = control
         .catalog
-        .buckets()
-        .declared()
-        .any(|(_, config)| config.placement.eventual() == placement);
+        .placements(cluster)
+        .any(|(_, used)| used.eventual() == placement);
     if defined.is_some_and(|defined| {
         defined.has_same_places(regions) && (is_in_use || defined.reserved_for() == Some(bucket))
     }) {
@@ -204,59 +302,6 @@ fn check_can_place(cluster: &Cluster, catalog: &Catalog, bucket: &Bucket, placem
     Err(Failure::NotReady { reason })
 }
 
-/// Plans a change that only moves the copies of buckets to other regions.
-pub(super) fn plan_regions(
-    control: &Control<'_>,
-    topology: &Topology,
-    spec: &api::RingChange,
-) -> Result<(Topology, api::RingPlan), Failure> {
-    let cluster = &*control.cluster;
-    let only_regions = api::RingChange {
-        regions: spec.regions.clone(),
-        if_epoch: spec.if_epoch,
-        ..api::RingChange::default()
-    };
-    if *spec != only_regions {
-        return Err(invalid(
-            "change the regions of buckets and the nodes of the ring one after the other".to_owned(),
-        ));
-    }
-    let mut changed = BTreeMap::new();
-    for (name, copies) in &spec.regions {
-        let bucket = Bucket::parse(name).map_err(|error| invalid(error.to_string()))?;
-        let placement = control.catalog.bucket_config(cluster, &bucket).placement.eventual();
-        let Some(present) = topology.regions_of(placement) else {
-            return Err(invalid(format!(
-                "bucket {name} has no regions yet; declare it with `regions`"
-            )));
-        };
-        let copies = copies.iter().map(|(region, copies)| (region.as_str(), *copies));
-        let home = present.home().filter(|home| spec.regions[name].contains_key(*home));
-        let regions = Regions::new(copies, home).map_err(|error| invalid(error.to_string()))?;
-        check_regions(topology.ring(), &regions)?;
-        let mut sharing = control
-            .catalog
-            .buckets()
-            .declared()
-            .filter(|(_, config)| config.placement.eventual() == placement);
-        if let Some((other, _)) = sharing.find(|(other, _)| spec.regions.get(other.as_str()) != spec.regions.get(name))
-        {
-            return Err(invalid(format!(
-                "bucket {name} shares its placement with {other}; give both the same regions in one change"
-            )));
-        }
-        changed.insert(placement, regions.reserve(bucket));
-    }
-    let next = topology
-        .ring()
-        .with_regions(changed)
-        .map_err(|error| invalid(error.to_string()))?;
-    let view = describe_plan(cluster, control.store, topology, &next, Vec::new());
-    let begun = topology.begin(next, BTreeSet::new(), moves(&view));
-    let begun = begun.ok_or_else(|| busy("a change is in progress"))?;
-    Ok(with_absent(cluster, control.catalog, begun, view))
-}
-
 /// Refuses a change that leaves fewer nodes in a region than a bucket needs there, unless these nodes are lost anyway. Returns warnings.
 pub(super) fn check_regions_left(
     cluster: &Cluster,
@@ -270,10 +315,8 @@ pub(super) fn check_regions_left(
         here.count()
     };
     let mut warnings = Vec::new();
-    for (bucket, config) in catalog.buckets().declared() {
-        let regions = cluster
-            .topology()
-            .and_then(|topology| topology.regions_of(config.placement));
+    for (bucket, placement) in catalog.placements(cluster) {
+        let regions = cluster.topology().and_then(|topology| topology.regions_of(placement));
         for (region, copies) in regions.into_iter().flat_map(Regions::iter) {
             let (nodes_before, nodes) = (count(before, region), count(next, region));
             if nodes >= usize::from(copies) || nodes >= nodes_before {
@@ -318,13 +361,14 @@ fn placement_for(
     bucket: &Bucket,
     regions: &Regions,
 ) -> Result<Placement, Failure> {
-    let others = catalog.buckets().declared().filter(|(other, _)| *other != bucket);
-    let used: BTreeSet<Placement> = others.map(|(_, config)| config.placement.eventual()).collect();
-    let present = catalog
-        .buckets()
-        .config(bucket)
-        .map(|config| config.placement.eventual());
-    let present = present.filter(|placement| placement.is_regional());
+    let others = catalog.placements(cluster).filter(|(other, _)| *other != bucket);
+    let used: BTreeSet<Placement> = others.map(|(_, placement)| placement.eventual()).collect();
+    // Under a number from which the bucket was split off, it would get its branch.
+    let layout = topology.final_ring().layout();
+    let is_open =
+        |placement: &Placement| placement.branch() == 0 && layout.placement_of(bucket, *placement) == *placement;
+    let present = catalog.bucket_config(cluster, bucket).placement.eventual();
+    let present = Some(present).filter(|placement| placement.is_definable() && is_open(placement));
     let means_this = |placement: &Placement| {
         topology
             .regions_of(*placement)
@@ -333,25 +377,25 @@ fn placement_for(
     if let Some(present) = present.filter(|present| !used.contains(present) || means_this(present)) {
         return Ok(present);
     }
-    let free = || Placement::all_regional().filter(|placement| !used.contains(placement));
-    let undefined = |placement: &Placement| topology.regions_of(*placement).is_none();
+    let free = || Placement::all_definable().filter(|placement| !used.contains(placement) && is_open(placement));
+    let undefined = |placement: &Placement| topology.final_ring().shape_of(*placement).is_none();
     let reserved_for = |placement: &Placement| topology.regions_of(*placement)?.reserved_for();
     let given_up = free().filter(|placement| !catalog.is_reserved(cluster, *placement));
     let best = free()
         .find(|placement| reserved_for(placement) == Some(bucket))
         .or_else(|| free().find(undefined))
         .or_else(|| given_up.min_by_key(|placement| !means_this(placement)));
-    let shared = || used.iter().copied().find(means_this);
+    let shared = || used.iter().copied().filter(is_open).find(means_this);
     best.or_else(shared).ok_or_else(|| Failure::LimitReached {
         detail: format!(
             "{} buckets have regions of their own, and that is the limit; use the same regions as one of them",
-            Placement::all_regional().count()
+            Placement::all_definable().count()
         ),
     })
 }
 
 /// Refuses regions that do not have enough nodes.
-fn check_regions(ring: &Ring, regions: &Regions) -> Result<(), Failure> {
+pub(super) fn check_regions(ring: &Ring, regions: &Regions) -> Result<(), Failure> {
     let mut nodes: BTreeMap<&str, u8> = BTreeMap::new();
     for Member { region, .. } in ring.members() {
         let count = nodes.entry(region).or_default();
@@ -381,7 +425,7 @@ fn check_regions(ring: &Ring, regions: &Regions) -> Result<(), Failure> {
     Ok(())
 }
 
-fn invalid(detail: String) -> Failure {
+pub(super) fn invalid(detail: String) -> Failure {
     Failure::Invalid {
         parameter: "regions",
         detail,

@@ -14,7 +14,8 @@ use annulus_ring::{
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::control::Control;
-use crate::control::ring_change::placing::{check_regions_left, plan_regions};
+use crate::control::ring_change::moving::plan_regions;
+use crate::control::ring_change::placing::check_regions_left;
 use crate::control::ring_change::rename::plan_rename;
 use crate::control::ring_change::{busy, machines, pin};
 use crate::data::store::Store;
@@ -431,11 +432,30 @@ pub(super) fn describe_plan(
     next: &Ring,
     warnings: Vec<String>,
 ) -> api::RingPlan {
-    let ring = topology.ring();
+    api::RingPlan {
+        warnings,
+        ..describe_moves(
+            cluster,
+            store,
+            topology.epoch(),
+            (topology.ring(), next),
+            &BTreeMap::new(),
+        )
+    }
+}
+
+/// `known_bytes` has the size of a partition for some placements. Those of the others are taken to be of average size.
+pub(super) fn describe_moves(
+    cluster: &Cluster,
+    store: &Store,
+    epoch: u64,
+    (ring, next): (&Ring, &Ring),
+    known_bytes: &BTreeMap<Placement, u64>,
+) -> api::RingPlan {
     let parts = (next.partitions().count() / ring.partitions().count()) as usize;
     // Buckets with fewer copies use the first owners of the usual placement.
-    let regional = ring.placements().filter(|placement| placement.is_regional());
-    let placements: Vec<Placement> = regional.chain([ring.usual_placement()]).collect();
+    let defined = ring.placements().filter(|placement| placement.is_definable());
+    let placements: Vec<Placement> = defined.chain([ring.usual_placement()]).collect();
     let load = |ring: &Ring, node| -> usize {
         let loads = placements.iter().map(|placement| ring.load_of(node, *placement));
         loads.sum()
@@ -449,15 +469,15 @@ pub(super) fn describe_plan(
         .live_bytes
         .checked_div(own_copies)
         .unwrap_or(0);
-    let mut received = BTreeMap::<NodeId, u32>::new();
-    for (node, copies) in placements
-        .iter()
-        .flat_map(|placement| next.gained_since(ring, *placement))
-    {
-        *received.entry(node).or_default() += copies;
+    let (mut received, mut copies) = (BTreeMap::<NodeId, u64>::new(), 0);
+    for placement in &placements {
+        let bytes = known_bytes.get(placement).copied().unwrap_or(bytes_per_copy);
+        for (node, gained) in next.gained_since(ring, *placement) {
+            *received.entry(node).or_default() += u64::from(gained) * bytes;
+            copies += gained;
+        }
     }
-    let copies: u32 = received.values().sum();
-    let bytes = u64::from(copies) * bytes_per_copy;
+    let bytes = received.values().sum();
     let names: BTreeSet<_> = ring
         .members()
         .iter()
@@ -467,19 +487,19 @@ pub(super) fn describe_plan(
     let nodes = names.into_iter().filter_map(|name| {
         let id = NodeId::of(name);
         let (copies_before, copies_after) = (parts * load(ring, id), load(next, id));
-        let received = received.get(&id).copied().unwrap_or(0);
-        (copies_before != copies_after || received > 0).then(|| api::NodeMoves {
+        let received = received.get(&id).copied();
+        (copies_before != copies_after || received.is_some()).then(|| api::NodeMoves {
             name: name.as_str().to_owned(),
             copies_before: copies_before as u64,
             copies_after: copies_after as u64,
-            bytes_in: u64::from(received) * bytes_per_copy,
+            bytes_in: received.unwrap_or(0),
         })
     });
     let members = next.members().iter();
     let total: usize = members.map(|member| load(next, member.id())).sum();
     api::RingPlan {
         id: None,
-        epoch: topology.epoch(),
+        epoch,
         moves: api::Moves {
             copies: copies.into(),
             bytes,
@@ -487,7 +507,7 @@ pub(super) fn describe_plan(
         },
         nodes: nodes.collect(),
         estimated_seconds: STAGES_SECONDS + bytes / COPIED_PER_SECOND,
-        warnings,
+        warnings: Vec::new(),
     }
 }
 

@@ -40,7 +40,7 @@ fn current_view(cluster: &Cluster, store: &Store, topology: &Topology, change: &
                 .map(|(&member, &gained)| unfinished_at(cluster, store, member).unwrap_or(gained).min(gained));
             ("copying", 1.0 - left.sum::<u64>() as f64 / all.max(1) as f64)
         }
-        // Nothing is copied while partitions are halved.
+        // Nothing is copied while partitions are divided.
         Stage::Announced | Stage::SharingClocks | Stage::SharingCounters => ("copying", 0.0),
         Stage::WritingBoth | Stage::ReadingNew => ("joint", 1.0),
     };
@@ -80,10 +80,17 @@ fn why_waiting(cluster: &Cluster, store: &Store, member: NodeId) -> String {
         Some(_) if cluster.topology().is_some_and(Topology::gives_back) => {
             "new owners may have the last copies of some writes, because an old owner is down, has restarted or has lost data".to_owned()
         }
+        Some(left) if cluster.topology().and_then(Topology::change).is_some_and(is_splitting) => {
+            format!("it must still read its data before a bucket can leave its placement ({left} partitions left)")
+        }
         Some(left) => format!(
             "it must still copy data or deliver hints ({left} left); if this number does not fall, look at its log"
         ),
     }
+}
+
+fn is_splitting(change: &RingChange) -> bool {
+    change.stage == Stage::Announced && change.next.partitions().splits() > change.partitions_before.splits()
 }
 
 /// `moved` is the part that has moved, from 0 to 1.

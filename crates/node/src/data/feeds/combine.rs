@@ -74,7 +74,7 @@ pub(super) fn page_of(cluster: &Cluster, work: &mut ChangesWork, started: Instan
     }
     let position = FeedPosition {
         ring,
-        placement: work.placement,
+        placement: work.placement.declared(),
         prefix: request.prefix.clone(),
         part: request.part,
         snapshot: next_key.clone(),

@@ -146,7 +146,7 @@ fn is_past(cluster: &Cluster, bucket: &Bucket, token: &str, barrier: &str) -> bo
     let [Ok(position), Ok(barrier)] = [token, barrier].map(|token| cluster.open_feed_token(bucket, token)) else {
         return false;
     };
-    let owners = cluster.owners_of(position.placement);
+    let owners = cluster.owners_of(cluster.placement_of(bucket, position.placement));
     let mut ends = barrier.sources.iter().filter(|(node, _)| owners.contains(node));
     let is_covered = ends.all(|(node, end)| position.covered.get(node).is_some_and(|place| place >= end));
     position.snapshot.is_none() && position.ring == barrier.ring && (is_covered || planted(Mutant::DrainedEarly))

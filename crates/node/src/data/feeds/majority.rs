@@ -159,7 +159,7 @@ impl Probed {
     fn complete_until(&self, cluster: &Cluster, store: &Store, placement: Placement) -> Option<Instant> {
         let topology = cluster.topology()?;
         let region_of = |owner: NodeId| {
-            if placement.is_regional() {
+            if cluster.is_regional(placement) {
                 cluster.region_of(owner)
             } else {
                 ""

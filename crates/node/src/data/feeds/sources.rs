@@ -51,11 +51,11 @@ impl ChangesWork {
 /// [`Failure::FeedUnavailable`] if it may work later.
 pub(super) fn choose_sources(cluster: &Cluster, catalog: &Catalog, work: &mut ChangesWork) -> Result<Sources, Failure> {
     let topology = &cluster.formed()?.topology;
-    // A bucket gets another `n` only while it has no keys. But the reader may not know yet that they were deleted.
+    // The number of a bucket's placement changes only while it has no keys. But the reader may not know yet that they were deleted.
     let config = catalog.bucket_config(cluster, &work.request.bucket);
     (work.placement, work.conflicts) = (config.placement, config.conflicts);
     if let Some(position) = &work.position {
-        if position.placement != config.placement {
+        if position.placement != config.placement.declared() {
             return Err(too_old("the bucket has another `n` now"));
         }
         let rule = match position.siblings {

@@ -19,7 +19,7 @@ pub(crate) fn required_near(cluster: &Cluster, owner: NodeId, partition: Partiti
     }
 }
 
-/// The nodes that take part in a request for a key whose copies live in given regions. The same as [`participants`](crate::data::participants::participants).
+/// The nodes that take part in a request for a key whose copies live in given regions, in at least one of the rings. The same as [`participants`](crate::data::participants::participants).
 pub(super) fn regional_participants<K: Ord>(
     cluster: &Cluster,
     store: &Store,
@@ -42,7 +42,9 @@ pub(super) fn regional_participants<K: Ord>(
         options.reads
     };
     let is_near = |owner: &NodeId| cluster.region_of(*owner) == near || planted(Mutant::CrossRegionCountsAsNear);
+    let counted_of_others = options.other_w_level.counted();
     let counts = |owner: &NodeId| counted == Counted::All || is_near(owner);
+    let other_counts = |owner: &NodeId| counted_of_others == Counted::All || is_near(owner);
     let group = |owners: Vec<NodeId>, required: u8| FurtherOwners {
         reachable: owners
             .iter()
@@ -55,7 +57,7 @@ pub(super) fn regional_participants<K: Ord>(
     main.sort_by_key(|owner| order(*owner));
     let main = group(main, 0);
     let mut further = Vec::new();
-    let mut new: Vec<NodeId> = others.iter().copied().filter(&counts).collect();
+    let mut new: Vec<NodeId> = others.iter().copied().filter(&other_counts).collect();
     if new.is_empty() {
         // The copies move to or from other regions. Without an answer from there, the write could be lost when the ring has changed.
         let distance = |owner: &&NodeId| {
@@ -82,20 +84,20 @@ pub(super) fn regional_participants<K: Ord>(
     let mut regions: Vec<&str> = all().map(|owner| cluster.region_of(owner)).collect();
     regions.sort_unstable();
     regions.dedup();
-    if counted == Counted::EachRegion {
-        for region in regions.iter().filter(|region| **region != near) {
-            for owners in [owners, others] {
-                let there = |owner: &NodeId| cluster.region_of(*owner) == *region;
-                let there: Vec<NodeId> = owners.iter().copied().filter(there).collect();
-                let required = majority(there.len());
-                further.push(group(there, required));
-            }
+    let in_each = [(owners, counted), (others, counted_of_others)];
+    for region in regions.iter().filter(|region| **region != near) {
+        for (owners, _) in in_each.iter().filter(|(_, counted)| *counted == Counted::EachRegion) {
+            let there = |owner: &NodeId| cluster.region_of(*owner) == *region;
+            let there: Vec<NodeId> = owners.iter().copied().filter(there).collect();
+            let required = majority(there.len());
+            further.push(group(there, required));
         }
     }
     let mut remote = Vec::new();
     if is_write {
-        let rest = all().filter(|owner| !counts(owner));
-        further.push(group(rest.collect(), 0));
+        let rest = owners.iter().filter(|owner| !counts(owner));
+        let rest = rest.chain(others.iter().filter(|owner| !other_counts(owner)));
+        further.push(group(rest.copied().collect(), 0));
         for owner in all() {
             let region = cluster.region_of(owner);
             if region != here && !remote.iter().any(|(known, _)| *known == owner) {

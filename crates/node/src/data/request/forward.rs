@@ -10,7 +10,7 @@ use annulus_causality::{CausalContext, Dot, Instant, Timestamp};
 use annulus_coordinator::{Answer, Counted, Failure, KeyRequest, Operation, Outcome, Reply};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Message, PeerForward, RequestId, WriteIdentity};
-use annulus_ring::{NodeId, PartitionId, Partitions, Position};
+use annulus_ring::{Layout, NodeId, PartitionId};
 
 use crate::cluster::Cluster;
 use crate::data::request::attempts::{Attempts, is_refusal};
@@ -153,9 +153,11 @@ impl Behaviour for Task<ForwardWork> {
         requests.on_attempt_answered(cx, self, cx.cluster.me(), attempt as u32, Some(reply));
     }
 
-    fn on_split(&mut self, partitions: Partitions) {
+    fn on_divided(&mut self, layout: &Layout) {
         let ForwardWork { request, partition, .. } = &mut self.work;
-        *partition = partitions.at(partition.placement, Position::of(&request.bucket, &request.key));
+        *partition = layout
+            .address(request.bucket.clone(), request.key.clone(), partition.placement)
+            .partition;
     }
 
     fn dots(&self) -> CausalContext {
@@ -286,7 +288,7 @@ impl Requests {
     ) {
         match self.tasks.take(id) {
             Some(task) => self.on_attempt_answered(cx, task, from, attempt, reply),
-            None => self.on_late_answer(id, from, attempt, &reply),
+            None => self.on_late_answer(cx.store, id, from, attempt, &reply),
         }
     }
 
@@ -341,7 +343,7 @@ impl Requests {
         let (modified, expires) = stamp_write(cluster, store, expiry);
         WriteIdentity {
             placement: partition.placement,
-            dot_bits: store.dot_bits(cluster),
+            divisions: store.divisions(cluster),
             dot: store.replica.next_dot(partition, cluster.actor()),
             modified,
             expires,
@@ -353,7 +355,7 @@ impl Requests {
     fn begin_again(&mut self, cx: &mut Context<'_>, task: Task<ForwardWork>) {
         let work = task.work;
         if let Some(identity) = work.identity.as_deref() {
-            self.note_unused(work.partition, identity.dot);
+            self.note_unused(cx.store, work.partition, identity.dot);
         }
         let mut request = work.request;
         request.options.timeout = Some(task.deadline.saturating_duration_since(cx.cluster.now()));
@@ -391,7 +393,7 @@ impl Requests {
         }
         if let Some(identity) = work.identity.as_deref_mut() {
             let dot = identity.dot;
-            self.note_unused(partition, dot);
+            self.note_unused(cx.store, partition, dot);
             let lifetime = |expires: u64| Duration::from_millis(expires.saturating_sub(identity.modified.millis));
             let expiry = match work.request.options.expires {
                 Some(time) => Some(Expiry::At(time)),
@@ -422,7 +424,7 @@ impl Requests {
                     self.unresolved.pop_first();
                 }
             } else if wrote_nothing(&reply) {
-                self.note_unused(work.partition, *dot);
+                self.note_unused(cx.store, work.partition, *dot);
             }
         }
         if let Ok(Answer::Found(found)) = &reply {
@@ -443,7 +445,7 @@ impl Requests {
     }
 
     /// Handles an answer that comes after the client's reply. Once all nodes have said that they did not write, the dot is unused.
-    fn on_late_answer(&mut self, id: TaskId, from: NodeId, attempt: u32, reply: &Option<Reply>) {
+    fn on_late_answer(&mut self, store: &Store, id: TaskId, from: NodeId, attempt: u32, reply: &Option<Reply>) {
         let Some(unresolved) = self.unresolved.get_mut(&id) else {
             return;
         };
@@ -455,13 +457,13 @@ impl Requests {
         let (partition, dot) = (unresolved.partition, unresolved.dot);
         self.unresolved.remove(&id);
         if !is_written {
-            self.note_unused(partition, dot);
+            self.note_unused(store, partition, dot);
         }
     }
 
-    /// If the partition has been halved since, none of its parts has used the dot.
-    fn note_unused(&mut self, partition: PartitionId, dot: Dot) {
-        for part in self.partitions.overlapping(partition) {
+    /// If the partition has been divided since, none of its parts has used the dot.
+    fn note_unused(&mut self, store: &Store, partition: PartitionId, dot: Dot) {
+        for part in store.replica.layout().parts_of(partition) {
             self.unused.entry(part).or_default().insert(dot);
         }
     }

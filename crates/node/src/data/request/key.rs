@@ -6,7 +6,7 @@ use std::time::Duration;
 use annulus_causality::{ConflictPolicy, Instant};
 use annulus_coordinator::{BucketConfig, Condition, Counted, Failure, KeyRequest, Mode, Operation, Options};
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::{Address, NodeId, PartitionId};
+use annulus_ring::{Address, Bucket, NodeId, PartitionId};
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
@@ -20,7 +20,7 @@ use crate::data::request::change::{NewChange, check_operation_is_known};
 use crate::data::request::forward::NewForward;
 use crate::data::request::forwarded::ForwardedWrite;
 use crate::data::request::merge::NewMerge;
-use crate::data::request::options::ResolvedOptions;
+use crate::data::request::options::{Regional, ResolvedOptions};
 use crate::data::request::read::{NewRead, Then};
 use crate::data::request::write::NewWrite;
 use crate::data::store::Store;
@@ -79,6 +79,7 @@ impl Requests {
             cx.store.observe_peer_clocks(cluster);
         }
         let address = cluster.address(&request.bucket, &request.key, config.placement)?;
+        check_levels(cluster, &request.bucket, &config, &request.options)?;
         let options = resolve_options(cluster, &config, &request.options, address.partition, cluster.me())?;
         check_operation(&request, options.policy)?;
         if options.expiry.is_some() && matches!(request.operation, Operation::Change { .. }) {
@@ -86,7 +87,7 @@ impl Requests {
         }
         let stores = Stores::by(&request.operation);
         let is_read = request.operation == Operation::Get;
-        let is_regional = address.partition.placement.is_regional();
+        let is_regional = cluster.is_regional(address.partition.placement);
         if is_read && !is_regional && cluster.owns(address.partition) && !cx.store.is_recovering(address.partition) {
             // This saves finding the other owners twice.
             return self.try_coordinate(cx, requester, ResolvedRequest::of_client(request, address, options));
@@ -169,20 +170,19 @@ impl Requests {
         }
         // The forwarding node has checked all this. If its result differs, it knows another declaration of the bucket.
         let identified = forwarded.as_deref().map(|forwarded| forwarded.identity.placement);
-        if identified.is_some_and(|placement| placement != config.placement)
+        let mut assumed = identified
+            .into_iter()
+            .chain(request.seen.as_ref().map(|seen| seen.placement));
+        if assumed.any(|placement| placement.declared() != config.placement.declared())
             || config.placement.is_strong()
-            || request
-                .seen
-                .as_ref()
-                .is_some_and(|seen| seen.placement != config.placement)
             || request.operation.misfit(options.policy).is_some()
         {
             let bucket = request.bucket.as_str();
             let reason = format!("a new declaration of bucket {bucket} has not reached all nodes yet; try again");
             return Err(Failure::NotReady { reason });
         }
-        let dot_bits = forwarded.as_deref().map(|forwarded| forwarded.identity.dot_bits);
-        if dot_bits.is_some_and(|bits| !cx.store.has_partitions_for(bits)) {
+        let divisions = forwarded.as_deref().map(|forwarded| forwarded.identity.divisions);
+        if divisions.is_some_and(|divisions| !cx.store.has_partitions_for(divisions)) {
             let reason = "this node does not know the present ring yet; try again".to_owned();
             return Err(Failure::NotReady { reason });
         }
@@ -321,7 +321,7 @@ fn write_coordinators(
         // Fallbacks would take the write, but reads ask the owners, which answer without it.
         return Err(failure);
     }
-    if address.partition.placement.is_regional() {
+    if cluster.is_regional(address.partition.placement) {
         return Ok(regional_coordinators(cluster, store, address.partition, who, mode));
     }
     let preference = cluster.formed()?.topology.preference_list(address.partition);
@@ -395,25 +395,46 @@ pub(super) fn resolve_options(
 ) -> Result<ResolvedOptions, Failure> {
     let timeout: Duration = options.timeout.unwrap_or(cluster.settings().timeout);
     let deadline = cluster.now() + timeout;
-    if !config.placement.is_regional() {
-        let copies = cluster.topology().map_or(0, |topology| topology.ring().copies());
-        let owners = config
-            .placement
-            .copies_anywhere()
-            .min(u8::try_from(copies).unwrap_or(u8::MAX));
-        return ResolvedOptions::new(config, options, cluster.me(), |_| owners, deadline);
+    let placement = config.placement;
+    let regional = Regional {
+        ring: cluster.is_regional(placement),
+        other_ring: cluster.is_regional_in_other_ring(placement),
+    };
+    if !regional.ring {
+        let owners = u8::try_from(cluster.owner_count(partition)).unwrap_or(u8::MAX);
+        return ResolvedOptions::new(config, options, regional, client, |_| owners, deadline);
     }
     let mode = options.mode.unwrap_or(config.mode);
     let near = cluster
         .serving(partition, client, mode)
-        .ok_or_else(|| cluster.no_owners(partition.placement))?;
-    ResolvedOptions::new(
-        config,
-        options,
-        near,
-        |counted| cluster.counted_owners(partition, near, counted),
-        deadline,
-    )
+        .ok_or_else(|| cluster.no_owners(placement))?;
+    let owners = |counted| cluster.counted_owners(partition, near, counted);
+    ResolvedOptions::new(config, options, regional, near, owners, deadline)
+}
+
+/// Refuses a level that counts regions, unless the bucket has some or is about to. After it has moved, programs may still ask for such a level.
+pub(super) fn check_levels(
+    cluster: &Cluster,
+    bucket: &Bucket,
+    config: &BucketConfig,
+    options: &Options,
+) -> Result<(), Failure> {
+    let is_moving = || {
+        cluster
+            .topology()
+            .is_some_and(|topology| topology.move_of(bucket, config.placement).is_some())
+    };
+    for (parameter, level) in [("r", options.r), ("w", options.w)] {
+        if let Some(level) =
+            level.filter(|level| level.counted() != Counted::All && !config.placement.is_definable() && !is_moving())
+        {
+            let detail = format!(
+                "{level} needs a bucket with `regions`; use `quorum`, or declare in which regions its copies live"
+            );
+            return Err(Failure::Invalid { parameter, detail });
+        }
+    }
+    Ok(())
 }
 
 /// Refuses an operation that does not fit the type of the bucket's keys.

@@ -18,7 +18,7 @@ use crate::cluster::Cluster;
 use crate::cluster::distance::Distance;
 use crate::cluster::regions::majority;
 use crate::data::participants::all_owners;
-use crate::data::request::key::resolve_options;
+use crate::data::request::key::{check_levels, resolve_options};
 use crate::data::request::options::ResolvedOptions;
 use crate::data::request::{Behaviour, Requests};
 use crate::data::store::Store;
@@ -135,6 +135,7 @@ impl Requests {
             return Ok(());
         }
         let first = cluster.formed()?.topology.ring().partitions().id(config.placement, 0);
+        check_levels(cluster, &request.bucket, &config, &request.options)?;
         let options = resolve_options(cluster, &config, &request.options, first, cluster.me())?;
         let coverage = coverage(cluster, cx.store, config.placement, &options, &refused)?;
         let id = self.begin_task(cx.outbox, requester, "list");
@@ -272,7 +273,7 @@ pub(crate) fn may_list(cluster: &Cluster, store: &Store, mode: Mode) -> bool {
     }
     let is_confirmed = |partition: PartitionId| {
         let is_near_enough = || store.has_caught_up_with(cluster, partition, u8::MAX, Counted::Region);
-        store.confirmation.counts(partition) || partition.placement.is_regional() && is_near_enough()
+        store.confirmation.counts(partition) || cluster.is_regional(partition.placement) && is_near_enough()
     };
     let is_complete = |partition| !store.is_recovering(partition) && (mode == Mode::Sloppy || is_confirmed(partition));
     // Usually nothing is recovering. While the ring changes, this node may be copying partitions that others answer for.
@@ -333,7 +334,7 @@ fn coverage(
     refused: &BTreeSet<NodeId>,
 ) -> Result<BTreeSet<NodeId>, Failure> {
     let (r, mode) = (options.r, options.mode);
-    if options.reads == Counted::All || !placement.is_regional() {
+    if options.reads == Counted::All || !cluster.is_regional(placement) {
         return cover(cluster, store, placement, r, mode, refused, |_| true);
     }
     let regions = cluster.regions_of(placement).into_iter();

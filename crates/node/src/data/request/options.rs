@@ -16,6 +16,13 @@ pub(crate) enum Expiry {
     At(u64),
 }
 
+/// Whether a bucket has regions. While it moves, the two rings of the change may differ in that.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Regional {
+    pub(crate) ring: bool,
+    pub(crate) other_ring: bool,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ResolvedOptions {
     pub(crate) r: u8,
@@ -25,9 +32,11 @@ pub(crate) struct ResolvedOptions {
     pub(crate) w: u8,
     /// The level from which `w` was computed.
     pub(crate) w_level: Level,
+    /// The level of a write in the other ring of a change.
+    pub(crate) other_w_level: Level,
     /// Whose answers count towards `r`.
     pub(crate) reads: Counted,
-    /// An owner in the region that serves the request, if the bucket has regions. Otherwise this node.
+    /// An owner in the region that serves the request, if the bucket has regions. Otherwise the node that the client reached.
     pub(crate) near: NodeId,
     pub(crate) mode: Mode,
     pub(crate) durability: Durability,
@@ -42,27 +51,25 @@ impl ResolvedOptions {
     pub(crate) fn new(
         config: &BucketConfig,
         options: &Options,
+        regional: Regional,
         near: NodeId,
         owners: impl Fn(Counted) -> u8,
         deadline: Instant,
     ) -> Result<ResolvedOptions, Failure> {
-        for (parameter, level) in [("r", options.r), ("w", options.w)] {
-            if let Some(level) =
-                level.filter(|level| level.counted() != Counted::All && !config.placement.is_regional())
-            {
-                let detail = format!(
-                    "{level} needs a bucket with `regions`; use `quorum`, or declare in which regions its copies live"
-                );
-                return Err(Failure::Invalid { parameter, detail });
-            }
-        }
-        let reads = options.r.unwrap_or(config.r).counted();
-        let w_level = options.w.unwrap_or(config.w);
+        let in_ring = |is_regional: bool, level: Level| if is_regional { level } else { level.without_regions() };
+        let reads = in_ring(regional.ring, options.r.unwrap_or(config.r)).counted();
+        let w = options.w.unwrap_or(config.w);
+        let w_level = in_ring(regional.ring, w);
         Ok(ResolvedOptions {
             r: required("r", options.r, config.r, owners(reads))?,
             least: 0,
             w: required("w", options.w, config.w, owners(w_level.counted()))?,
             w_level,
+            other_w_level: if planted(Mutant::OneLevelForBothRings) {
+                w_level
+            } else {
+                in_ring(regional.other_ring, w)
+            },
             reads,
             near,
             mode: options.mode.unwrap_or(config.mode),
@@ -111,7 +118,7 @@ impl ResolvedOptions {
     /// How many of the key's `owners` in the other ring of a change must confirm a write.
     pub(crate) fn required_of_others(&self, owners: usize) -> u8 {
         let owners = u8::try_from(owners).unwrap_or(u8::MAX);
-        self.w_level.required(owners).unwrap_or(owners)
+        self.other_w_level.required(owners).unwrap_or(owners)
     }
 }
 

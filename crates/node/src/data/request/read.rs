@@ -9,7 +9,7 @@ use annulus_coordinator::{
 };
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Asks, Delta, DeltaKind, Known, Message, PeerRead, PeerRelay, PeerWrite, Refusal};
-use annulus_ring::{Address, NodeId, Partitions};
+use annulus_ring::{Address, Layout, NodeId};
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
@@ -95,8 +95,8 @@ impl Behaviour for Task<ReadWork> {
         data.requests.advance_read(cx, self, steps);
     }
 
-    fn on_split(&mut self, partitions: Partitions) {
-        self.work.address.relocate(partitions);
+    fn on_divided(&mut self, layout: &Layout) {
+        self.work.address.relocate(layout);
     }
 
     /// The dot of the forwarded write that waits for this read.
@@ -541,7 +541,7 @@ pub(crate) fn send_unasked(cluster: &Cluster, outbox: &mut Outbox, mut owners: V
             delta: Arc::clone(delta),
         };
         let there = cluster.region_of(to);
-        let message = if delta.at.placement.is_regional() && there != cluster.region_of(cluster.me()) {
+        let message = if cluster.is_regional(delta.at.placement) && there != cluster.region_of(cluster.me()) {
             let on = owners
                 .extract_if(.., |owner| cluster.region_of(*owner) == there)
                 .collect();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use annulus_causality::{CausalContext, Instant, Object, TokenError};
 use annulus_coordinator::{Answer, Failure, KeyRequest, Reply, Seen, Session, Spread};
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::Address;
+use annulus_ring::{Address, Layout, Ring};
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
@@ -80,11 +80,11 @@ impl Requests {
     ) {
         let requester = Requester::Client(id, cx.cluster.now());
         match open_session(cx.cluster, cx.catalog, token.as_deref(), &request) {
-            Ok((session, address)) => {
+            Ok((session, address, layout)) => {
                 let partition = session.partition_of(&address);
                 request.seen = Some(Box::new(Seen {
                     placement: partition.placement,
-                    dots: session.seen(partition),
+                    dots: session.seen(layout, partition),
                     forgotten: session.forgotten(),
                 }));
                 self.sessions.0.insert(id, (session, address));
@@ -109,8 +109,8 @@ impl Requests {
         let Ok(formed) = cluster.formed() else {
             return Ok(answer);
         };
-        // The partition may have been halved meanwhile.
-        address.relocate(cx.store.replica.layout());
+        // The partition may have been divided meanwhile.
+        address.relocate(layout_for(cluster, &session).unwrap_or(formed.topology.ring().layout()));
         if let Some(seen) = seen {
             session.add(session.partition_of(&address), &seen, spread);
         }
@@ -132,14 +132,12 @@ impl Requests {
     }
 }
 
-fn open_session(
-    cluster: &Cluster,
+fn open_session<'a>(
+    cluster: &'a Cluster,
     catalog: &Catalog,
     token: Option<&str>,
     request: &KeyRequest,
-) -> Result<(Session, Address), Failure> {
-    let placement = catalog.bucket_config(cluster, &request.bucket).placement;
-    let address = cluster.address(&request.bucket, &request.key, placement)?;
+) -> Result<(Session, Address, &'a Layout), Failure> {
     let session = match token {
         None => Session::default(),
         Some(token) => Session::open(&cluster.formed()?.key, token).map_err(|error| invalid(&error))?,
@@ -149,10 +147,25 @@ fn open_session(
     } else if !session.is_plain() && cluster.has_older_peers() {
         "the session is over: some nodes run an earlier version, which cannot continue it"
     } else {
-        return Ok((session, address));
+        let (layout, declared) = (
+            layout_for(cluster, &session)?,
+            catalog.bucket_config(cluster, &request.bucket).placement,
+        );
+        let address = layout.address(request.bucket.clone(), request.key.clone(), declared);
+        return Ok((session, address, layout));
     };
     Err(Failure::InvalidSession {
         detail: detail.to_owned(),
+    })
+}
+
+/// The layout in which this node reads a session. Another node may have begun a split that is only announced here.
+fn layout_for<'a>(cluster: &'a Cluster, session: &Session) -> Result<&'a Layout, Failure> {
+    let topology = &cluster.formed()?.topology;
+    let mut layouts = [topology.ring(), topology.final_ring()].into_iter().map(Ring::layout);
+    let splits = session.splits();
+    layouts.find(|layout| layout.partitions().splits() >= splits).ok_or_else(|| Failure::NotReady {
+        reason: "the session has seen a bucket move, and this node does not know that ring yet; try again, or begin a new session if the cluster was restored".to_owned(),
     })
 }
 

@@ -12,7 +12,7 @@ use annulus_coordinator::{
 };
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Delta, DeltaKind, Message, PeerRelay, PeerWrite, WriteIdentity};
-use annulus_ring::{Address, NodeId, Partitions};
+use annulus_ring::{Address, Layout, NodeId};
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
@@ -42,6 +42,8 @@ pub(crate) struct WriteWork {
     write: PreparedWrite,
     durability: Durability,
     n: u8,
+    /// Whether more than half of `n` are a majority of all owners, also after the change of the ring in progress.
+    counts_all: bool,
 }
 
 impl Behaviour for Task<WriteWork> {
@@ -66,8 +68,8 @@ impl Behaviour for Task<WriteWork> {
         }
     }
 
-    fn on_split(&mut self, partitions: Partitions) {
-        self.work.write.address.relocate(partitions);
+    fn on_divided(&mut self, layout: &Layout) {
+        self.work.write.address.relocate(layout);
     }
 
     fn dots(&self) -> CausalContext {
@@ -173,7 +175,10 @@ impl Requests {
                 Durability::Memory => cx.store.durable.note_unawaited(),
             }
         }
+        let placement = write.address.partition.placement;
         let work = WriteWork {
+            counts_all: !placement.is_definable()
+                || !(cx.cluster.is_regional(placement) || cx.cluster.is_ring_changing()),
             round,
             write,
             durability: options.durability,
@@ -596,7 +601,6 @@ fn check_siblings(known: &Object, new: &Version, replaced: &CausalContext, limit
 /// Do not call this again after it has returned a reply, which takes the token.
 fn write_reply(cluster: &Cluster, work: &mut WriteWork) -> Option<Reply> {
     let quorum = work.round.quorum();
-    let is_regional = work.write.address.partition.placement.is_regional();
     match work.round.verdict() {
         Verdict::Pending => None,
         Verdict::Met if work.write.merged.is_some() => work.write.merged.map(|effect| Ok(Answer::Merged(effect))),
@@ -611,8 +615,7 @@ fn write_reply(cluster: &Cluster, work: &mut WriteWork) -> Option<Reply> {
             seen: work.write.seen.clone().map(Box::new),
             spread: match quorum.owners_answered() {
                 0 => Spread::Nowhere,
-                // With regions, `n` may count only some of the owners.
-                owners if 2 * owners > work.n && !is_regional => Spread::Majority,
+                owners if 2 * owners > work.n && work.counts_all => Spread::Majority,
                 _ => Spread::Somewhere,
             },
             region: cluster.regions_answering(work.write.address.partition, quorum),

@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulus_coordinator::{Counted, Mode};
 use annulus_membership::Advertised;
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::{NodeId, PartitionId, Partitions};
+use annulus_ring::{Layout, NodeId, PartitionId};
 
 use crate::cluster::Cluster;
 use crate::data::store::Store;
@@ -67,11 +67,10 @@ impl Confirmation {
             .retain(|partition, _| shared.binary_search(partition).is_ok());
     }
 
-    /// The parts of a halved partition are unconfirmed if the whole was.
-    pub(super) fn halve(&mut self, partitions: Partitions) {
+    /// The parts of a divided partition are unconfirmed if the whole was.
+    pub(super) fn divide(&mut self, layout: &Layout) {
         let unconfirmed = std::mem::take(&mut self.unconfirmed).into_iter();
-        let parts =
-            |(whole, state): (_, Unconfirmed)| partitions.overlapping(whole).map(move |part| (part, state.clone()));
+        let parts = |(whole, state): (_, Unconfirmed)| layout.parts_of(whole).map(move |part| (part, state.clone()));
         self.unconfirmed = unconfirmed.flat_map(parts).collect();
     }
 
@@ -133,7 +132,7 @@ impl Store {
         if !others.contains(&peer) {
             return;
         }
-        let is_intact_neighbour = partition.placement.is_regional() && self.is_intact_neighbour(cluster, peer);
+        let is_intact_neighbour = cluster.is_regional(partition.placement) && self.is_intact_neighbour(cluster, peer);
         let Some(state) = self.confirmation.unconfirmed.get_mut(&partition) else {
             return;
         };
@@ -190,7 +189,7 @@ impl Store {
         let (Some(state), Some(topology)) = (self.confirmation.unconfirmed.get(&partition), cluster.topology()) else {
             return true;
         };
-        if counted != Counted::All && partition.placement.is_regional() {
+        if counted != Counted::All && cluster.is_regional(partition.placement) {
             let near = cluster.near_owners(partition);
             let caught = near.iter().filter(|owner| state.caught.contains(owner)).count();
             let is_witnessed = state.has_intact_neighbour || !cluster.settings().is_restored;

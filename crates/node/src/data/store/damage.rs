@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_coordinator::Failure;
-use annulus_ring::{Bucket, Key, NodeId, PartitionId, Partitions};
+use annulus_ring::{Bucket, Key, Layout, NodeId, PartitionId};
 use annulus_storage::EngineError;
 use bytes::Bytes;
 
@@ -35,9 +35,9 @@ impl Recovery {
     }
 
     /// The damage of a partition concerns each part of it.
-    pub(super) fn halve(&mut self, partitions: Partitions) {
+    pub(super) fn divide(&mut self, layout: &Layout) {
         let damaged = std::mem::take(&mut self.damaged).into_iter();
-        let parts = |(whole, last)| partitions.overlapping(whole).map(move |part| (part, last));
+        let parts = |(whole, last)| layout.parts_of(whole).map(move |part| (part, last));
         self.damaged = damaged.flat_map(parts).collect();
     }
 

@@ -29,7 +29,7 @@ impl Store {
     }
 
     pub(crate) fn clock_of(&self, group: Group) -> &CausalContext {
-        self.replica.clock(group.partition(self.replica.layout()))
+        self.replica.clock(group.partition(self.replica.layout().partitions()))
     }
 
     /// Whether the copy has all writes up to this frontier.
@@ -61,7 +61,10 @@ impl Store {
         if frontier.has_closed_reigns(group) {
             return None;
         }
-        let (partition, actor) = (group.partition(self.replica.layout()), frontier.actor(group));
+        let (partition, actor) = (
+            group.partition(self.replica.layout().partitions()),
+            frontier.actor(group),
+        );
         // A dot of the present reign shows that the clock is not an old one.
         let agrees = |clock: &CausalContext| {
             clock.max_counter(actor) > 0 && clock.before(actor.node, actor.incarnation) == frontier.earlier_dots
@@ -80,22 +83,31 @@ impl Store {
     pub(crate) fn apply_writes(&mut self, cluster: &Cluster, outbox: &mut Outbox, group: Group, writes: Writes) {
         if writes.writes.is_empty() && writes.after.has_closed_reigns(group) && self.is_complete(group) {
             let closed = writes.after.closable_reigns(group);
-            self.replica.close(group.partition(self.replica.layout()), &closed);
+            self.replica
+                .close(group.partition(self.replica.layout().partitions()), &closed);
         }
         self.frontiers.applied.insert(group, writes.after.clone());
         if let Err(error) = self.replica.apply_writes(group, writes) {
-            self.on_damaged_record(cluster, outbox, group.partition(self.replica.layout()), &error);
+            self.on_damaged_record(
+                cluster,
+                outbox,
+                group.partition(self.replica.layout().partitions()),
+                &error,
+            );
         }
     }
 
     /// Makes this node catch up with all other owners of a group.
     pub(crate) fn unconfirm_group(&mut self, cluster: &Cluster, group: Group) {
-        self.unconfirm(cluster, group.partition(self.replica.layout()));
+        self.unconfirm(cluster, group.partition(self.replica.layout().partitions()));
     }
 
     /// Whether it has done so since it started or lost data. What it lacks then, nobody has applied.
     pub(crate) fn has_caught_up_in(&self, cluster: &Cluster, group: Group) -> bool {
-        cluster.is_epoch_confirmed() && self.confirmation.is_confirmed(group.partition(self.replica.layout()))
+        cluster.is_epoch_confirmed()
+            && self
+                .confirmation
+                .is_confirmed(group.partition(self.replica.layout().partitions()))
     }
 
     /// How many groups the change of the ring must wait for at this node.

@@ -98,9 +98,9 @@ impl HeardClocks {
 }
 
 impl Store {
-    /// How many owners of a partition this node knows to have these dots. The partition may have been halved since.
+    /// How many owners of a partition this node knows to have these dots. The partition may have been divided since.
     pub(crate) fn spread_of(&self, cluster: &Cluster, partition: PartitionId, dots: &CausalContext) -> Spread {
-        let is_present = partition.is_one_of(self.replica.layout());
+        let is_present = partition.is_one_of(self.replica.layout().partitions());
         if !is_present || !cluster.holds(partition) || !dots.is_subset(self.replica.clock(partition)) {
             return Spread::Nowhere;
         }

@@ -1,7 +1,9 @@
 //! Follows the ring: which partitions this node stores, and which of them it must copy first.
 
+use std::collections::BTreeSet;
+
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::{NodeId, PartitionId, Stage, Topology};
+use annulus_ring::{Bucket, NodeId, PartitionId, Placement, Stage, Topology};
 use annulus_storage::LayoutError;
 
 use crate::cluster::{Cluster, records};
@@ -9,15 +11,31 @@ use crate::data::store::Store;
 use crate::io::Severity;
 use crate::outbox::Outbox;
 
+/// How much a node reads to estimate the size of buckets. Its requests wait meanwhile.
+const SAMPLE_BYTES: usize = 256 << 10;
+
 impl Store {
     /// Divides the data into the partitions of this topology.
     pub(crate) fn set_layout(&mut self, topology: &Topology) -> Result<(), LayoutError> {
-        let partitions = topology.ring().partitions();
-        self.replica.set_layout(partitions)?;
-        self.replica.set_halving(topology.halving());
-        self.confirmation.halve(partitions);
-        self.recovery.halve(partitions);
+        let layout = topology.ring().layout();
+        self.replica.set_layout(layout)?;
+        self.replica.set_dividing(topology.dividing());
+        self.replica.expect_layout(topology.final_ring().layout());
+        self.confirmation.divide(layout);
+        self.recovery.divide(layout);
         Ok(())
+    }
+
+    /// Estimates how many bytes some buckets have in each partition of their placement. `None` if this node cannot tell.
+    pub(crate) fn bytes_in_partition(
+        &self,
+        cluster: &Cluster,
+        placement: Placement,
+        buckets: &BTreeSet<Bucket>,
+    ) -> Option<u64> {
+        let partitions = self.replica.layout().partitions().ids(placement);
+        let whole = partitions.filter(|partition| cluster.owns(*partition) && !self.is_recovering(*partition));
+        self.replica.bytes_in_partition(whole, buckets, SAMPLE_BYTES).ok()?
     }
 
     /// Begins to copy the partitions that this node did not store in the topology that it knew before, whatever is on its disk.
@@ -73,12 +91,12 @@ impl Store {
         let has_others = |partition: &PartitionId| !cluster.other_owners(*partition).is_empty();
         let shared: Vec<PartitionId> = held.iter().copied().filter(has_others).collect();
         self.confirmation.keep_only(&shared);
-        let partitions_before = before.ring().partitions();
+        let whole = |part| topology.ring().layout().whole_in(before.ring().partitions(), part);
         for partition in held
             .into_iter()
             .filter(|partition| !defined.contains(&partition.placement))
         {
-            if is_new || !before.is_holder(cluster.me(), partitions_before.containing(partition)) {
+            if is_new || !before.is_holder(cluster.me(), whole(partition)) {
                 self.drop_given_up_writes(topology, outbox, partition);
                 if !planted(Mutant::GainedTrusted) {
                     self.recover(cluster, outbox, partition);
@@ -109,7 +127,7 @@ impl Store {
         }
     }
 
-    /// How many partitions this node must still copy, and how many hints it must deliver, before the change can enter its next stage.
+    /// How many partitions this node must still read or copy, and how many hints it must deliver, before the change can enter its next stage.
     pub(crate) fn unfinished(&self, cluster: &Cluster) -> u64 {
         let Some(topology) = cluster.topology().filter(|topology| topology.change().is_some()) else {
             return 0;
@@ -122,6 +140,7 @@ impl Store {
             cluster.holds(partition) && is_open && !self.has_caught_up_without_absent(cluster, partition)
         };
         let mut unfinished = cluster.partitions_where(is_open).len() as u64 + self.unmoved_groups(cluster);
+        unfinished += self.replica.unprepared_partitions() as u64;
         unfinished += topology
             .members()
             .into_iter()
@@ -139,8 +158,8 @@ impl Store {
             let waiting = waiting.filter(|(owner, _)| has_taker(*owner));
             waiting.map(|(_, waiting)| waiting.hints).sum::<u64>()
         };
-        if topology.halving().is_some_and(|halving| halving.shares_clocks) {
-            // Their dots must reach both halves, because sessions that have seen them expect them in both.
+        if topology.dividing().is_some_and(|dividing| dividing.shares_clocks) {
+            // Their dots must reach all parts, because sessions that have seen them expect them in all.
             unfinished += hints();
         }
         let reads_moved = |topology: &Topology| {

@@ -26,29 +26,31 @@ impl Store {
     /// Like [`Store::address_of`], but also for a strong key.
     pub(crate) fn address_to_inspect(&self, cluster: &Cluster, at: &WireKey) -> Option<Address> {
         let address = cluster.address(&at.bucket, &at.key, at.placement).ok()?;
-        self.has_partitions_for(at.dot_bits).then_some(address)
+        self.has_partitions_for(at.divisions).then_some(address)
     }
 
     pub(crate) fn wire(&self, cluster: &Cluster, address: &Address) -> WireKey {
         WireKey {
             placement: address.partition.placement,
-            dot_bits: self.dot_bits(cluster),
+            divisions: self.divisions(cluster),
             bucket: address.bucket.clone(),
             key: address.key.clone(),
         }
     }
 
-    /// See [`WireKey::dot_bits`].
-    pub(crate) fn dot_bits(&self, cluster: &Cluster) -> u8 {
-        // Once all nodes have halved their partitions, some may already count alone, and this node may pass on their writes.
-        let halving = cluster.topology().and_then(Topology::halving);
-        let sharing = halving.filter(|halving| halving.shares_clocks);
-        sharing.map_or(self.replica.layout(), |halving| halving.from).bits()
+    /// See [`WireKey::divisions`].
+    pub(crate) fn divisions(&self, cluster: &Cluster) -> u8 {
+        // Once all nodes have divided their partitions, some may already count alone, and this node may pass on their writes.
+        let dividing = cluster.topology().and_then(Topology::dividing);
+        let sharing = dividing.filter(|dividing| dividing.shares_clocks);
+        sharing
+            .map_or(self.replica.layout().partitions(), |dividing| dividing.from)
+            .divisions()
     }
 
-    /// Whether this node can tell a peer's writes apart. See [`WireKey::dot_bits`].
-    pub(crate) fn has_partitions_for(&self, dot_bits: u8) -> bool {
-        self.replica.layout().bits() >= dot_bits
+    /// Whether this node can tell a peer's writes apart. See [`WireKey::divisions`].
+    pub(crate) fn has_partitions_for(&self, divisions: u8) -> bool {
+        self.replica.layout().partitions().divisions() >= divisions
     }
 
     /// Whether this node cannot prove that its copy of a partition is complete.

@@ -200,7 +200,7 @@ impl RegionLags {
         }
         if self.epoch != topology.epoch() {
             self.epoch = topology.epoch();
-            let layout = store.replica.layout();
+            let layout = store.replica.layout().partitions();
             let before = std::mem::take(&mut self.partitions).into_iter();
             let held = before.filter(|(partition, _)| partition.is_one_of(layout) && cluster.holds(*partition));
             let moved = held.map(|(partition, shared)| (partition, shared.moved(cluster, topology, partition)));

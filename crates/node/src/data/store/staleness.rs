@@ -72,7 +72,7 @@ impl Store {
 
     /// This node has everything that a peer had of a partition a moment ago.
     pub(super) fn narrow_gap(&mut self, cluster: &Cluster, peer: NodeId, partition: PartitionId) {
-        if self.gaps.open.is_empty() || !partition.placement.is_regional() {
+        if self.gaps.open.is_empty() || !cluster.is_regional(partition.placement) {
             return;
         }
         let member = cluster.formed().ok().and_then(|formed| formed.topology.member(peer));
@@ -106,7 +106,7 @@ impl Store {
             return;
         };
         let is_closed = |(region, gap): &(&String, &Gap)| {
-            let regional = ring.placements().filter(|placement| placement.is_regional());
+            let regional = ring.placements().filter(|placement| ring.is_regional(*placement));
             let mut partitions = regional.flat_map(|placement| ring.partitions().ids(placement));
             !self.region_lags.is_away(region)
                 && !partitions.any(|partition| cluster.owns(partition) && has_gap(cluster, partition, region, gap))

@@ -78,7 +78,7 @@ fn fetch_replaced(cx: &mut Context<'_>, group: Group, envelope: &Envelope) {
         let writes = writes.filter_map(|entry| Writes::from_bytes(entry.data.clone()).ok());
         let addresses = writes
             .flat_map(|writes| writes.writes)
-            .map(|write| Address::new(write.bucket, write.key, group.placement, replica.layout()));
+            .map(|write| Address::new(write.bucket, write.key, group.placement, replica.layout().partitions()));
         let fetches = addresses.filter_map(|address| replica.fetch_key(&address)).collect();
         cx.store.fetch(cx.outbox, now, Priority::Client, fetches);
     }

@@ -607,7 +607,12 @@ fn read_applied(
     bucket: &Bucket,
     key: &Key,
 ) -> Result<Option<Version>, Failure> {
-    let address = Address::new(bucket.clone(), key.clone(), placement, cx.store.replica.layout());
+    let address = Address::new(
+        bucket.clone(),
+        key.clone(),
+        placement,
+        cx.store.replica.layout().partitions(),
+    );
     match cx.store.replica.read(&address) {
         Ok(object) => Ok(object.latest().cloned()),
         Err(error) => Err(cx

@@ -249,7 +249,11 @@ fn a_refused_declaration_moves_no_copies() {
 fn a_refused_declaration_starts_no_change_of_the_ring() {
     let mut world = two_regions();
     store(&mut world, "n1", "eve", "apple", Options::default()).unwrap();
-    let refused = declare(&mut world, "carts", regions(&[("eu", 3)], None));
+    let counters = BucketSpec {
+        conflicts: Some(ConflictPolicy::Counter),
+        ..regions(&[("eu", 3)], None)
+    };
+    let refused = declare(&mut world, "carts", counters);
     assert!(matches!(refused, Err(Failure::BucketHoldsKeys { .. })), "{refused:?}");
     world.advance(5 * SECOND);
     assert_eq!(world.node(id("n1")).topology().unwrap().epoch(), 1);
@@ -295,8 +299,11 @@ fn only_one_of_two_declarations_gets_the_last_placement() {
     world.advance(2 * SECOND);
     let replies = clients.map(|client| world.reply(client).unwrap());
     assert!(
-        matches!(replies, [Ok(_), Err(Failure::LimitReached { .. })]),
+        matches!(&replies, [Ok(Answer::Bucket(first)), Ok(Answer::Bucket(second))] if first.change.is_none() && second.change.is_some()),
         "{replies:?}"
     );
-    assert_eq!(view_of(&mut world, "eu").regions.unwrap().home(), Some("eu"));
+    // The other one is split off from the usual placement.
+    for home in ["eu", "us"] {
+        assert_eq!(view_of(&mut world, home).regions.unwrap().home(), Some(home));
+    }
 }

@@ -385,6 +385,7 @@ impl Runner {
             r, w, mode, durability, ..
         } = words.consistency()?;
         let spec = BucketSpec {
+            gives_up_regions: false,
             n: words.parsed("n", command::number)?,
             regions: None,
             r,

@@ -108,7 +108,7 @@ impl CatchUp {
         self.covers.entry(from).or_default().hear_end(log_end, epoch);
         let mut parts = Vec::new();
         let mut clocks = Vec::new();
-        // Until both nodes have halved their partitions, or neither has, they cannot compare them.
+        // Until both nodes have divided their partitions, or neither has, they cannot compare them.
         let partitions = self.shared.partitions;
         for range in ranges.into_iter().filter(|range| range.first.is_one_of(partitions)) {
             let ClockRange { first, count, .. } = range;

@@ -166,7 +166,7 @@ fn fetches_for(store: &Store, stage: Stage, wants: &[Want], mut left: usize) -> 
         if left == 0 {
             break;
         }
-        if !partition.is_one_of(replica.layout()) {
+        if !partition.is_one_of(replica.layout().partitions()) {
             continue;
         }
         let more = match (stage, stream) {

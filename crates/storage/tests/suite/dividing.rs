@@ -1,8 +1,8 @@
-//! Nodes halve their partitions one after the other, while they write, restart and catch up with each other. In the end, the replica of
+//! Nodes divide their partitions one after the other, while they write, restart and catch up with each other. In the end, the replica of
 //! each node must have every write.
 
 use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Timestamp, Version};
-use annulus_ring::{Address, Bucket, Halving, Key, Partitions, Placement};
+use annulus_ring::{Address, Bucket, Dividing, Key, Layout, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::{Replica, Supply};
 use proptest::prelude::*;
@@ -13,25 +13,44 @@ fn whole() -> Partitions {
     Partitions::new(2).unwrap()
 }
 
-fn halved() -> Partitions {
-    whole().halved_to(8).unwrap()
+fn bucket(number: usize) -> Bucket {
+    Bucket::parse(["a", "b", "c"][number % 3]).unwrap()
+}
+
+/// How the partitions are divided: they are halved, and so many buckets are split off, the second from the branch that it shared with the first.
+fn divided(is_halved: bool, splits: usize) -> Layout {
+    let partitions = whole().halved_to(if is_halved { 8 } else { 2 }).unwrap();
+    let (mut layout, mut from) = (Layout::from(partitions), Placement::anywhere(3));
+    for first in 0..splits {
+        (layout, from) = layout.split_off(from, (first..2).map(bucket).collect()).unwrap();
+    }
+    layout
+}
+
+fn all_partitions(layout: &Layout) -> Vec<annulus_ring::PartitionId> {
+    let placements = layout.branches().chain([Placement::anywhere(3)]);
+    placements
+        .flat_map(|placement| layout.partitions().ids(placement))
+        .collect()
 }
 
 struct Node {
     engine: MemoryEngine,
     replica: Replica<MemoryEngine>,
     actor: Actor,
-    /// 0: whole partitions, 1: the halves share clocks, 2: they share only counters, 3: they are independent.
+    next: Layout,
+    /// 0: whole partitions, 1: the parts share clocks, 2: they share only counters, 3: they are independent.
     phase: usize,
 }
 
 impl Node {
-    fn new(node: u64) -> Node {
+    fn new(node: u64, next: Layout) -> Node {
         let engine = MemoryEngine::new();
         Node {
             replica: Replica::open(engine.clone(), whole()).unwrap(),
             engine,
             actor: Actor { node, incarnation: 1 },
+            next,
             phase: 0,
         }
     }
@@ -39,15 +58,16 @@ impl Node {
     fn enter(&mut self, phase: usize) {
         self.phase = phase;
         if phase > 0 {
-            self.replica.set_layout(halved()).unwrap();
+            self.replica.set_layout(&self.next).unwrap();
         }
-        let halving = |shares_clocks| Halving {
+        self.replica.expect_layout(&self.next);
+        let dividing = |shares_clocks| Dividing {
             from: whole(),
             shares_clocks,
         };
-        self.replica.set_halving(match phase {
-            1 => Some(halving(true)),
-            2 => Some(halving(false)),
+        self.replica.set_dividing(match phase {
+            1 => Some(dividing(true)),
+            2 => Some(dividing(false)),
             _ => None,
         });
     }
@@ -61,12 +81,9 @@ impl Node {
 
     fn address(&self, number: usize) -> Address {
         let key = Key::parse(number.to_string().into_bytes()).unwrap();
-        Address::new(
-            Bucket::parse("b").unwrap(),
-            key,
-            Placement::anywhere(3),
-            self.replica.layout(),
-        )
+        self.replica
+            .layout()
+            .address(bucket(number), key, Placement::anywhere(3))
     }
 
     fn apply(&mut self, number: usize, dot: Dot, delta: &Object) {
@@ -81,12 +98,12 @@ fn catch_up(nodes: &mut [Node], at: usize, from: usize) {
         return;
     }
     nodes[from].replica.commit().unwrap();
-    for partition in nodes[at].replica.layout().ids(Placement::anywhere(3)) {
+    for partition in all_partitions(nodes[at].replica.layout()) {
         loop {
             let theirs = nodes[at].replica.clock(partition).clone();
             let supply = nodes[from].replica.supply(partition, &theirs, 200).unwrap();
             let Supply::Objects { clock, objects, more } = supply else {
-                panic!("the log of a halved partition has all writes of the whole");
+                panic!("the log of a divided partition has all writes of the whole");
             };
             nodes[at].replica.apply_supply(partition, &clock, objects).unwrap();
             if !more {
@@ -106,6 +123,8 @@ enum Step {
     /// A node enters the next phase, unless another node is behind it.
     Advance(usize),
     Restart(usize),
+    /// A node reads a few objects for the split.
+    Prepare(usize),
 }
 
 fn any_step() -> impl Strategy<Value = Step> {
@@ -114,6 +133,7 @@ fn any_step() -> impl Strategy<Value = Step> {
         10 => (node.clone(), any::<u8>()).prop_map(|(at, reached)| Step::Write(at, reached)),
         2 => (node.clone(), node.clone()).prop_map(|(at, from)| Step::CatchUp(at, from)),
         3 => node.clone().prop_map(Step::Advance),
+        6 => node.clone().prop_map(Step::Prepare),
         1 => node.prop_map(Step::Restart),
     ]
 }
@@ -122,8 +142,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn prop_no_write_is_lost_while_partitions_are_halved(steps in prop::collection::vec(any_step(), 1..120)) {
-        let mut nodes: Vec<Node> = (1..=REPLICAS as u64).map(Node::new).collect();
+    fn prop_no_write_is_lost_while_partitions_are_divided(steps in prop::collection::vec(any_step(), 1..160), splits in 0..3_usize, is_halved: bool) {
+        let next = divided(is_halved || splits == 0, splits);
+        let mut nodes: Vec<Node> = (1..=REPLICAS as u64).map(|node| Node::new(node, next.clone())).collect();
+        nodes.iter_mut().for_each(|node| node.enter(0));
         let mut written = 0;
         for step in steps {
             match step {
@@ -151,6 +173,7 @@ proptest! {
                     }
                 }
                 Step::Restart(at) => nodes[at].restart(),
+                Step::Prepare(at) => nodes[at].replica.prepare_split(100).unwrap(),
             }
         }
         nodes.iter_mut().for_each(|node| node.enter(3));
@@ -162,7 +185,7 @@ proptest! {
                 let object = node.replica.read(&node.address(number)).unwrap();
                 prop_assert_eq!(object.versions().len(), 1, "key {} at node {}", number, node.actor.node);
             }
-            for partition in halved().ids(Placement::anywhere(3)) {
+            for partition in all_partitions(&next) {
                 prop_assert_eq!(node.replica.clock(partition), nodes[0].replica.clock(partition));
                 prop_assert_eq!(node.replica.fingerprints(partition), nodes[0].replica.fingerprints(partition));
             }
