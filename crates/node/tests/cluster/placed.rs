@@ -5,6 +5,7 @@ mod moves;
 mod pin;
 mod recover;
 mod rename;
+mod splits;
 
 use std::time::Duration;
 

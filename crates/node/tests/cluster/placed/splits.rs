@@ -1,0 +1,289 @@
+//! Buckets that share their placement move while they have keys.
+
+use annulus_coordinator::{BucketPatch, ChangesRequest, Event, MAX_CHANGES, Part, Patch, Since, Values};
+
+use super::*;
+
+const KEYS: usize = 30;
+
+fn copies(n: u8) -> BucketSpec {
+    BucketSpec {
+        n: Some(n),
+        ..BucketSpec::default()
+    }
+}
+
+fn carts() -> Bucket {
+    Bucket::parse("carts").unwrap()
+}
+
+/// `carts` and `other` have keys, and were never declared.
+fn with_keys(mut world: World) -> World {
+    for number in 0..KEYS {
+        store(&mut world, "n1", &format!("k{number}"), "apple", Options::default()).unwrap();
+        let other = put("other", &format!("k{number}"), "pear", None, Options::default());
+        world.ask(id("n2"), other).unwrap();
+    }
+    world
+}
+
+fn view(world: &mut World) -> BucketView {
+    match world.ask(id("n2"), Request::GetBucket(carts())) {
+        Ok(Answer::Bucket(view)) => view,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn owner_count(world: &mut World, bucket: &str) -> usize {
+    match world.ask(id("n1"), Request::Locate(Bucket::parse(bucket).unwrap(), key("k0"))) {
+        Ok(Answer::Located(located)) => located.owners.len(),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Reads and writes until the change has ended. No request may fail, and none may miss a key.
+fn settle(world: &mut World) {
+    for round in 0..600 {
+        let (node, name) = (format!("n{}", 1 + round % 3), format!("k{}", round % KEYS));
+        assert_eq!(values(&read(world, &node, &name, strict()).unwrap()), ["apple"]);
+        store(world, &node, &format!("k{}", (round + 7) % KEYS), "apple", strict()).unwrap();
+        let Ok(Answer::Found(found)) = world.ask(id(&node), on_key("other", &name, Operation::Get, strict())) else {
+            panic!("the other bucket does not answer")
+        };
+        assert_eq!(values(&found), ["pear"]);
+        world.advance(Duration::from_millis(100));
+        if round >= KEYS && stage(world, "n1").is_none() {
+            return;
+        }
+    }
+    panic!("the change is still in {:?}", stage(world, "n1"));
+}
+
+fn advance_to(world: &mut World, wanted: Stage) {
+    for _ in 0..1000 {
+        if stage(world, "n1") == Some(wanted) {
+            return;
+        }
+        world.advance(Duration::from_millis(50));
+    }
+    panic!("the change never reaches {wanted:?}");
+}
+
+#[test]
+fn a_bucket_that_was_never_declared_goes_through_all_shapes() {
+    let mut world = with_keys(two_regions());
+    let anywhere = BucketSpec {
+        gives_up_regions: true,
+        ..copies(3)
+    };
+    for (spec, n) in [
+        (copies(1), 1),
+        (regions(&[("eu", 3), ("us", 2)], None), 5),
+        (anywhere, 3),
+    ] {
+        let declared = declare(&mut world, "carts", spec).unwrap();
+        assert_eq!((declared.n, view(&mut world).change), (n, declared.change));
+        assert!(declared.change.is_some());
+        settle(&mut world);
+        assert_eq!(view(&mut world).change, None);
+        assert_eq!(
+            [owner_count(&mut world, "carts"), owner_count(&mut world, "other")],
+            [usize::from(n), 3]
+        );
+    }
+    assert_eq!(view(&mut world).config.w, Level::Quorum);
+    let splits = world.node(id("n1")).topology().unwrap().ring().partitions().splits();
+    assert_eq!(splits, 1, "later moves need no split");
+}
+
+#[test]
+fn a_token_from_before_the_move_replaces_what_it_has_seen() {
+    let mut world = with_keys(World::formed(4));
+    let token = store(&mut world, "n1", "eve", "bread", strict()).unwrap().token;
+    declare(&mut world, "carts", copies(2)).unwrap();
+    settle(&mut world);
+    store(&mut world, "n2", "eve", "milk", strict()).unwrap();
+    world
+        .ask(id("n3"), put("carts", "eve", "tea", Some(&token), strict()))
+        .unwrap();
+    let mut left = values(&read(&mut world, "n1", "eve", strict()).unwrap());
+    left.sort();
+    assert_eq!(left, ["milk", "tea"]);
+}
+
+#[test]
+fn a_move_waits_for_a_node_that_is_down_and_takes_local_levels_meanwhile() {
+    let mut world = with_keys(two_regions());
+    world.kill(id("n6"));
+    world.advance(15 * SECOND);
+    let declared = declare(&mut world, "carts", regions(&[("eu", 2)], None)).unwrap();
+    world.advance(30 * SECOND);
+    assert_eq!(
+        (stage(&world, "n1"), view(&mut world).change),
+        (Some(Stage::Announced), declared.change)
+    );
+    store(&mut world, "n1", "k0", "apple", level(Level::LocalQuorum)).unwrap();
+    world.start(id("n6"));
+    world.advance(5 * SECOND);
+    settle(&mut world);
+    assert_eq!(owner_count(&mut world, "carts"), 2);
+}
+
+#[test]
+fn a_cancelled_move_brings_the_old_shape_back_in_every_stage() {
+    for cancelled_in in [
+        Stage::Announced,
+        Stage::SharingClocks,
+        Stage::SharingCounters,
+        Stage::Copying,
+        Stage::WritingBoth,
+        Stage::ReadingNew,
+    ] {
+        let mut world = with_keys(two_regions());
+        let change = declare(&mut world, "carts", regions(&[("us", 2)], None))
+            .unwrap()
+            .change
+            .unwrap();
+        advance_to(&mut world, cancelled_in);
+        world
+            .ask(id("n1"), Request::CancelRingChange(change.to_string()))
+            .unwrap();
+        settle(&mut world);
+        let view = view(&mut world);
+        assert_eq!(
+            (view.n, view.regions, view.config.r, view.change),
+            (3, None, Level::Quorum, None),
+            "{cancelled_in:?}"
+        );
+    }
+}
+
+#[test]
+fn a_declaration_moves_keys_only_by_what_it_names() {
+    let mut world = with_keys(two_regions());
+    let in_regions = regions(&[("eu", 3)], None);
+    let change = declare(&mut world, "carts", in_regions.clone()).unwrap().change;
+    assert_eq!(
+        declare(&mut world, "carts", in_regions).unwrap().change,
+        change,
+        "repeating it begins nothing"
+    );
+    settle(&mut world);
+    for old in [BucketSpec::default(), copies(3)] {
+        let refused = declare(&mut world, "carts", old);
+        assert!(matches!(refused, Err(Failure::BucketHoldsKeys { .. })), "{refused:?}");
+    }
+    let patch = BucketPatch {
+        max_siblings: Patch::Set(9),
+        ..BucketPatch::default()
+    };
+    world
+        .ask(id("n1"), Request::PatchBucket(carts(), Box::new(patch)))
+        .unwrap();
+    assert_eq!((stage(&world, "n1"), view(&mut world).regions.is_some()), (None, true));
+}
+
+#[test]
+fn a_second_move_is_refused_while_the_first_one_waits() {
+    let mut world = with_keys(World::formed(4));
+    world.kill(id("n4"));
+    world.advance(15 * SECOND);
+    declare(&mut world, "carts", copies(2)).unwrap();
+    for (bucket, n) in [("carts", 1), ("other", 2)] {
+        let refused = declare(&mut world, bucket, copies(n));
+        assert!(matches!(refused, Err(Failure::RingConflict { .. })), "{refused:?}");
+    }
+}
+
+#[test]
+fn a_bucket_that_has_moved_gets_the_usual_copies_when_it_is_deleted() {
+    let mut world = World::formed(4);
+    store(&mut world, "n1", "eve", "bread", strict()).unwrap();
+    declare(&mut world, "carts", copies(1)).unwrap();
+    world.advance(30 * SECOND);
+    let refused = world.ask(id("n1"), Request::DropBucket(carts()));
+    assert!(
+        matches!(refused, Err(Failure::BucketHoldsKeys { .. })) && stage(&world, "n1").is_none(),
+        "{refused:?}"
+    );
+    world
+        .ask(id("n1"), on_key("carts", "eve", write(None, None, None), strict()))
+        .unwrap();
+    world.ask(id("n1"), Request::DropBucket(carts())).unwrap();
+    world.advance(30 * SECOND);
+    assert_eq!(owner_count(&mut world, "carts"), 3);
+}
+
+#[test]
+fn only_the_keys_of_the_bucket_are_sent() {
+    let mut world = with_keys(World::formed(3));
+    declare(&mut world, "carts", copies(2)).unwrap();
+    world.advance(60 * SECOND);
+    let supplied = |world: &World| -> u64 {
+        ["n1", "n2", "n3"]
+            .iter()
+            .map(|node| world.metric(id(node), "catch_up_objects_taken_total"))
+            .sum()
+    };
+    assert_eq!(supplied(&world), 0);
+    declare(&mut world, "carts", copies(3)).unwrap();
+    world.advance(60 * SECOND);
+    assert_eq!(supplied(&world), KEYS as u64);
+}
+
+/// Reads a feed to its end. Returns the keys that have changed, and where to go on.
+fn changes(world: &mut World, bucket: &str, mut since: Since) -> (Vec<Key>, Since) {
+    let mut keys = Vec::new();
+    loop {
+        let request = ChangesRequest {
+            bucket: Bucket::parse(bucket).unwrap(),
+            since,
+            prefix: Default::default(),
+            part: Part::WHOLE,
+            values: Values::Included,
+            limit: MAX_CHANGES,
+            wait: Duration::ZERO,
+        };
+        let page = match world.ask(id("n1"), Request::Changes(request)) {
+            Ok(Answer::Changes(page)) => page,
+            other => panic!("{bucket} in {:?}: {other:?}", stage(world, "n1")),
+        };
+        keys.extend(page.events.iter().filter_map(|event| match event {
+            Event::Key(event) => Some(event.key.clone()),
+            _ => None,
+        }));
+        since = Since::Token(page.token.clone());
+        if !page.has_more {
+            return (keys, since);
+        }
+    }
+}
+
+#[test]
+fn readers_of_feeds_go_on_through_every_move() {
+    for pause in [100, 700, 1500].map(Duration::from_millis) {
+        let mut world = with_keys(two_regions());
+        world.advance(6 * SECOND);
+        let mut readers = ["carts", "other"].map(|bucket| (bucket, changes(&mut world, bucket, Since::Beginning).1));
+        for spec in [
+            regions(&[("eu", 3), ("us", 3)], None),
+            regions(&[("us", 1)], None),
+            regions(&[("eu", 2)], None),
+        ] {
+            declare(&mut world, "carts", spec).unwrap();
+            for round in 0..40_000 / pause.as_millis() {
+                for (bucket, since) in &mut readers {
+                    let name = format!("k{}", round % 10);
+                    world
+                        .ask(id("n2"), put(bucket, &name, "new", None, level(Level::All)))
+                        .unwrap();
+                    let keys;
+                    (keys, *since) = changes(&mut world, bucket, since.clone());
+                    assert!(keys.contains(&key(&name)), "{bucket}/{name} is missing");
+                }
+                world.advance(pause);
+            }
+            assert_eq!(stage(&world, "n1"), None);
+        }
+    }
+}
