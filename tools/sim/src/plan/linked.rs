@@ -10,7 +10,7 @@ use crate::faults;
 use crate::queue::{MILLISECOND, Nanos, SECOND};
 
 /// The faults that strike single clusters of such a plan. None of them loses a write: see [`Mishap`] for those.
-const FAULTS: [&str; 16] = [
+const FAULTS: [&str; 17] = [
     "blackout",
     "bridge",
     "clock-jump",
@@ -20,6 +20,7 @@ const FAULTS: [&str; 16] = [
     "halving",
     "isolate",
     "lost-answer",
+    "moved-bucket",
     "one-way",
     "partition",
     "pause",

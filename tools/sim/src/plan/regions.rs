@@ -223,7 +223,7 @@ impl Plan {
         names.any(|name| {
             matches!(
                 name,
-                "moved-copies" | "moved-voters" | "fewer-copies" | "moved-node" | "declared-lost"
+                "moved-bucket" | "moved-copies" | "moved-voters" | "fewer-copies" | "moved-node" | "declared-lost"
             )
         })
     }
