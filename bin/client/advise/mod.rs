@@ -4,13 +4,13 @@ mod placement;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use annulus_client::{Bucket, Client, Error, Liveness, Member, Page, Region, RingChange, Traffic};
+use annulus_client::{Bucket, BucketPatch, Client, Error, Liveness, Member, Patch, Region, RingChange, Traffic};
 use serde::Serialize;
 
 use self::placement::{Copies, Demand, Regions, Usage};
 use super::{
     absent,
-    bucket::{is_strong, shown},
+    bucket::{is_strong, show_declared, shown},
     failure::Failure,
     output, ring_change,
     table::Table,
@@ -45,6 +45,8 @@ pub(crate) struct Advise {
 #[derive(Default)]
 struct Survey {
     regions: Regions,
+    /// The regions that store the buckets without `regions`. Empty if all do.
+    pin: Vec<String>,
     buckets: BTreeMap<String, Asked>,
     /// The address of a node in each region that has answered.
     answering: BTreeMap<String, String>,
@@ -116,10 +118,13 @@ impl Advise {
                 target: self.target,
             };
             if !options.target.json {
-                let present = advice.regions.as_ref().map(shown).unwrap_or_default();
+                let present = advice.regions.as_ref().map_or("any region".to_owned(), shown);
                 output::line(format!("{}: {present} becomes {}", advice.bucket, shown(&better)))?;
             }
-            return options.make(to_regions(advice.bucket, better)).await;
+            return match advice.regions {
+                Some(_) => options.make(to_regions(advice.bucket, better)).await,
+                None => give_regions(&client, &options, advice.bucket, better).await,
+            };
         }
         let report = survey.report(&client).await?;
         if self.target.json {
@@ -128,6 +133,25 @@ impl Advise {
             report.print()
         }
     }
+}
+
+/// A declaration does that, and not a change of the ring: the bucket's default levels must become local too.
+async fn give_regions(
+    client: &Client,
+    options: &ring_change::Options,
+    bucket: String,
+    copies: Copies,
+) -> Result<(), Failure> {
+    let change = to_regions(bucket.clone(), copies.clone());
+    if options.agreed_plan(client, &change).await?.is_none() {
+        return Ok(());
+    }
+    let patch = BucketPatch {
+        regions: Patch::Set(copies),
+        ..BucketPatch::default()
+    };
+    let declared = client.set_bucket(&bucket, &patch).await?;
+    show_declared(client, declared, options.wait, &options.target).await
 }
 
 fn to_regions(bucket: String, copies: Copies) -> RingChange {
@@ -147,7 +171,10 @@ impl Survey {
     async fn make(client: &Client) -> Result<Survey, Failure> {
         let (cluster, ring) = (client.cluster().await?, client.ring().await?);
         let has_data = |member: &Member| ring.has(&member.name);
-        let mut survey = Survey::default();
+        let mut survey = Survey {
+            pin: ring.pin.clone(),
+            ..Survey::default()
+        };
         for member in cluster.nodes.iter().filter(|member| has_data(member)) {
             *survey.regions.nodes.entry(member.region.clone()).or_default() += 1;
         }
@@ -247,11 +274,12 @@ impl Survey {
             advice.notes.push(note);
             return Ok(advice);
         };
-        let Some(copies) = &advice.regions else {
-            let note = without_regions(client, &advice.bucket).await;
-            advice.notes.push(note);
-            return Ok(advice);
-        };
+        let copies = &advice
+            .regions
+            .clone()
+            .unwrap_or_else(|| self.regions.spread(&self.pin, bucket.n.unwrap_or(1)));
+        // Its quorums then have copies in several regions, so it is better off with regions of its own in any case.
+        let is_scattered = advice.regions.is_none() && copies.len() > 1;
         let usage = Usage {
             copies: copies.clone(),
             home: bucket.home,
@@ -260,8 +288,13 @@ impl Survey {
         let requests: u64 = usage.demand.values().map(|demand| demand.requests()).sum();
         let share = |far: u64| far as f64 / requests.max(1) as f64;
         let present = usage.effect(copies, &self.regions);
-        advice.far_share = Some(share(present.far));
-        advice.far_wait_ms = present.wait_ms;
+        if is_scattered {
+            advice
+                .notes
+                .push("copies live in any region, and requests wait for them".to_owned());
+        } else {
+            (advice.far_share, advice.far_wait_ms) = (Some(share(present.far)), present.wait_ms);
+        }
         let idle = usage.idle(&self.regions);
         if !idle.is_empty() {
             let text = format!(
@@ -270,10 +303,11 @@ impl Survey {
             );
             advice.notes.push(text);
         }
-        if let Some(better) = usage.better(&self.regions) {
+        let better = usage.better(&self.regions);
+        if let Some(better) = better.or_else(|| is_scattered.then(|| copies.clone())) {
             let then = usage.effect(&better, &self.regions);
             advice.better_far_share = Some(share(then.far));
-            advice.saved_bytes_per_day = Some(present.bytes as i64 - then.bytes as i64);
+            advice.saved_bytes_per_day = (!is_scattered).then_some(present.bytes as i64 - then.bytes as i64);
             // A node estimates the size from its own data, so one in a region with copies knows best.
             let near = copies.keys().find_map(|region| self.answering.get(region));
             let near = near.and_then(|address| absent::one_attempt(client, address).ok());
@@ -286,21 +320,6 @@ impl Survey {
         }
         Ok(advice)
     }
-}
-
-/// Why there is no advice for a bucket without regions, and what to do.
-async fn without_regions(client: &Client, bucket: &str) -> String {
-    let first = Page {
-        limit: Some(1),
-        ..Page::default()
-    };
-    let is_empty = client.list(bucket, &first).await.is_ok_and(|page| page.keys.is_empty());
-    let next = if is_empty {
-        "declare in which ones they should live (`annulus bucket declare --regions`)"
-    } else {
-        "a bucket with keys cannot get `regions`, so declare another one, and copy the keys with `annulus export` and `annulus import`"
-    };
-    format!("copies live in any region, and requests wait for them; {next}")
 }
 
 impl Advice {

@@ -201,6 +201,19 @@ impl Usage {
 }
 
 impl Regions {
+    /// The places of a bucket without regions: up to `n` copies in each region of the pin, or in all if there is none.
+    pub(super) fn spread(&self, pin: &[String], n: u8) -> Copies {
+        let allowed = || {
+            self.nodes
+                .iter()
+                .filter(|(region, _)| pin.is_empty() || pin.contains(region))
+        };
+        let most = usize::from(n).min(MAX_COPIES / allowed().count().max(1)).max(1);
+        allowed()
+            .map(|(region, nodes)| (region.clone(), most.min(*nodes) as u8))
+            .collect()
+    }
+
     fn distance(&self, from: &str, to: &str) -> Option<f64> {
         if from == to {
             return Some(0.0);
