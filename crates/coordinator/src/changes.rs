@@ -199,6 +199,8 @@ pub struct ChangesPage {
     /// Only for [`Values::Objects`], and without `has_more`: the events up to `token` have every write that a majority of its key's owners had
     /// at this time, in milliseconds since the Unix epoch. `None` if no such time is known.
     pub complete_until_ms: Option<u64>,
+    /// `None` if the bucket has no regions, or is strong.
+    pub served: Option<crate::Served>,
     /// The events as JSON lines.
     pub lines: Rendered,
     /// The events as server-sent events.

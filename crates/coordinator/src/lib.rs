@@ -57,7 +57,7 @@ pub use patch::{BucketPatch, Patch};
 pub use quorum::{PerOwner, Quorum, Verdict};
 pub use read::{ReadRound, ReadStep, ReadVerdict};
 pub use recording::{EventKind, RecordedEvent, Recording};
-pub use region::RegionView;
+pub use region::{RegionView, Served};
 pub use report::{Load, NodeReport};
 pub use request::{
     BucketConfig, BucketSpec, BucketView, BucketsView, Condition, Consistency, Counted, Durability, FOREVER, Found,

@@ -2,6 +2,15 @@
 
 use std::time::Duration;
 
+/// Where a page of keys or of changes comes from, in a bucket with regions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Served {
+    /// The regions whose nodes have answered, separated by commas.
+    pub region: String,
+    /// How old the oldest write of another region may be that the page lacks. `None` if the regions are nearly equal.
+    pub behind: Option<Duration>,
+}
+
 /// A region in the answer to `/v1/regions`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RegionView {

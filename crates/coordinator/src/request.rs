@@ -456,4 +456,6 @@ pub struct Page {
     pub keys: Vec<Key>,
     /// The first key of the next page. `None` if this is the last page.
     pub next: Option<Bytes>,
+    /// `None` if the bucket has no regions, or is strong.
+    pub served: Option<crate::Served>,
 }

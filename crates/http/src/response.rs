@@ -10,6 +10,7 @@ use std::{
 };
 
 use annulus_causality::{Count, Timestamp, Version, revision_of};
+use annulus_coordinator::Served;
 use annulus_coordinator::is_forever;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, request::Parts};
@@ -193,6 +194,14 @@ pub(crate) fn replicas(answered: u8, n: u8) -> HeaderValue {
 pub(crate) fn region(region: Option<&str>, headers: &mut HeaderMap) {
     if let Some(value) = region.and_then(region_value) {
         headers.insert(REGION, value);
+    }
+}
+
+/// Adds `Annulus-Region` and `Annulus-Behind` of a page, as far as they apply.
+pub(crate) fn served(served: Option<&Served>, headers: &mut HeaderMap) {
+    region(served.map(|served| served.region.as_str()), headers);
+    if let Some(behind) = served.and_then(|served| served.behind) {
+        headers.insert(BEHIND, HeaderValue::from(behind.as_secs()));
     }
 }
 

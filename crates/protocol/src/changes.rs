@@ -71,4 +71,6 @@ pub struct Pulled {
     /// Only for a backup of an eventual bucket: up to `until`, the sender's log has every write that a majority of its key's owners had so long
     /// before the log was read. `None` if the sender does not know.
     pub lag: Option<Duration>,
+    /// See [`Served::behind`](annulus_coordinator::Served::behind).
+    pub behind: Option<Duration>,
 }

@@ -91,7 +91,7 @@ value::wire_enum!(Message {
     10 => Forward(forward),
     11 => Forwarded { number, attempt, reply, timeline since 10 },
     12 => List(list),
-    13 => Listed { request, result },
+    13 => Listed { request, result, behind since 11 },
     14 => HintsWait { offers },
     15 => HintsWanted { sequences },
     16 => Hint { sequence, delta },

@@ -340,6 +340,8 @@ pub enum Message {
         request: u64,
         /// The keys, and the start of the next page (`None` if this is the last page).
         result: Result<(Vec<Key>, Option<Bytes>), Refusal>,
+        /// See [`Served::behind`](annulus_coordinator::Served::behind).
+        behind: Option<std::time::Duration>,
     },
     /// Asks for the changes of a bucket.
     Changes {

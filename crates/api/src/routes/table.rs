@@ -100,7 +100,7 @@ resources! {
     Keys Data "/v1/kv/{bucket}" {
         get("list", "List keys in the order of their bytes, one page at a time")
             .takes(&[PREFIX, START, LIMIT, R, SLOPPY, TIMEOUT])
-            .answers(&[status(200, "A page of keys", &[described("application/json", "Keys")])])
+            .answers(&[status(200, "A page of keys", &[described("application/json", "Keys")]).with(&[REGION, BEHIND])])
             .refuses(&[DAMAGED, DEADLINE_PASSED]),
     }
     Changes Data "/v1/changes/{bucket}" {
@@ -115,7 +115,8 @@ resources! {
                     "One event per line. The last line of a page is a token. Server-sent events also have this status if the node \
                      cannot serve them now: then they say when to connect again",
                     &[described("application/x-ndjson", "Change"), text("text/event-stream")],
-                ),
+                )
+                .with(&[REGION, BEHIND]),
             ])
             .refuses(&[NOT_FOUND, TOKEN_TOO_OLD, DAMAGED, DEADLINE_PASSED]),
     }

@@ -253,7 +253,7 @@ async fn refuse_unless_done<S: Service>(
         [LineResult::Counted(count)] => Some(*count),
         _ => None,
     };
-    Ok(written(None, transacted.revision, count))
+    Ok(written(transacted.revision, count).to_bytes())
 }
 
 /// One result. Members that do not apply are left out.
@@ -275,6 +275,12 @@ struct ResultLine<'r> {
     /// When the counter expires. A value has a member of its own for this.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires: Option<String>,
+    /// Like `Annulus-Region`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    region: Option<&'r str>,
+    /// Like `Annulus-Behind`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    behind: Option<u64>,
 }
 
 /// What a result in a strong bucket has instead of a context.
@@ -312,61 +318,41 @@ fn refusal(problem: &Problem) -> Bytes {
     .to_bytes()
 }
 
-fn written(context: Option<&str>, revision: Option<u64>, count: Option<Count>) -> Bytes {
+fn written(revision: Option<u64>, count: Option<Count>) -> ResultLine<'static> {
     ResultLine {
         status: 204,
-        context,
         revised: revision.map(Revised::at),
         count: count.map(|count| count.value),
         expires: count.and_then(|count| count.expires).map(response::time),
         ..ResultLine::default()
     }
-    .to_bytes()
 }
 
 fn result(answer: Answer, (bucket, key): &(Bucket, Key)) -> Bytes {
     match answer {
-        Answer::Written(answer) => {
-            let context = answer.revision.is_none().then_some(answer.token.as_str());
-            written(context, answer.revision, answer.count)
+        Answer::Written(answer) => ResultLine {
+            context: answer.revision.is_none().then_some(answer.token.as_str()),
+            region: answer.region.as_deref(),
+            ..written(answer.revision, answer.count)
         }
+        .to_bytes(),
         Answer::Found(found) => {
             let revised = revision_of(found.etag).map(Revised::at);
-            let context = revised.is_none().then_some(found.token.as_str());
+            let problem = found.versions.is_empty().then(|| kv::no_such_key(bucket, key));
+            let mut line = ResultLine {
+                problem: problem.as_ref(),
+                context: revised.is_none().then_some(found.token.as_str()),
+                revised,
+                region: found.region.as_deref(),
+                behind: found.behind.map(|behind| behind.as_secs()),
+                ..ResultLine::default()
+            };
             match &found.versions[..] {
-                [] => {
-                    let problem = kv::no_such_key(bucket, key);
-                    ResultLine {
-                        status: 404,
-                        problem: Some(&problem),
-                        context,
-                        revised,
-                        ..ResultLine::default()
-                    }
-                    .to_bytes()
-                }
-                [version] => {
-                    let value = Some(Sibling::from(version));
-                    ResultLine {
-                        status: 200,
-                        value,
-                        context,
-                        revised,
-                        ..ResultLine::default()
-                    }
-                    .to_bytes()
-                }
-                versions => {
-                    let siblings = Some(siblings::list(versions));
-                    ResultLine {
-                        status: 300,
-                        siblings,
-                        context,
-                        ..ResultLine::default()
-                    }
-                    .to_bytes()
-                }
+                [] => line.status = 404,
+                [version] => (line.status, line.value) = (200, Some(Sibling::from(version))),
+                versions => (line.status, line.siblings) = (300, Some(siblings::list(versions))),
             }
+            line.to_bytes()
         }
         _ => refusal(&unexpected()),
     }

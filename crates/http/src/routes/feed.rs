@@ -92,7 +92,9 @@ pub(crate) async fn read<S: Service>(
             whole(server, &request, &page, (format, start), memory)
         }
     };
-    Ok(respond(body, format))
+    let mut response = respond(body, format);
+    response::served(page.served.as_ref(), response.headers_mut());
+    Ok(response)
 }
 
 /// How each response to an `EventSource` of a browser begins that asks for changes. `None` for other requests.
@@ -190,6 +192,6 @@ fn whole<S: Service>(
 ) -> Body {
     server.metrics.feed_events(page.events.len());
     let events = format.events(page, &request.values, server.gate.later_page());
-    let parts: [Bytes; 3] = [start, events, format.token(&page.token, page.is_whole)];
+    let parts: [Bytes; 3] = [start, events, format.token_of(page)];
     Body::full(memory.hold(parts.concat().into()))
 }

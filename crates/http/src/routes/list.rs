@@ -23,10 +23,12 @@ pub(crate) async fn page<S: Service>(connection: &Rc<Connection<S>>, bucket: Buc
     let request = parse(bucket, head.uri.query())?;
     headers::refuse_session(&head.headers)?;
     drop(head);
-    match connection.ask(Request::List(request)).await? {
-        Answer::Page(page) => Ok(response::json(StatusCode::OK, &PageJson::from(&page))),
-        _ => Err(unexpected()),
-    }
+    let Answer::Page(page) = connection.ask(Request::List(request)).await? else {
+        return Err(unexpected());
+    };
+    let mut response = response::json(StatusCode::OK, &PageJson::from(&page));
+    response::served(page.served.as_ref(), response.headers_mut());
+    Ok(response)
 }
 
 fn parse(bucket: Bucket, query: Option<&str>) -> Result<ListRequest, Problem> {

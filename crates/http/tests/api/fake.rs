@@ -476,6 +476,7 @@ impl Fake {
             .map(|key| Key::parse(key).expect("it was one"))
             .collect();
         Ok(Answer::Page(Page {
+            served: None,
             keys: page,
             next: keys.next().map(Bytes::from),
         }))

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::{Counted, Failure, Mode, Quorum};
+use annulus_coordinator::{Counted, Failure, Mode, Quorum, Served};
 use annulus_protocol::Message;
 use annulus_ring::{NodeId, PartitionId, Placement, Regions, Topology};
 
@@ -211,10 +211,23 @@ impl Cluster {
 
     /// The regions whose owners have answered and count, for the client. `None` if the bucket has no regions.
     pub(crate) fn regions_answering(&self, partition: PartitionId, quorum: &Quorum) -> Option<String> {
-        if !self.is_regional(partition.placement) {
+        self.regions_of_nodes(partition.placement, quorum.answerers())
+    }
+
+    /// Where a page comes from, if these nodes have answered, and said how far they are behind.
+    pub(crate) fn served_by(&self, placement: Placement, nodes: &[(NodeId, Option<Duration>)]) -> Option<Served> {
+        let region = self.regions_of_nodes(placement, nodes.iter().map(|(node, _)| *node));
+        Some(Served {
+            region: region.filter(|_| !placement.is_strong())?,
+            behind: nodes.iter().filter_map(|(_, behind)| *behind).max(),
+        })
+    }
+
+    fn regions_of_nodes(&self, placement: Placement, nodes: impl Iterator<Item = NodeId>) -> Option<String> {
+        if !self.is_regional(placement) {
             return None;
         }
-        let mut regions: Vec<&str> = quorum.answerers().map(|node| self.region_of(node)).collect();
+        let mut regions: Vec<&str> = nodes.map(|node| self.region_of(node)).collect();
         regions.sort_unstable();
         regions.dedup();
         if regions.is_empty() {

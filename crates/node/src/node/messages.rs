@@ -71,7 +71,11 @@ impl Node {
                 data.requests.on_forwarded(cx, number, from, attempt, reply);
             }
             Message::List(list) => on_peer_list(cx, from, &list),
-            Message::Listed { request, result } => data.requests.on_listed(cx, request, from, result),
+            Message::Listed {
+                request,
+                result,
+                behind,
+            } => data.requests.on_listed(cx, request, from, result, behind),
 
             // Strong buckets.
             Message::Groups(messages) => data.requests.groups.on_messages(cx, from, messages),

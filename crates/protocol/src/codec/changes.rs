@@ -38,7 +38,8 @@ wire_struct!(Pulled {
     covered,
     gaps,
     siblings_shown_by since 11,
-    lag since 11
+    lag since 11,
+    behind since 11
 });
 
 wire_struct!(Place {

@@ -138,7 +138,20 @@ wire_enum!(Told {
 });
 
 wire_struct!(Transacted { revision, results });
-wire_struct!(Page { keys, next });
+
+/// Only leaders of groups send pages, and they are never behind.
+impl Wire for Page {
+    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
+        self.keys.put(out, protocol);
+        self.next.put(out, protocol);
+    }
+
+    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
+        let (keys, next) = Wire::read(reader, what, protocol)?;
+        let served = None;
+        Ok(Page { keys, next, served })
+    }
+}
 
 wire_enum!(LineResult {
     0 => Found(version),

@@ -41,6 +41,7 @@ pub(crate) fn samples(deadline: Instant, bucket: annulus_ring::Bucket, event: Ke
         gaps: vec![3, 1000],
         siblings_shown_by: None,
         lag: Some(std::time::Duration::from_millis(3)),
+        behind: None,
     };
     let record = ConsumerRecord {
         name: ConsumerName::parse("search-index").unwrap(),
@@ -173,6 +174,7 @@ fn pulled() -> impl Strategy<Value = Pulled> {
             gaps,
             siblings_shown_by: None,
             lag: is_complete.then_some(std::time::Duration::from_millis(3)),
+            behind: None,
         },
     )
 }

@@ -227,6 +227,7 @@ fn the_other_wishes_match_the_golden_files() {
 #[test]
 fn remembered_answers_match_the_golden_files() {
     let page = Page {
+        served: None,
         keys: vec![samples::key()],
         next: Some(Bytes::from_static(b"2026/d")),
     };
@@ -440,7 +441,11 @@ fn told() -> impl Strategy<Value = Told> {
     prop_oneof![
         (option::of(number()), vec(result, 0..4))
             .prop_map(|(revision, results)| Told::Transacted(Transacted { revision, results })),
-        (vec(key(), 0..3), option::of(bytes(8))).prop_map(|(keys, next)| Told::Page(Page { keys, next })),
+        (vec(key(), 0..3), option::of(bytes(8))).prop_map(|(keys, next)| Told::Page(Page {
+            keys,
+            next,
+            served: None
+        })),
         context().prop_map(Told::Dots),
         failure().prop_map(Told::Failed),
         text().prop_map(Told::Later),

@@ -303,6 +303,7 @@ pub(crate) fn messages() -> Vec<Message> {
         Message::Listed {
             request: 5,
             result: Ok((vec![key()], Some(Bytes::from_static(b"2026/d")))),
+            behind: Some(std::time::Duration::from_secs(12)),
         },
         Message::HintsWait {
             offers: vec![HintOffer {

@@ -639,8 +639,11 @@ fn requests() -> impl Strategy<Value = Message> {
                     with_hidden: limit % 2 == 0
                 })
             ),
-        (number(), result((vec(key(), 0..4), option::of(bytes(8)))))
-            .prop_map(|(request, result)| Message::Listed { request, result }),
+        (number(), result((vec(key(), 0..4), option::of(bytes(8))))).prop_map(|(request, result)| Message::Listed {
+            request,
+            result,
+            behind: None
+        }),
         (number(), option::of(bucket())).prop_map(|(request, after)| Message::ListBuckets { request, after }),
         (number(), vec(bucket(), 0..4), any::<bool>(), any::<bool>()).prop_map(
             |(request, buckets, has_more, is_complete)| Message::BucketsListed {

@@ -55,7 +55,7 @@ impl Epochs {
         let (request, counts) = match message {
             Message::WriteDone { request, result } => (request, matches!(result, Ok(()) | Err(Refusal::HandedOver))),
             Message::ReadDone { request, result } => (request, result.is_ok()),
-            Message::Listed { request, result } => (request, result.is_ok()),
+            Message::Listed { request, result, .. } => (request, result.is_ok()),
             _ => return Ok(()),
         };
         if self.outdated.remove(&(to, from, *request)) && counts {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use annulus_causality::Version;
-use annulus_coordinator::{ChangesPage, Event, KeyEvent, KeyState, Removal, Values};
+use annulus_coordinator::{ChangesPage, Event, KeyEvent, KeyState, Removal, Served, Values};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header};
@@ -83,17 +83,36 @@ impl Format {
         }
     }
 
-    /// Everything before this token has been sent. See [`ChangesPage::is_whole`].
-    pub(super) fn token(self, token: &str, is_whole: bool) -> Bytes {
+    /// The line that ends a page.
+    pub(super) fn token_of(self, page: &ChangesPage) -> Bytes {
+        self.token(&page.token, page.is_whole, page.served.as_ref())
+    }
+
+    /// Everything before this token has been sent. See [`ChangesPage::is_whole`]. A stream has sent its headers long ago, so the line also says
+    /// if its region is behind.
+    pub(super) fn token(self, token: &str, is_whole: bool, served: Option<&Served>) -> Bytes {
+        #[derive(Serialize)]
+        struct Token<'t> {
+            token: &'t str,
+            #[serde(skip_serializing_if = "std::ops::Not::not")]
+            whole: bool,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            region: Option<&'t str>,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            behind: Option<u64>,
+        }
         let id = match self {
             Format::Lines => String::new(),
             Format::ServerSentEvents => format!("id: {token}\n"),
         };
-        if is_whole {
-            self.one(id, &json!({ "token": token, "whole": true }))
-        } else {
-            self.one(id, &json!({ "token": token }))
-        }
+        let behind = served.and_then(|served| served.behind);
+        let line = Token {
+            token,
+            whole: is_whole,
+            region: behind.and(served).map(|served| served.region.as_str()),
+            behind: behind.map(|behind| behind.as_secs()),
+        };
+        self.one(id, &line)
     }
 
     /// Why the feed ends.
@@ -242,6 +261,7 @@ mod tests {
             has_more: false,
             is_unanimous: false,
             complete_until_ms: None,
+            served: None,
             is_whole: false,
             lines: Rendered::default(),
             server_sent: Rendered::default(),

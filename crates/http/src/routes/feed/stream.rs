@@ -98,7 +98,7 @@ impl<S: Service> Stream<S> {
         self.is_whole = page.is_whole;
         self.request.since = Since::Token(page.token.clone());
         if self.tokens.is_due_after(page, Instant::now()) {
-            self.unsent.push_back(self.format.token(&page.token, page.is_whole));
+            self.unsent.push_back(self.format.token_of(page));
         }
         // The token of the last events must not wait for the heartbeat.
         self.request.wait = if self.tokens.is_missing {
@@ -118,7 +118,7 @@ impl<S: Service> Stream<S> {
         if let Since::Token(token) = &self.request.since
             && (self.tokens.is_missing || !retry.is_empty())
         {
-            let last = [retry, self.format.token(token, self.is_whole)];
+            let last = [retry, self.format.token(token, self.is_whole, None)];
             self.unsent.push_back(last.concat().into());
         }
         if let Some(mut problem) = problem {
@@ -235,6 +235,7 @@ mod tests {
             has_more,
             is_unanimous: false,
             complete_until_ms: None,
+            served: None,
             is_whole: false,
             lines: Rendered::default(),
             server_sent: Rendered::default(),

@@ -142,6 +142,7 @@ impl Changes {
             has_more,
             is_unanimous: false,
             complete_until_ms: None,
+            served: None,
             lines: Rendered::default(),
             server_sent: Rendered::default(),
         }

@@ -87,6 +87,7 @@ pub(super) fn page_of(cluster: &Cluster, work: &mut ChangesWork, started: Instan
         },
         siblings,
     };
+    let lags: Vec<_> = answers.iter().map(|(node, answer)| (*node, answer.behind)).collect();
     let mut events: Vec<Event> = Vec::new();
     let mut keys: Vec<_> = answers.into_values().flat_map(|answer| answer.events).collect();
     if in_snapshot {
@@ -115,6 +116,7 @@ pub(super) fn page_of(cluster: &Cluster, work: &mut ChangesWork, started: Instan
         is_whole: work.placement.is_strong() && !has_more,
         is_unanimous,
         complete_until_ms,
+        served: cluster.served_by(work.placement, &lags),
         lines: Rendered::default(),
         server_sent: Rendered::default(),
     })

@@ -133,6 +133,7 @@ pub(super) fn empty_pull(until: Place) -> Pulled {
         gaps: Vec::new(),
         siblings_shown_by: None,
         lag: None,
+        behind: None,
     }
 }
 

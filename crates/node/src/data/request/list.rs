@@ -4,10 +4,11 @@
 
 use annulus_coordinator::refuse_quorums;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{
-    Answer, Counted, Failure, KeyRequest, Level, ListRequest, Mode, Operation, Options, Outcome, Page, Reply,
+    Answer, Counted, Failure, KeyRequest, Level, ListRequest, Mode, Operation, Options, Outcome, Page, Reply, Served,
 };
 use annulus_protocol::{Message, PeerList, Refusal};
 use annulus_ring::{Key, NodeId, PartitionId, Placement, Regions};
@@ -42,6 +43,10 @@ struct ListWork {
     /// Nodes that have not answered yet.
     waiting: BTreeSet<NodeId>,
     parts: BTreeMap<NodeId, Part>,
+    /// The nodes that have answered, and how far each is behind other regions.
+    answered: Vec<(NodeId, Option<Duration>)>,
+    /// Whether a majority of the owners in each region answers. The page is then not behind, even if some of them are.
+    asks_all_regions: bool,
     /// The page's possible keys in order, and whether each one exists. `None` while the key is being read.
     keys: Vec<(Key, Option<bool>)>,
     /// The merged keys are complete only before this one.
@@ -143,6 +148,8 @@ impl Requests {
             with_hidden: matches!(requester, Requester::Link(_)) && config.conflicts == ConflictPolicy::Counter,
             waiting: coverage,
             parts: BTreeMap::new(),
+            answered: Vec::new(),
+            asks_all_regions: options.reads == Counted::EachRegion,
             keys: Vec::new(),
             cut: None,
             reading: 0,
@@ -153,6 +160,8 @@ impl Requests {
             let part = local_part(cx, &peer_list(cluster, id, cluster.me(), &work, &options));
             let part = part.map_err(|detail| Failure::Damaged { detail })?;
             work.parts.insert(cluster.me(), part);
+            let behind = cx.store.behind_in(cluster, config.placement);
+            work.answered.push((cluster.me(), behind));
         }
         for &node in &work.waiting {
             cx.outbox
@@ -164,7 +173,14 @@ impl Requests {
         Ok(())
     }
 
-    pub(crate) fn on_listed(&mut self, cx: &mut Context<'_>, id: TaskId, from: NodeId, result: Result<Part, Refusal>) {
+    pub(crate) fn on_listed(
+        &mut self,
+        cx: &mut Context<'_>,
+        id: TaskId,
+        from: NodeId,
+        result: Result<Part, Refusal>,
+        behind: Option<Duration>,
+    ) {
         let Some(mut task) = self.tasks.take::<ListWork>(id) else {
             return;
         };
@@ -176,6 +192,7 @@ impl Requests {
         match result {
             Ok(part) => {
                 work.parts.insert(from, part);
+                work.answered.push((from, behind));
                 self.advance_list(cx, task);
             }
             Err(_) => {
@@ -225,7 +242,7 @@ impl Requests {
                 return;
             }
         }
-        let reply = Ok(Answer::Page(page(work)));
+        let reply = Ok(Answer::Page(page(cx, work)));
         self.reply(cx, task.requester, reply);
     }
 }
@@ -247,9 +264,10 @@ fn peer_list(cluster: &Cluster, id: TaskId, to: NodeId, work: &ListWork, options
 
 pub(crate) fn on_peer_list(cx: &mut Context<'_>, from: NodeId, page: &PeerList) {
     let mode = if page.is_strict { Mode::Strict } else { Mode::Sloppy };
+    let placement = cx.catalog.bucket_config(cx.cluster, &page.bucket).placement;
     let result = if !cx.store.admit_peer_request(cx.cluster, cx.outbox, page.deadline) {
         Err(Refusal::Expired)
-    } else if cx.catalog.bucket_config(cx.cluster, &page.bucket).placement.is_strong() {
+    } else if placement.is_strong() {
         cx.catalog.send_declaration(cx.outbox, from, &page.bucket);
         Err(Refusal::Expired)
     } else if cx.cluster.check_epoch(page.epoch).is_err() {
@@ -262,6 +280,7 @@ pub(crate) fn on_peer_list(cx: &mut Context<'_>, from: NodeId, page: &PeerList) 
     let message = Message::Listed {
         request: page.request,
         result,
+        behind: cx.store.behind_in(cx.cluster, placement),
     };
     cx.outbox.send(from, message);
 }
@@ -457,7 +476,7 @@ fn merge_parts(cx: &Context<'_>, work: &mut ListWork) -> Vec<(usize, Key)> {
     disputed
 }
 
-fn page(work: &mut ListWork) -> Page {
+fn page(cx: &Context<'_>, work: &mut ListWork) -> Page {
     let limit = work.request.limit;
     let mut listed = std::mem::take(&mut work.keys).into_iter();
     let keys: Vec<Key> = listed
@@ -471,7 +490,12 @@ fn page(work: &mut ListWork) -> Page {
         .next()
         .map(|(key, _)| key.bytes().clone())
         .or_else(|| work.cut.take());
-    Page { keys, next }
+    let placement = cx.catalog.bucket_config(cx.cluster, &work.request.bucket).placement;
+    let served = cx.cluster.served_by(placement, &work.answered).map(|served| Served {
+        behind: served.behind.filter(|_| !work.asks_all_regions),
+        ..served
+    });
+    Page { keys, next, served }
 }
 
 /// Nodes that together have `needs[p]` owners of each partition `p`. Greedy set cover (Chvátal 1979): begins with `first`, and then

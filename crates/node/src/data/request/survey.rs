@@ -181,5 +181,6 @@ fn page_of(keys: BTreeSet<Key>, cut: Option<Bytes>, limit: usize) -> Page {
     Page {
         keys,
         next: next.or(cut),
+        served: None,
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use annulus_causality::Instant;
 use annulus_coordinator::Quorum;
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::{NodeId, PartitionId, Topology};
+use annulus_ring::{NodeId, PartitionId, Placement, Topology};
 
 use crate::cluster::Cluster;
 use crate::data::store::{Store, records};
@@ -144,7 +144,24 @@ impl Store {
         regions
             .iter()
             .find(|(region, copies)| *region != here && 2 * answers(region) < usize::from(*copies))?;
-        let is_open = |(region, gap): &(&String, &Gap)| has_gap(cluster, partition, region, gap);
+        self.behind_where(cluster, |region, gap| has_gap(cluster, partition, region, gap))
+    }
+
+    /// The same for all keys that this node has of a placement.
+    pub(crate) fn behind_in(&self, cluster: &Cluster, placement: Placement) -> Option<Duration> {
+        let regions = cluster.regions_of(placement).filter(|_| !placement.is_strong())?;
+        let here = cluster.region_of(cluster.me());
+        regions.iter().find(|(region, _)| *region != here)?;
+        let partitions = cluster.topology()?.ring().partitions();
+        self.behind_where(cluster, |region, gap| {
+            let mut all = partitions.ids(placement);
+            all.any(|partition| cluster.owns(partition) && has_gap(cluster, partition, region, gap))
+        })
+    }
+
+    fn behind_where(&self, cluster: &Cluster, matters: impl Fn(&str, &Gap) -> bool) -> Option<Duration> {
+        let here = cluster.region_of(cluster.me());
+        let is_open = |(region, gap): &(&String, &Gap)| matters(region, gap);
         let age = |(_, gap): (_, &Gap)| Duration::from_millis(cluster.wall_millis().saturating_sub(gap.since_ms));
         let missed = self.gaps.open.iter().filter(is_open).map(age);
         let (reported, _) = self.region_lags.lag_of(cluster, here);

@@ -575,6 +575,7 @@ impl Survey {
                         .is_ok()
                 });
                 Told::Page(Page {
+                    served: None,
                     keys: found.keys,
                     next: found.resume.map(|key| key.bytes().clone()),
                 })

@@ -62,7 +62,7 @@ pub(super) fn of_message(message: &Message) -> Option<(&'static str, u64)> {
         } => ("not the leader now", *request),
         Message::Told { request, .. } => ("answered", *request),
         Message::List(list) => ("List", list.request),
-        Message::Listed { request, result } => (answered(result), *request),
+        Message::Listed { request, result, .. } => (answered(result), *request),
         Message::Changed { request, result } => (answered(result), *request),
         Message::Declared { request } => ("stored", *request),
         Message::BucketsListed { request, .. } | Message::Inspected { request, .. } => ("answered", *request),
