@@ -5,7 +5,9 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use annulus_client::{Cause, Client, Consumer, Error};
-use annulus_coordinator::{FOLLOW_MEDIA_TYPE, FollowRequest, Followed, SourceCredentials, SourceRequest};
+use annulus_coordinator::{
+    ACCEPT_PACKED, FOLLOW_MEDIA_TYPE, FollowRequest, Followed, SourceCredentials, SourceRequest,
+};
 use annulus_node::{Call, Input};
 use bytes::Bytes;
 use tokio::task::JoinSet;
@@ -20,6 +22,9 @@ const UPGRADE_CHECK: Duration = Duration::from_secs(10);
 const MAX_CLIENTS: usize = 256;
 /// At most so much of what another cluster says is repeated to operators.
 const SHOWN_CHARACTERS: usize = 400;
+
+/// What a link sends, and what it accepts.
+const MEDIA_TYPES: (&str, &str) = (FOLLOW_MEDIA_TYPE, ACCEPT_PACKED);
 
 const NO_ANNULUS: &str = "this is not the HTTP port of an annulus node";
 
@@ -94,9 +99,7 @@ impl Source {
     async fn page(&self, request: FollowRequest) -> Result<Bytes, Error> {
         let ask = async |request: &FollowRequest| {
             let (bucket, body) = (request.bucket.as_str(), request.encode().into());
-            self.client
-                .follow_as_link(bucket, FOLLOW_MEDIA_TYPE, body, SILENCE)
-                .await
+            self.client.follow_as_link(bucket, MEDIA_TYPES, body, SILENCE).await
         };
         if self.refused_at.get().is_none_or(|at| at.elapsed() >= UPGRADE_CHECK) {
             match ask(&request).await {

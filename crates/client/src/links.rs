@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use annulus_api::{Link, LinkSettings, Links};
 use bytes::{Bytes, BytesMut};
-use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
+use http::{
+    HeaderMap, HeaderValue, Method,
+    header::{ACCEPT, CONTENT_TYPE},
+};
 use http_body_util::BodyExt;
 
 use crate::{
@@ -120,7 +123,7 @@ impl Client {
     pub async fn follow_as_link(
         &self,
         bucket: &str,
-        media_type: &'static str,
+        (media_type, accept): (&'static str, &'static str),
         body: Bytes,
         silence: Duration,
     ) -> Result<Bytes, Error> {
@@ -128,7 +131,10 @@ impl Client {
         let bucket = path::bucket(bucket).map_err(|why| Error::invalid(&operation, why))?;
         let call = Call {
             kind: Kind::Stream,
-            headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(media_type))]),
+            headers: HeaderMap::from_iter([
+                (CONTENT_TYPE, HeaderValue::from_static(media_type)),
+                (ACCEPT, HeaderValue::from_static(accept)),
+            ]),
             body,
             ..call(operation, Method::POST, format!("/v1/follow/{bucket}"))
         };

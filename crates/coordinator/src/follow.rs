@@ -11,6 +11,7 @@ use bytes::Bytes;
 use crate::changes::{Asked, Follower, HeldKeys, MAX_CHANGES};
 use crate::consumer::{ConsumerName, ConsumerSpec};
 use crate::fields::{self, flag, key, optional, put_optional};
+use crate::packed::unpack;
 use crate::table::Request;
 
 /// The media type of both bodies.
@@ -284,9 +285,9 @@ impl Followed {
         body
     }
 
-    /// Reads a body. Keys and values are slices of it.
+    /// Reads a body, which may be [packed](crate::pack). Keys and values are slices of it.
     pub fn decode(body: Bytes) -> Result<Followed, DecodeError> {
-        let (reader, is_second_version) = &mut after_header(body)?;
+        let (reader, is_second_version) = &mut after_header(unpack(body)?)?;
         let followed = Followed {
             cluster: fields::cluster_id(reader)?,
             wall_ms: reader.varint("time")?,

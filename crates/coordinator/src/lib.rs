@@ -14,6 +14,7 @@ mod feed_position;
 mod fields;
 mod follow;
 mod link;
+mod packed;
 mod patch;
 mod quorum;
 mod read;
@@ -53,6 +54,7 @@ pub use link::{
     LINK_CONSUMER_PREFIX, Link, LinkCounts, LinkName, LinkOrder, LinkRequest, LinkRole, LinkSpec, LinkState, LinkTask,
     LinkView, MAX_SOURCE_ADDRESSES, SourceCredentials, Verified,
 };
+pub use packed::{ACCEPT_PACKED, pack};
 pub use patch::{BucketPatch, Patch};
 pub use quorum::{PerOwner, Quorum, Verdict};
 pub use read::{ReadRound, ReadStep, ReadVerdict};

@@ -2,8 +2,9 @@
 
 use std::rc::Rc;
 
-use annulus_coordinator::{Answer, FOLLOW_MEDIA_TYPE, FollowRequest, Request};
+use annulus_coordinator::{ACCEPT_PACKED, Answer, FOLLOW_MEDIA_TYPE, FollowRequest, Request, pack};
 use annulus_ring::Bucket;
+use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header, request::Parts};
 
 use super::{feed, unexpected};
@@ -12,7 +13,7 @@ use crate::{
     gate::Entered,
     parameters::{self, invalid},
     problem::{Handled, NOT_READY},
-    response::{self, Body},
+    response::{self, Body, Response},
     state::{Connection, Service},
 };
 
@@ -48,9 +49,21 @@ pub(crate) async fn page<S: Service>(
     server
         .metrics
         .feed_events(followed.page.as_ref().map_or(0, |page| page.keys.len()));
-    let mut response = response::new(StatusCode::OK, Body::full(memory.hold(followed.encode().into())));
+    Ok(respond(memory.hold(as_accepted(&head, followed.encode()))))
+}
+
+fn as_accepted(head: &Parts, body: Vec<u8>) -> Bytes {
+    let accepts_packed = head
+        .headers
+        .get(header::ACCEPT)
+        .is_some_and(|accept| accept == ACCEPT_PACKED);
+    if accepts_packed { pack(body) } else { body }.into()
+}
+
+fn respond(body: Bytes) -> Response {
+    let mut response = response::new(StatusCode::OK, Body::full(body));
     response
         .headers_mut()
         .insert(header::CONTENT_TYPE, HeaderValue::from_static(FOLLOW_MEDIA_TYPE));
-    Ok(response)
+    response
 }
