@@ -100,7 +100,7 @@ fn the_guide_adds_a_region_to_a_cluster_with_data_and_load() {
         move || write_logins(&addresses, &stop)
     });
 
-    let [rename, add, widen, follow] = &guide()[..] else {
+    let [rename, add, widen] = &guide()[..] else {
         panic!("the guide has other steps: {:?}", guide())
     };
     assert!(annulus(&cluster, &format!("{rename} --yes")).contains("moves no data"));
@@ -120,7 +120,6 @@ fn the_guide_adds_a_region_to_a_cluster_with_data_and_load() {
     eventually("all nodes to know the change", || {
         (3..6).all(|node| cluster.get(node, "/v1/buckets/carts").json()["n"] == 6)
     });
-    annulus(&cluster, follow);
     settle(&cluster);
     stop.store(true, Ordering::Relaxed);
     let written = load.join().unwrap();
@@ -167,4 +166,30 @@ fn set_keeps_other_settings_and_declare_says_what_it_has_reset() {
         let arguments: Vec<&str> = wrong.split(' ').collect();
         assert_eq!(run(&arguments).status.code(), Some(2), "{wrong}");
     }
+}
+
+#[test]
+fn listings_batches_and_feeds_of_a_region_that_is_cut_off_say_that_it_is_behind() {
+    let mut cluster = Cluster::start_in_regions(tempfile::tempdir().unwrap(), &["eu", "us"]);
+    annulus(&cluster, "bucket declare b --regions eu=1,us=1 --wait");
+    assert_eq!(cluster.put(0, "/v1/kv/b/k?w=all", b"v").status, 204);
+    let said = |cluster: &Cluster| {
+        let lines = r#"{"op":"get","bucket":"b","key":"k"}"#;
+        let result = cluster.request(0, "POST", "/v1/batch", &[], lines.as_bytes()).json();
+        let pages = ["/v1/kv/b", "/v1/changes/b?since=0"].map(|path| cluster.get(0, path));
+        let regions = [
+            result["region"].as_str(),
+            pages[0].header("annulus-region"),
+            pages[1].header("annulus-region"),
+        ];
+        if regions != [Some("eu"); 3] {
+            return None;
+        }
+        let token: serde_json::Value = serde_json::from_str(pages[1].text().lines().last().unwrap()).unwrap();
+        let [listing, feed] = pages.map(|page| page.header("annulus-behind").is_some());
+        Some([result["behind"].is_u64(), listing, feed, token["behind"].is_u64()])
+    };
+    eventually("the regions to be equal", || said(&cluster) == Some([false; 4]));
+    cluster.kill(1);
+    eventually("all to say it", || said(&cluster) == Some([true; 4]));
 }

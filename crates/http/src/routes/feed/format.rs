@@ -8,7 +8,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::asked::last_event;
 use crate::{
