@@ -125,6 +125,10 @@ impl LogWriter {
         &self.entries
     }
 
+    pub(crate) fn has_unnamed(&self) -> bool {
+        !self.unnamed.is_empty()
+    }
+
     pub(crate) fn stamp(&self) -> Option<Timestamp> {
         self.stamp
     }

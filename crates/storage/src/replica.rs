@@ -2,6 +2,7 @@
 
 mod abandoned;
 mod catch_up;
+mod changed_buckets;
 mod changes;
 mod commit;
 mod contents;
@@ -201,6 +202,8 @@ pub struct Replica<E> {
     log_index: LogIndex,
     log_limit: usize,
     batch_times: BatchTimes,
+    /// `None` until [`Replica::watch_buckets`].
+    changed_buckets: Option<changed_buckets::ChangedBuckets>,
     history: History,
     /// See [`Replica::set_time`].
     wall_ms: u64,
@@ -253,6 +256,7 @@ impl<E: Engine> Replica<E> {
             log_index: LogIndex::default(),
             log_limit: DEFAULT_LOG_LIMIT,
             batch_times: BatchTimes::default(),
+            changed_buckets: None,
             history: History::default(),
             wall_ms: 0,
             fingerprints: Fingerprints::default(),
@@ -313,6 +317,7 @@ impl<E: Engine> Replica<E> {
 
     fn load_clocks(&mut self) -> Result<(), EngineError> {
         self.log_index.reset();
+        self.changed_buckets = None;
         self.fingerprints.reset();
         let (checkpoint, mut last_stamp) = match self.staged.read(&self.engine, Space::Meta, CLOCKS)? {
             Some(payload) => {

@@ -38,6 +38,9 @@ impl<E: Engine> Replica<E> {
         let checkpoint_due = self.clocks.count_entries(self.log.additions(), records) || self.checkpoint_wanted;
         self.log_index.close_batch(number);
         self.batch_times.note(number, self.wall_ms);
+        if let Some(changed) = &mut self.changed_buckets {
+            changed.note(number, &self.log);
+        }
         let (key, stamp) = (log::key(number), self.last_stamp.max(self.log.stamp()));
         let frame = record::seal(Space::Log, &key, |out| {
             self.log.encode(out);
