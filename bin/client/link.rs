@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use annulus_client::{Client, Link as Shown, LinkSettings, LinkState, Page};
+use annulus_client::{ALL_BUCKETS, Client, Link as Shown, LinkSettings, LinkState, Page};
 use annulus_coordinator::LINK_CONSUMER_PREFIX;
 
 use self::{repair::Repair, switch::Switch};
@@ -27,7 +27,7 @@ const SOURCE: &str = "Credentials for the source";
 // Not a doc comment: clap would show it instead of the command's description.
 #[derive(clap::Subcommand)]
 pub(crate) enum Link {
-    /// Make a bucket follow a bucket of another cluster, or change a link
+    /// Make one bucket, or all, follow another cluster, or change a link
     Add(Add),
     /// Show all links, and how far they are behind
     List {
@@ -71,8 +71,14 @@ pub(crate) struct Add {
     /// The name of the link: 1 to 64 characters from a-z A-Z 0-9 . _ -
     name: String,
     /// The bucket in this cluster
+    #[arg(long, required_unless_present = "all")]
+    bucket: Option<String>,
+    /// Follow all buckets of the source, also later ones, and copy their declarations; strong buckets are left out
+    #[arg(long, conflicts_with_all = ["bucket", "source_bucket"])]
+    all: bool,
+    /// With --all: copy accounts too, so that their tokens work here; the source's administrators then administer this cluster
     #[arg(long)]
-    bucket: String,
+    accounts: bool,
     /// Nodes of the other cluster, the source; give several, separated by commas, to survive the failure of one
     #[arg(long, required = true, value_delimiter = ',', value_name = "URL")]
     from: Vec<String>,
@@ -82,10 +88,10 @@ pub(crate) struct Add {
     /// Refuse clients' writes to the bucket until it is promoted
     #[arg(long)]
     standby: bool,
-    /// Exit with 1 if the link is failing; it stays all the same
+    /// Exit with 1 if the link is failing, or leaves buckets out; it stays all the same
     #[arg(long)]
     check: bool,
-    /// File with the token of an account at the source that may read the bucket
+    /// File with the token of an account at the source that may read the bucket; with --all, of an administrator
     #[arg(long, value_name = "FILE", help_heading = SOURCE)]
     source_token_file: Option<PathBuf>,
     /// The source's ca.pem [default: the authorities of each node's system]
@@ -122,9 +128,15 @@ impl Link {
                 }
                 say_who_takes_writes(&client, &link).await?;
                 for follower in followers(&client, &link.bucket).await.unwrap_or_default() {
-                    eprintln!(
-                        "annulus: another cluster follows this bucket, and gets its writes (consumer {follower})"
-                    );
+                    let what = if link.bucket == ALL_BUCKETS {
+                        "this one"
+                    } else {
+                        "this bucket"
+                    };
+                    eprintln!("annulus: another cluster follows {what}, and gets its writes (consumer {follower})");
+                }
+                if let Some(lack) = lack_of(&link) {
+                    eprintln!("annulus: {lack}; restore them from a backup");
                 }
                 match (&link.current_at, link.state) {
                     _ if link.differs => output::line("it differs from its source; `annulus link list` says how"),
@@ -147,17 +159,28 @@ impl Link {
                 let client = target.client()?;
                 let bucket = client.link(&name).await.map(|link| link.bucket);
                 client.remove_link(&name).await?;
-                if let Ok(bucket) = bucket {
-                    for follower in followers(&client, &bucket).await.unwrap_or_default() {
+                if let Ok(bucket) = &bucket {
+                    for follower in followers(&client, bucket).await.unwrap_or_default() {
+                        let emptied = if bucket == ALL_BUCKETS {
+                            "any bucket"
+                        } else {
+                            "the bucket"
+                        };
                         eprintln!(
-                            "annulus: another cluster still has a link from bucket {bucket} (consumer {follower}); remove that too before you empty the bucket"
+                            "annulus: another cluster still has a link from {} (consumer {follower}); remove that too before you empty {emptied}",
+                            subject(bucket)
                         );
                     }
                 }
                 if target.json {
                     return Ok(());
                 }
-                output::line(format!("link {name} is removed; its bucket keeps its keys"))
+                let keep = if bucket.is_ok_and(|bucket| bucket == ALL_BUCKETS) {
+                    "all buckets keep their keys"
+                } else {
+                    "its bucket keeps its keys"
+                };
+                output::line(format!("link {name} is removed; {keep}"))
             }
         }
     }
@@ -167,7 +190,8 @@ impl Add {
     async fn run(self) -> Result<(), Failure> {
         let settings = LinkSettings {
             from: self.from,
-            bucket: self.bucket,
+            bucket: self.bucket.unwrap_or_else(|| ALL_BUCKETS.to_owned()),
+            accounts: self.accounts.then_some(true),
             source_bucket: self.source_bucket,
             standby: self.standby.then_some(true),
             token: self.source_token_file.as_deref().map(read_text).transpose()?,
@@ -189,13 +213,13 @@ impl Add {
         }
         if has_other_keys && link.standby {
             eprintln!(
-                "annulus: bucket {} had keys already; the link stops if the source lacks any of them",
-                link.bucket
+                "annulus: {} had keys already; the link stops if the source lacks any of them",
+                subject(&link.bucket)
             );
         } else if has_other_keys {
             eprintln!(
-                "annulus: bucket {} had keys already, and keeps them beside those of the source; imported values become siblings, and an imported counter stops the link if the source has it too",
-                link.bucket
+                "annulus: {} had keys already, and keeps them beside those of the source; imported values become siblings, and an imported counter stops the link if the source has it too",
+                subject(&link.bucket)
             );
         }
         let has_no_answer = (self.check && link.source_cluster.is_none()).then_some("its source has not answered");
@@ -205,16 +229,44 @@ impl Add {
                 return Err(Failure::Reported);
             }
         }
-        Ok(())
+        match check_complete(&link) {
+            Err(failure) if self.check => Err(failure.and("the link is added all the same")),
+            _ => Ok(()),
+        }
     }
 }
 
-/// The links of other clusters that follow a bucket, by the names of their consumers.
+/// What a link's `bucket` stands for.
+fn subject(bucket: &str) -> String {
+    if bucket == ALL_BUCKETS {
+        "this cluster".to_owned()
+    } else {
+        format!("bucket {bucket}")
+    }
+}
+
+/// Says which buckets a link for all buckets leaves out, if any.
+fn lack_of(link: &Shown) -> Option<String> {
+    let names = Some(link.left_out.join(", ")).filter(|names| !names.is_empty())?;
+    Some(format!(
+        "strong buckets cannot follow a link, so this cluster lacks the keys of {names}"
+    ))
+}
+
+fn check_complete(link: &Shown) -> Result<(), Failure> {
+    lack_of(link).map_or(Ok(()), |lack| Err(Failure::new(lack)))
+}
+
+/// The links of other clusters that follow a bucket, by the names of their consumers. For all buckets, one consumer stands for each cluster.
 async fn followers(client: &Client, bucket: &str) -> Result<Vec<String>, Failure> {
-    let consumers = client.consumers().await?.into_iter();
-    let links =
-        consumers.filter(|consumer| consumer.bucket == bucket && consumer.name.starts_with(LINK_CONSUMER_PREFIX));
-    Ok(links.map(|consumer| consumer.name).collect())
+    let mut links = client.consumers().await?;
+    links.retain(|consumer| consumer.name.starts_with(LINK_CONSUMER_PREFIX));
+    if bucket == ALL_BUCKETS {
+        links.dedup_by_key(|consumer| consumer.name.split('-').nth(1).map(str::to_owned));
+    } else {
+        links.retain(|consumer| consumer.bucket == bucket);
+    }
+    Ok(links.into_iter().map(|consumer| consumer.name).collect())
 }
 
 /// Fails if the bucket of a link would pass test writes on.
@@ -223,8 +275,9 @@ async fn check_unfollowed(client: &Client, name: &str) -> Result<(), Failure> {
     match &followers(client, &bucket).await?[..] {
         [] => Ok(()),
         followers => Err(Failure::new(format!(
-            "other clusters follow bucket {bucket}, and would get the test writes (consumers {}); remove their links for the drill; nothing \
+            "other clusters follow {}, and would get the test writes (consumers {}); remove their links for the drill; nothing \
              was changed",
+            subject(&bucket),
             followers.join(", ")
         ))),
     }
@@ -232,9 +285,20 @@ async fn check_unfollowed(client: &Client, name: &str) -> Result<(), Failure> {
 
 /// Whether a bucket has keys, although it neither follows another cluster nor is followed by one.
 async fn has_unlinked_keys(client: &Client, bucket: &str) -> Result<bool, Failure> {
-    let follows = client.links().await?.iter().any(|link| link.bucket == bucket);
-    let is_followed = !followers(client, bucket).await?.is_empty();
-    Ok(!follows && !is_followed && !client.list(bucket, &Page::default()).await?.keys.is_empty())
+    let follows = client.links().await?.iter().any(|link| link.concerns(bucket));
+    if follows || !followers(client, bucket).await?.is_empty() {
+        return Ok(false);
+    }
+    let names = match bucket {
+        ALL_BUCKETS => client.buckets().await?.into_iter().map(|bucket| bucket.name).collect(),
+        one => vec![one.to_owned()],
+    };
+    for name in names {
+        if !client.list(&name, &Page::default()).await?.keys.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Looks at a link until it follows or fails, or has come far enough, or the time is over.
@@ -281,13 +345,18 @@ async fn say_who_takes_writes(client: &Client, link: &Shown) -> Result<(), Failu
     output::line(
         match links
             .iter()
-            .find(|other| other.standby && other.bucket == link.bucket && other.name != link.name)
+            .find(|other| other.standby && other.concerns(&link.bucket) && other.name != link.name)
         {
             Some(other) => format!(
-                "bucket {} still refuses writes, because link {} is a standby too",
-                link.bucket, other.name
+                "{} still refuses writes, because link {} is a standby too",
+                subject(if link.bucket == ALL_BUCKETS {
+                    &other.bucket
+                } else {
+                    &link.bucket
+                }),
+                other.name
             ),
-            None => format!("bucket {} takes writes", link.bucket),
+            None => format!("{} takes writes", subject(&link.bucket)),
         },
     )
 }
@@ -330,7 +399,11 @@ fn show(links: &[Shown]) -> Result<(), Failure> {
             .checking
             .as_ref()
             .map(|task| format!("it was told to {task}, and has not finished"));
-        for text in link.error.iter().chain(&link.warning).chain(&task) {
+        let accounts = if link.accounts { ", and the accounts" } else { "" };
+        let covered = link
+            .buckets
+            .map(|buckets| format!("buckets that it follows: {buckets}{accounts}"));
+        for text in covered.iter().chain(&link.error).chain(&link.warning).chain(&task) {
             output::line(format!("{}: {text}", link.name))?;
         }
     }

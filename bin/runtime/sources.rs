@@ -4,9 +4,11 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use annulus_causality::DecodeError;
 use annulus_client::{Cause, Client, Consumer, Error};
 use annulus_coordinator::{
-    ACCEPT_PACKED, FOLLOW_MEDIA_TYPE, FollowRequest, Followed, SourceCredentials, SourceRequest,
+    ACCEPT_PACKED, FOLLOW_MEDIA_TYPE, FollowRequest, Followed, Inventory, SourceAnswer, SourceCredentials,
+    SourceRequest,
 };
 use annulus_node::{Call, Input};
 use bytes::Bytes;
@@ -99,7 +101,9 @@ impl Source {
     async fn page(&self, request: FollowRequest) -> Result<Bytes, Error> {
         let ask = async |request: &FollowRequest| {
             let (bucket, body) = (request.bucket.as_str(), request.encode().into());
-            self.client.follow_as_link(bucket, MEDIA_TYPES, body, SILENCE).await
+            self.client
+                .follow_as_link(Some(bucket), MEDIA_TYPES, body, SILENCE)
+                .await
         };
         if self.refused_at.get().is_none_or(|at| at.elapsed() >= UPGRADE_CHECK) {
             match ask(&request).await {
@@ -111,13 +115,20 @@ impl Source {
     }
 }
 
-async fn send(source: &Source, request: SourceRequest) -> Result<Option<Box<Followed>>, String> {
+async fn send(source: &Source, request: SourceRequest) -> Result<SourceAnswer, String> {
     let client = &source.client;
     let done = match request {
         SourceRequest::Page(request) => {
             let followed = Followed::decode(source.page(*request).await.map_err(|error| reason(&error))?);
-            let followed = followed.map_err(|error| format!("this version cannot read its answer ({error})"))?;
-            return Ok(Some(Box::new(followed)));
+            return Ok(SourceAnswer::Page(Box::new(followed.map_err(unreadable)?)));
+        }
+        SourceRequest::Inventory(request) => {
+            let body = client
+                .follow_as_link(None, MEDIA_TYPES, request.encode().into(), SILENCE)
+                .await;
+            // Nobody waits for the answer to a link that leaves.
+            let inventory = Inventory::decode(body.map_err(|error| reason(&error))?);
+            return Ok(SourceAnswer::Inventory(Box::new(inventory.map_err(unreadable)?)));
         }
         SourceRequest::Confirm {
             consumer,
@@ -132,7 +143,11 @@ async fn send(source: &Source, request: SourceRequest) -> Result<Option<Box<Foll
         }
         SourceRequest::Leave(consumer) => client.delete_consumer(consumer.as_str()).await,
     };
-    done.map(|()| None).map_err(|error| reason(&error))
+    done.map(|()| SourceAnswer::Done).map_err(|error| reason(&error))
+}
+
+fn unreadable(error: DecodeError) -> String {
+    format!("this version cannot read its answer ({error})")
 }
 
 /// Why a call has failed, and what to do. It never repeats what another server than a node has sent.
@@ -143,12 +158,12 @@ fn reason(error: &Error) -> String {
             match (problem.kind.rsplit_once(':').filter(|_| problem.kind.contains("annulus")), problem.status) {
                 (None, status @ 300..=399) => format!("it redirects ({status}), which a link does not follow; use the final URL, perhaps with https://"),
                 (None, status @ (401 | 403 | 407 | 413 | 429)) => {
-                    format!("a proxy refuses the request ({status}); it must pass on POST /v1/follow/…, with bodies of up to 1 MiB")
+                    format!("a proxy refuses the request ({status}); it must pass on POST /v1/follow/… and /v1/follow, with bodies of up to 1 MiB")
                 }
                 (None, status @ (502..=504)) => format!("a proxy answers {status}; check the nodes behind it"),
                 (None, status) => format!("it answers {status}; {NO_ANNULUS}"),
                 (Some(_), 404) if problem.kind.ends_with("no-such-route") => {
-                    "it has no route for links, so it runs an earlier version of annulus, or the URL has a wrong path; upgrade that cluster".to_owned()
+                    "it has no route for such links, so it runs an earlier version of annulus, or the URL has a wrong path; upgrade that cluster".to_owned()
                 }
                 (Some(_), 401) => format!("it refuses the link's credentials ({detail}); add the link again with a valid token"),
                 (Some(_), status) => format!("it answers {status}: {detail}"),

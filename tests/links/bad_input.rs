@@ -177,16 +177,20 @@ fn a_new_standby_says_that_it_had_keys() {
 }
 
 #[test]
-fn a_followed_bucket_keeps_its_number_of_copies() {
+fn a_followed_bucket_moves_but_does_not_become_strong() {
     let (source, follower) = (Cluster::start(1), Cluster::start(1));
     follower.follow("l", "b", &source, json!({}));
-    let declare = || source.put(0, "/v1/buckets/b", br#"{"n":2}"#);
     eventually("the consumer", || {
         source.get(0, "/v1/consumers").text().contains("link-")
     });
-    assert!(declare().text().contains("another cluster follows bucket b"));
-    follower.remove("/v1/links/l");
-    eventually("the declaration", || declare().status == 200);
+    let refused = source.put(0, "/v1/buckets/b", br#"{"consistency":"strong"}"#);
+    assert!(refused.text().contains("another cluster follows bucket b"));
+    source.write("b/before", "v");
+    follower.await_value("b/before", Some("v"));
+    source.command("bucket declare b --n 2 --wait");
+    source.remove("/v1/kv/b/before");
+    follower.await_value("b/before", None);
+    follower.command("link verify l");
 }
 
 #[test]

@@ -337,7 +337,7 @@ impl Archived<'_> {
         }
         // An account may not see links.
         let links = client.links().await.unwrap_or_default();
-        let is_behind = |link: &&Link| link.bucket == self.name && link.state != LinkState::Following;
+        let is_behind = |link: &&Link| link.concerns(self.name) && link.state != LinkState::Following;
         if let Some(link) = links.iter().find(is_behind).filter(|_| parts.number > 0) {
             let why = format!(
                 "it is a counter, and link {} may yet bring increments that the archive has too",

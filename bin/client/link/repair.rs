@@ -2,11 +2,13 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use annulus_client::{AccountSettings, Client, Condition, JsonKey, Keep, Link, LinkSettings, May, Right, Verified};
+use annulus_client::{
+    ALL_BUCKETS, AccountSettings, Client, Condition, JsonKey, Keep, Link, LinkSettings, May, Right, Verified,
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    FIRST_ANSWER, finish, followers, read_text,
+    FIRST_ANSWER, check_complete, finish, followers, read_text,
     source::{Credentials, Source, working},
     watch,
 };
@@ -114,7 +116,7 @@ impl Repair {
 
     /// Lets the source follow this bucket for a moment, by a link of this name.
     async fn bring_home(&self, client: &Client, link: &Link, source: &Source, temporary: &str) -> Result<(), Failure> {
-        let is_other = |other: &&Link| other.bucket == link.bucket && other.name != link.name;
+        let is_other = |other: &&Link| other.concerns(&link.bucket) && other.name != link.name;
         if let Some(other) = client.links().await?.iter().find(is_other) {
             return Err(Failure::new(format!(
                 "the source got nothing, because it would also get all keys of link {}",
@@ -123,6 +125,7 @@ impl Repair {
         }
         let needs_account = client.security().await?.tls;
         let mut settings = source.back.clone();
+        settings.accounts = None;
         if needs_account {
             self.grant(client, temporary, &mut settings).await?;
         }
@@ -157,6 +160,7 @@ impl Repair {
             may: May::Read,
         };
         let settings = AccountSettings {
+            admin: link.bucket == ALL_BUCKETS,
             rights: vec![right],
             expires: Some(humantime::format_rfc3339_seconds(SystemTime::now() + ACCOUNT_LIFETIME).to_string()),
             ..AccountSettings::default()
@@ -215,12 +219,13 @@ fn certificates_in(pem: &str) -> String {
 pub(super) fn report(link: &Link, target: &Target) -> Result<(), Failure> {
     if target.json {
         output::json(link)?;
-        return equal(link).map(drop);
+        return equal(link).and_then(|_| check_complete(link));
     }
     for key in link.verified.iter().flat_map(|verified| &verified.keys) {
         output::line(output::key(&key.0))?;
     }
     output::line(equal(link)?)?;
+    check_complete(link)?;
     if !link.standby {
         let name = &link.name;
         eprintln!("annulus: link {name} is no standby, so what clients have written or deleted here does not count");

@@ -58,6 +58,7 @@ impl Source {
                 from: addresses.take(MAX_SOURCE_ADDRESSES).collect(),
                 bucket: link.source_bucket.clone(),
                 source_bucket: Some(link.bucket.clone()),
+                accounts: link.accounts.then_some(true),
                 ..LinkSettings::default()
             },
         })

@@ -2,16 +2,18 @@
 
 use std::time::{Duration, Instant};
 
-use annulus_client::{Client, Link, LinkSettings, LinkState, Page};
+use annulus_client::{ALL_BUCKETS, Client, Link, LinkSettings, LinkState, Page};
 
 use super::{
-    FIRST_ANSWER, PATIENCE, finish, repair, say_who_takes_writes,
+    FIRST_ANSWER, PATIENCE, check_complete, finish, repair, say_who_takes_writes,
     source::{Credentials, Needs, Source, working},
-    watch,
+    subject, watch,
 };
 use crate::client::{failure::Failure, output, target::Target};
 
 const UNCHANGED: &str = "nothing was changed";
+const WITH_STRONG_BUCKETS: &str =
+    "delete them at the source first, and restore them here from a backup after the switch";
 
 #[derive(clap::Args)]
 pub(crate) struct Switch {
@@ -44,7 +46,8 @@ impl Switch {
         ));
         let drained = async {
             source.wait_until_settled(end).await?;
-            finish(&client, client.drain_link(&self.name).await?, Some(end)).await
+            // A strong bucket may have been declared since the verification.
+            check_complete(&finish(&client, client.drain_link(&self.name).await?, Some(end)).await?)
         };
         drained.await.map_err(|failure| failure.and(&meanwhile))?;
         // Another switch may run at the same time. Of two that both promote, at least one sees that afterwards.
@@ -74,13 +77,14 @@ impl Switch {
         let name = &self.name;
         let link = watch(client, client.link(name).await?, 2 * FIRST_ANSWER, |_| false).await;
         let links = client.links().await?;
-        let is_other_standby = |other: &&Link| other.standby && other.bucket == link.bucket && other.name != *name;
+        let is_other_standby = |other: &&Link| other.standby && other.concerns(&link.bucket) && other.name != *name;
         let why = if !link.standby {
             "is not a standby; send this command to the cluster that should take the writes".to_owned()
         } else if let Some(other) = links.iter().find(is_other_standby) {
             format!(
-                "is not the only standby link of bucket {}, so neither side would take writes; {UNCHANGED}; remove or promote link {} first",
-                link.bucket, other.name
+                "is not the only standby link of {}, so neither side would take writes; {UNCHANGED}; remove or promote link {} first",
+                subject(&link.bucket),
+                other.name
             )
         } else if link.state != LinkState::Following {
             let why = link
@@ -95,10 +99,12 @@ impl Switch {
 
     /// The source, if it can hand over to this bucket, and no key differs. Writes go on meanwhile.
     async fn verified_source(&self, client: &Client, link: &Link) -> Result<Source, Failure> {
+        check_complete(link).map_err(|failure| failure.and(WITH_STRONG_BUCKETS))?;
         let source = Source::of(client, link, &self.source).await?;
         check_can_hand_over(&source).await?;
         let link = finish(client, client.verify_link(&link.name).await?, None).await?;
         self.say(repair::equal(&link)?);
+        check_complete(&link).map_err(|failure| failure.and(WITH_STRONG_BUCKETS))?;
         // That may have taken a long time.
         check_can_hand_over(&source).await?;
         Ok(source)
@@ -120,11 +126,14 @@ async fn check_can_hand_over(source: &Source) -> Result<(), Failure> {
     }
     is_standby_of_follower(source).await?;
     let (client, bucket) = (&source.client, &source.back.bucket);
+    if bucket == ALL_BUCKETS {
+        return Ok(());
+    }
     let is_declared = match client.bucket(bucket).await {
         Err(error) if error.status() == Some(404) => false,
         found => found.map(|_| true)?,
     };
-    let is_linked = client.links().await?.iter().any(|link| link.bucket == *bucket);
+    let is_linked = client.links().await?.iter().any(|link| link.concerns(bucket));
     if !is_declared && !is_linked && client.list(bucket, &Page::default()).await?.keys.is_empty() {
         return Err(Failure::new(format!("the source has no bucket {bucket}")));
     }
@@ -148,7 +157,7 @@ fn overtaken() -> Failure {
 /// Whether the source refuses writes. Fails if it is the standby of a third cluster, which would go on taking them.
 async fn is_standby_of_follower(source: &Source) -> Result<bool, Failure> {
     let mut links = source.client.links().await?;
-    links.retain(|link| link.standby && link.bucket == source.back.bucket);
+    links.retain(|link| link.standby && link.concerns(&source.back.bucket));
     match links.iter().find(|link| !source.leads_back(link)) {
         Some(other) => Err(Failure::new(format!(
             "the source is a standby of another cluster (its link {}), so two clusters would take writes; switch there first",
@@ -177,10 +186,14 @@ async fn make_standby(client: &Client, source: &Source, link: &Link) -> Result<S
     };
     // Otherwise the new primary would have no standby.
     let back = back.map_err(|why| {
+        let buckets = match (link.bucket.as_str(), link.accounts) {
+            (ALL_BUCKETS, true) => "--all --accounts".to_owned(),
+            (ALL_BUCKETS, false) => "--all".to_owned(),
+            (bucket, _) => format!("--bucket {} --source-bucket {bucket}", link.source_bucket),
+        };
         Failure::new(format!(
             "the source must be able to follow this cluster, but {why}; {UNCHANGED}; run \
-             `annulus link add NAME --bucket {} --source-bucket {} --from URL` there first, without --standby",
-            link.source_bucket, link.bucket
+             `annulus link add NAME {buckets} --from URL` there first, without --standby"
         ))
     })?;
     let settings = LinkSettings {

@@ -1,10 +1,13 @@
-//! Links, by which a bucket follows a bucket of another cluster.
+//! Links, by which one bucket, or all, follow another cluster.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::JsonKey;
+
+/// The `bucket` of a link that covers a whole cluster.
+pub const ALL_BUCKETS: &str = "*";
 
 /// What adds or changes a link. A node ignores the other members that it shows of a link, and refuses unknown ones.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,7 +18,7 @@ pub struct LinkSettings {
     /// The URLs of some nodes of the other cluster, the source.
     #[cfg_attr(feature = "openapi", schemars(length(min = 1, max = 16)))]
     pub from: Vec<String>,
-    /// The bucket in this cluster.
+    /// The bucket in this cluster. `*` follows all buckets of the source, also later ones, and copies their declarations.
     pub bucket: String,
     /// The bucket at the source. Default: `bucket`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -23,7 +26,10 @@ pub struct LinkSettings {
     /// Whether the bucket refuses clients' writes. By default, a new link is no standby, and an existing one stays as it is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby: Option<bool>,
-    /// The token of an account at the source that may read the bucket. An existing link keeps its own if `from` stays the same.
+    /// Whether a link for all buckets also copies accounts, so that their tokens work here. By default, a new link does not, and an existing one stays as it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub accounts: Option<bool>,
+    /// The token of an account at the source that may read the bucket, or of an administrator for all buckets. An existing link keeps its own if `from` stays the same.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schemars(extend("writeOnly" = true)))]
     pub token: Option<String>,
@@ -40,6 +46,7 @@ impl fmt::Debug for LinkSettings {
             .field("bucket", &self.bucket)
             .field("source_bucket", &self.source_bucket)
             .field("standby", &self.standby)
+            .field("accounts", &self.accounts)
             .finish_non_exhaustive()
     }
 }
@@ -75,10 +82,19 @@ pub struct Link {
     /// Its name.
     #[serde(rename = "link")]
     pub name: String,
-    /// The bucket in this cluster.
+    /// The bucket in this cluster, or `*` for all.
     pub bucket: String,
-    /// The bucket at the source.
+    /// The bucket at the source, or `*` for all.
     pub source_bucket: String,
+    /// Whether it copies accounts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accounts: bool,
+    /// For `*`: how many buckets it follows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub buckets: Option<u64>,
+    /// For `*`: the buckets whose keys it does not copy, because they are strong on either side.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_out: Vec<String>,
     /// The URLs of the source.
     pub from: Vec<String>,
     /// Whether the bucket refuses clients' writes because of this link.
@@ -119,6 +135,13 @@ pub struct Link {
     pub concurrent: u64,
 }
 
+impl Link {
+    /// Whether it concerns this bucket. For [`ALL_BUCKETS`], every link does.
+    pub fn concerns(&self, bucket: &str) -> bool {
+        self.bucket == bucket || self.bucket == ALL_BUCKETS || bucket == ALL_BUCKETS
+    }
+}
+
 /// The result of comparing a bucket with its source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
@@ -131,7 +154,7 @@ pub struct Verified {
     pub repaired: u64,
     /// Those that differ.
     pub different: u64,
-    /// The first 20 of them.
+    /// The first 20 of them. In a link for all buckets, each begins with its bucket and a slash.
     pub keys: Vec<JsonKey>,
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use annulus_api::{Link, LinkSettings, Links};
+use annulus_api::{ALL_BUCKETS, Link, LinkSettings, Links};
 use bytes::{Bytes, BytesMut};
 use http::{
     HeaderMap, HeaderValue, Method,
@@ -113,7 +113,7 @@ impl Client {
         self.transport.call(call).await?.expect_success().map(drop)
     }
 
-    /// Sends the request of a link to its source, and returns the body of the answer. Only nodes need this.
+    /// Sends the request of a link to its source, and returns the body of the answer. `None` stands for all buckets. Only nodes need this.
     ///
     /// The answer may take any time, as long as some of it arrives within each `silence`.
     ///
@@ -122,13 +122,15 @@ impl Client {
     #[doc(hidden)]
     pub async fn follow_as_link(
         &self,
-        bucket: &str,
+        bucket: Option<&str>,
         (media_type, accept): (&'static str, &'static str),
         body: Bytes,
         silence: Duration,
     ) -> Result<Bytes, Error> {
-        let operation = format!("follow {bucket}");
-        let bucket = path::bucket(bucket).map_err(|why| Error::invalid(&operation, why))?;
+        let operation = format!("follow {}", bucket.unwrap_or(ALL_BUCKETS));
+        let bucket = bucket.map(path::bucket).transpose();
+        let bucket = bucket.map_err(|why| Error::invalid(&operation, why))?;
+        let path = bucket.map_or("/v1/follow".to_owned(), |bucket| format!("/v1/follow/{bucket}"));
         let call = Call {
             kind: Kind::Stream,
             headers: HeaderMap::from_iter([
@@ -136,7 +138,7 @@ impl Client {
                 (ACCEPT, HeaderValue::from_static(accept)),
             ]),
             body,
-            ..call(operation, Method::POST, format!("/v1/follow/{bucket}"))
+            ..call(operation, Method::POST, path)
         };
         let reply = self.transport.call(call).await?.expect_success()?;
         let failed = |cause| Error::at(&reply.operation, &reply.node, cause);

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use crate::changes::{Asked, Follower, HeldKeys, MAX_CHANGES};
 use crate::consumer::{ConsumerName, ConsumerSpec};
 use crate::fields::{self, flag, key, optional, put_optional};
+use crate::inventory::{Inventory, InventoryRequest};
 use crate::packed::unpack;
 use crate::table::Request;
 
@@ -42,6 +43,19 @@ pub enum SourceRequest {
     },
     /// The link was removed.
     Leave(ConsumerName),
+    /// All else that a link for all buckets asks.
+    Inventory(Box<InventoryRequest>),
+}
+
+/// What a source answers to a [`SourceRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SourceAnswer {
+    /// A page, or why there is none.
+    Page(Box<Followed>),
+    /// Its buckets.
+    Inventory(Box<Inventory>),
+    /// It has stored or removed consumers.
+    Done,
 }
 
 impl From<SourceRequest> for Request {
@@ -62,6 +76,7 @@ impl From<SourceRequest> for Request {
                 Request::PutConsumer(consumer, spec)
             }
             SourceRequest::Leave(consumer) => Request::DeleteConsumer(consumer),
+            SourceRequest::Inventory(request) => Request::Inventory(request),
         }
     }
 }
@@ -348,10 +363,7 @@ impl SourceFacts {
         ];
         out.extend(flags.map(u8::from));
         put_varint(out, self.links.len().min(MAX_FACTS) as u64);
-        for link in self.links.iter().take(MAX_FACTS) {
-            put_varint(out, link.created);
-            out.extend([link.is_standby, link.leads_back].map(u8::from));
-        }
+        self.links.iter().take(MAX_FACTS).for_each(|link| link.encode(out));
         put_varint(out, self.reach.0.len().min(MAX_FACTS) as u64);
         for (origin, until_ms) in self.reach.0.iter().take(MAX_FACTS) {
             put_varint(out, origin.0);
@@ -367,16 +379,25 @@ impl SourceFacts {
             knows_token: flag(reader)?,
             is_unanimous: flag(reader)?,
             is_past_barrier: flag(reader)?,
-            links: facts(reader, |reader| {
-                Ok(SourceLink {
-                    created: reader.varint("link")?,
-                    is_standby: flag(reader)?,
-                    leads_back: flag(reader)?,
-                })
-            })?,
+            links: facts(reader, SourceLink::decode)?,
             reach: Reach(facts(reader, |reader| {
                 Ok((Origin(reader.varint("origin")?), reader.varint("time")?))
             })?),
+        })
+    }
+}
+
+impl SourceLink {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.created);
+        out.extend([self.is_standby, self.leads_back].map(u8::from));
+    }
+
+    pub(crate) fn decode(reader: &mut Reader) -> Result<SourceLink, DecodeError> {
+        Ok(SourceLink {
+            created: reader.varint("link")?,
+            is_standby: flag(reader)?,
+            leads_back: flag(reader)?,
         })
     }
 }

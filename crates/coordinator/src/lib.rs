@@ -13,6 +13,7 @@ mod failure;
 mod feed_position;
 mod fields;
 mod follow;
+mod inventory;
 mod link;
 mod packed;
 mod patch;
@@ -48,11 +49,15 @@ pub use explanation::{CopyState, Explanation, OwnerCopy, VersionState, VersionVi
 pub use failure::{Failure, Outcome};
 pub use feed_position::{FeedPosition, Place, SiblingsSeen};
 pub use follow::{
-    FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, Losses, NoPage, SourceFacts, SourceLink, SourceRequest,
+    FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, Losses, NoPage, SourceAnswer, SourceFacts, SourceLink,
+    SourceRequest,
+};
+pub use inventory::{
+    Agreed, Inventory, InventoryRequest, InventoryWish, ListedBucket, Listing, LogEnd, Mark, SharedSettings,
 };
 pub use link::{
-    LINK_CONSUMER_PREFIX, Link, LinkCounts, LinkName, LinkOrder, LinkRequest, LinkRole, LinkSpec, LinkState, LinkTask,
-    LinkView, MAX_SOURCE_ADDRESSES, SourceCredentials, Verified,
+    Covers, LINK_CONSUMER_PREFIX, Link, LinkCounts, LinkName, LinkOrder, LinkRequest, LinkRole, LinkSpec, LinkState,
+    LinkTask, LinkView, MAX_SOURCE_ADDRESSES, SourceCredentials, Verified,
 };
 pub use packed::{ACCEPT_PACKED, pack};
 pub use patch::{BucketPatch, Patch};

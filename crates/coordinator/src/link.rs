@@ -1,9 +1,10 @@
-//! Links as operators declare and see them. A link makes a bucket follow a bucket of another cluster, its *source*.
+//! Links as operators declare and see them. A link makes one bucket, or all, follow another cluster, its *source*.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulus_api::ALL_BUCKETS;
 use annulus_causality::Keep;
 use annulus_ring::{Bucket, BucketError, Key, NameFlaw};
 
@@ -63,15 +64,47 @@ pub enum LinkRole {
     Promoted,
 }
 
+/// Which buckets a link makes follow.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Covers {
+    /// One bucket.
+    Bucket {
+        /// The bucket in this cluster.
+        bucket: Bucket,
+        /// The bucket at the source.
+        source_bucket: Bucket,
+    },
+    /// All buckets of the source, also later ones, with their declarations.
+    Cluster,
+}
+
+impl Covers {
+    /// The name of the bucket in this cluster, or [`ALL_BUCKETS`].
+    pub fn bucket(&self) -> &str {
+        match self {
+            Covers::Bucket { bucket, .. } => bucket.as_str(),
+            Covers::Cluster => ALL_BUCKETS,
+        }
+    }
+
+    /// The same at the source.
+    pub fn source_bucket(&self) -> &str {
+        match self {
+            Covers::Bucket { source_bucket, .. } => source_bucket.as_str(),
+            Covers::Cluster => ALL_BUCKETS,
+        }
+    }
+}
+
 /// A declared link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
     /// The URLs of some nodes of the source. There is at least one.
     pub from: Vec<String>,
-    /// The bucket in this cluster.
-    pub bucket: Bucket,
-    /// The bucket at the source.
-    pub source_bucket: Bucket,
+    /// Its buckets.
+    pub covers: Covers,
+    /// Whether it copies the source's accounts. Only one that covers a cluster can.
+    pub accounts: bool,
     /// Whether clients may write.
     pub role: LinkRole,
     /// For a source with certificates.
@@ -139,10 +172,10 @@ impl Verified {
 pub struct LinkSpec {
     /// See [`Link::from`].
     pub from: Vec<String>,
-    /// See [`Link::bucket`].
-    pub bucket: Bucket,
-    /// See [`Link::source_bucket`].
-    pub source_bucket: Bucket,
+    /// See [`Link::covers`].
+    pub covers: Covers,
+    /// See [`Link::accounts`]. `None` leaves an existing link as it is.
+    pub accounts: Option<bool>,
     /// `None` leaves an existing link as it is, so that nobody promotes a standby by changing its addresses.
     pub is_standby: Option<bool>,
     /// An existing link keeps those that are missing here. It keeps its token only if its addresses or its authority stay the same.
@@ -217,6 +250,14 @@ pub struct LinkCounts {
     pub concurrent: u64,
 }
 
+impl std::ops::AddAssign for LinkCounts {
+    fn add_assign(&mut self, other: LinkCounts) {
+        self.received += other.received;
+        self.applied += other.applied;
+        self.concurrent += other.concurrent;
+    }
+}
+
 /// A link, as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkView {
@@ -224,10 +265,14 @@ pub struct LinkView {
     pub name: LinkName,
     /// See [`Link::from`].
     pub from: Vec<String>,
-    /// See [`Link::bucket`].
-    pub bucket: Bucket,
-    /// See [`Link::source_bucket`].
-    pub source_bucket: Bucket,
+    /// See [`Link::covers`].
+    pub covers: Covers,
+    /// See [`Link::accounts`].
+    pub accounts: bool,
+    /// If it covers a cluster: how many buckets it follows.
+    pub buckets: Option<u64>,
+    /// If it covers a cluster: the buckets that it cannot follow, because they are strong on either side.
+    pub left_out: Vec<Bucket>,
     /// Whether clients' writes are refused because of this link.
     pub is_standby: bool,
     /// What it is doing.

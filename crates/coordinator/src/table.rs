@@ -14,8 +14,8 @@ use annulus_ring::{Bucket, Key};
 use crate::{
     AccessAnswer, AccessRequest, BackedUp, BackupRequest, BackupSurvey, BucketPatch, BucketSpec, BucketView,
     BucketsView, ChangesPage, ChangesRequest, ConsumerName, ConsumerSpec, ConsumerView, Explanation, Failure,
-    FollowRequest, Followed, Found, KeyRequest, LinkRequest, LinkView, ListRequest, May, Operation, Page, Recording,
-    RegionView, Rights, Timeline, TrafficView, Written,
+    FollowRequest, Followed, Found, Inventory, InventoryRequest, KeyRequest, LinkRequest, LinkView, ListRequest, May,
+    Operation, Page, Recording, RegionView, Rights, Timeline, TrafficView, Written,
 };
 
 /// Everything a client can ask of a node.
@@ -58,6 +58,8 @@ pub enum Request {
     Links(Box<LinkRequest>),
     /// `POST /v1/follow/{bucket}`.
     Follow(Box<FollowRequest>),
+    /// `POST /v1/follow`.
+    Inventory(Box<InventoryRequest>),
     /// `/v1/backup`.
     Backup(Box<BackupRequest>),
     /// `GET /v1/cluster`.
@@ -181,6 +183,7 @@ impl Request {
             Request::List(request) => named("list", Needs::Prefix(&request.bucket, &request.prefix)),
             Request::Changes(request) => feed("changes", Needs::Prefix(&request.bucket, &request.prefix), request.wait),
             Request::Follow(request) => feed("follow", Needs::Prefix(&request.bucket, b""), request.wait),
+            Request::Inventory(_) => named("inventory", Needs::Admin),
             Request::Backup(request) => match &**request {
                 BackupRequest::Survey => named("backup", Needs::Everything),
                 BackupRequest::Page(bucket, _) => named("backup", Needs::Prefix(bucket, b"")),
@@ -264,6 +267,8 @@ pub enum Answer {
     Links(Vec<LinkView>),
     /// The answer to a [`Request::Follow`].
     Followed(Box<Followed>),
+    /// The answer to a [`Request::Inventory`] that asks for news.
+    Inventory(Box<Inventory>),
     /// The answer to [`BackupRequest::Survey`].
     Surveyed(Box<BackupSurvey>),
     /// The answer to [`BackupRequest::Page`].
@@ -334,6 +339,7 @@ impl Rights {
             | Answer::Link(_)
             | Answer::Links(_)
             | Answer::Followed(_)
+            | Answer::Inventory(_)
             | Answer::Surveyed(_)
             | Answer::BackedUp(_)
             | Answer::Merged(_)

@@ -215,6 +215,7 @@ async fn dispatch<S: Service>(
         (Resource::Changes, Named::Bucket(bucket)) => Box::pin(feed::read(connection, bucket, head, entered)).await,
         (Resource::Batch, _) => Box::pin(batch::run(connection, head, body, entered)).await,
         (Resource::BackupPage, Named::Bucket(bucket)) => Box::pin(backup::page(connection, bucket, head)).await,
+        (Resource::Inventory, _) => Box::pin(follow::inventory(connection, head, body)).await,
         (Resource::Follow, Named::Bucket(bucket)) => {
             Box::pin(follow::page(connection, bucket, head, body, entered)).await
         }
@@ -237,7 +238,9 @@ fn label(resource: Resource, verb: Verb) -> Route {
         (Resource::Key, Verb::Delete) => Route::DeleteKey,
         (Resource::Key, _) => Route::WriteKey,
         (Resource::Keys, _) => Route::List,
-        (Resource::Changes | Resource::Follow | Resource::Backup | Resource::BackupPage, _) => Route::Changes,
+        (Resource::Changes | Resource::Follow | Resource::Inventory | Resource::Backup | Resource::BackupPage, _) => {
+            Route::Changes
+        }
         (Resource::Batch, _) => Route::Batch,
         (Resource::Bucket | Resource::Buckets, _) => Route::Buckets,
         (Resource::Consumer | Resource::Consumers, _) => Route::Consumers,

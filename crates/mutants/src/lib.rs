@@ -161,6 +161,10 @@ mutants! {
     EditRestoresToken,
     /// The explanation of a key calls an owner current that has missed a delete.
     MissedDeleteUnexplained,
+    /// A source does not tell a link for all buckets which of them have changed.
+    ChangedBucketUnnamed,
+    /// A link for all buckets finishes an order before all its buckets have.
+    PartsNotAwaited,
     /// A version that returns from a linked cluster is stored again.
     EchoApplied,
     /// A version that was replaced is stored again when a linked cluster sends it.

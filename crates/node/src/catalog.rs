@@ -8,6 +8,7 @@ mod buckets;
 mod consumers;
 mod eras;
 mod holds;
+mod link_reports;
 pub(crate) mod link_state;
 mod links;
 pub(crate) mod origins;
@@ -22,8 +23,9 @@ pub(crate) use self::access::{account_view, latest_edit};
 pub(crate) use self::buckets::default_config;
 pub(crate) use self::holds::Hold;
 use self::holds::Holds;
+pub(crate) use self::link_reports::{MAX_PARTS, QUIET_CHECKPOINT};
 use self::links::KnownLinks;
-pub(crate) use self::links::QUIET_CHECKPOINT;
+pub(crate) use self::links::{BucketLink, ClusterLink};
 use self::reservations::Reservations;
 pub(crate) use self::table::{Record, Table, wall_ms_of};
 use crate::stored::{Lookup, Named, OpenError};
@@ -92,7 +94,10 @@ impl Catalog {
         if R::KIND == Kind::Access {
             self.shown.invalidate();
         }
-        self.have_links_changed |= R::KIND == Kind::Links;
+        if R::KIND == Kind::Links {
+            self.links.derive();
+            self.have_links_changed = true;
+        }
         Some(Changed { kind: R::KIND, stored })
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use annulus_coordinator::{Followed, Load, Reply, Request, SourceCredentials, SourceRequest};
+use annulus_coordinator::{Load, Reply, Request, SourceAnswer, SourceCredentials, SourceRequest};
 use annulus_membership::{Contact, Hello};
 use annulus_protocol::{Heartbeat, Message};
 use annulus_ring::NodeId;
@@ -89,8 +89,8 @@ pub enum Input {
     Called {
         /// See [`Call::number`].
         number: u64,
-        /// The answer, if a page was asked for. Or why the call has failed, for an operator.
-        result: Result<Option<Box<Followed>>, String>,
+        /// The answer. Or why the call has failed, for an operator.
+        result: Result<SourceAnswer, String>,
     },
     /// A sync completed. All batches up to this one survive power loss.
     Synced {

@@ -130,6 +130,9 @@ value::wire_enum!(Message {
     49 => StillHeld { bucket, rank },
     50 => Probe { request, epoch, placement, hash },
     51 => Probed { request, clocks },
+    52 => ClusterProgress { link, report },
+    53 => ListChanged { request, after },
+    54 => ChangedListed { request, end, buckets },
 });
 
 value::wire_struct!(RegionReport {

@@ -41,7 +41,8 @@ pub use handshake::{
 pub use heartbeat::{HEARTBEATS_SINCE, Heartbeat, MAX_HEARTBEAT_BYTES};
 pub use inspect::{Finding, INSPECT_SINCE, KeyFinding, Outline, Question, VersionOutline};
 pub use links::{
-    CHECKS_SINCE, CheckBasis, KnownSource, LINKS_SINCE, LinkChecks, LinkPosition, LinkProgress, LinkRecord, SourceRole,
+    CHECKS_SINCE, CLUSTER_LINKS_SINCE, CheckBasis, ClusterProgress, KnownSource, LINKS_SINCE, LinkChecks, LinkPosition,
+    LinkProgress, LinkRecord, SourceRole,
 };
 pub use message::{
     Asks, BallotStep, BucketRecord, ConsumerRecord, Delta, DeltaKind, HintOffer, Known, Message, RANKS_SINCE, Rank,

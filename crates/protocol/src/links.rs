@@ -11,6 +11,9 @@ pub const LINKS_SINCE: u16 = 10;
 /// The first protocol version whose links compare their buckets with their sources, and whose nodes tell each other of losses.
 pub const CHECKS_SINCE: u16 = 11;
 
+/// The first protocol version that knows links for all buckets.
+pub const CLUSTER_LINKS_SINCE: u16 = 11;
+
 /// The declaration of a link. If nodes have different ones, the greatest (`version`, `by`) wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkRecord {
@@ -56,7 +59,7 @@ impl LinkPosition {
     }
 }
 
-/// How far a link has come. The node that runs it tells all others. Any earlier position is safe, so nobody waits until it is stored.
+/// How far a link has come in one bucket. The node that runs it tells all others. Any earlier position is safe, so nobody waits until it is stored.
 ///
 /// It outlives its link, as a witness of what the source once had.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,6 +106,49 @@ pub struct LinkProgress {
     pub checks: LinkChecks,
     /// What the source has said about itself.
     pub source: KnownSource,
+    /// Whether the link covers a cluster.
+    pub is_part: bool,
+}
+
+/// How a link for all buckets is doing. The node that runs it tells all others. Each of its buckets has a [`LinkProgress`] too.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClusterProgress {
+    /// See [`LinkRecord::created`].
+    pub created: u64,
+    /// The hybrid logical time of this report, as `millis << 16 | logical`.
+    pub version: u64,
+    /// The [`Link::declared`] that the report is about.
+    pub declared: u64,
+    /// The ID of the source's cluster, once it has answered.
+    pub source_cluster: Option<String>,
+    /// See [`KnownSource::standby_link`].
+    pub standby_link: Option<(u64, u64)>,
+    /// Why no bucket gets further.
+    pub source_error: Option<String>,
+    /// Why some bucket gets no further.
+    pub error: Option<String>,
+    /// What an operator should know.
+    pub warning: Option<String>,
+    /// Whether some bucket is being copied, or is not known yet.
+    pub is_copying: bool,
+    /// Whether some bucket differs from its source.
+    pub differs: bool,
+    /// The buckets have everything that the source had at this time, in milliseconds since the Unix epoch.
+    pub current_at_ms: Option<u64>,
+    /// How long the latest changes took to get here, in milliseconds.
+    pub lag_ms: u64,
+    /// The version of the last order that is finished in all buckets.
+    pub order: u64,
+    /// Why the present order gets no further.
+    pub waits_for: Option<String>,
+    /// The result of the last verification. Each of its keys begins with its bucket and a slash.
+    pub verified: Option<Verified>,
+    /// The keys so far.
+    pub counts: LinkCounts,
+    /// How many buckets it follows.
+    pub buckets: u64,
+    /// See [`LinkView::left_out`](annulus_coordinator::LinkView::left_out).
+    pub left_out: Vec<Bucket>,
 }
 
 /// What a link's checks have found, and which are due. A check compares all keys of the bucket with the source.

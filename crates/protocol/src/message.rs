@@ -1,11 +1,11 @@
 //! The messages between nodes. Every request carries a number, and its answer repeats it.
 
-use crate::groups::{Ask, GroupMessage, Leads, Told};
 use std::sync::Arc;
+use std::time::Duration;
 
 use annulus_causality::{CausalContext, Dot, Instant, Object, Timestamp};
 use annulus_consensus::Ballot;
-use annulus_coordinator::{BucketConfig, Consumer, ConsumerName, Reply, Timeline};
+use annulus_coordinator::{BucketConfig, Consumer, ConsumerName, LinkName, LogEnd, Reply, Timeline};
 use annulus_membership::{Gossip, Witnessed};
 use annulus_ring::{Bucket, Key, NodeId, PartitionId, Placement};
 use bytes::Bytes;
@@ -14,8 +14,9 @@ use crate::access::AccessRecord;
 use crate::catch_up::{Caught, ClockRange, PartitionClock, Want};
 use crate::changes::{Pull, Pulled};
 use crate::closing::ClosingStep;
+use crate::groups::{Ask, GroupMessage, Leads, Told};
 use crate::inspect::{Finding, Question};
-use crate::links::{LinkProgress, LinkRecord};
+use crate::links::{ClusterProgress, LinkProgress, LinkRecord};
 use crate::peer::{PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite};
 use crate::regions::RegionReport;
 
@@ -341,7 +342,7 @@ pub enum Message {
         /// The keys, and the start of the next page (`None` if this is the last page).
         result: Result<(Vec<Key>, Option<Bytes>), Refusal>,
         /// See [`Served::behind`](annulus_coordinator::Served::behind).
-        behind: Option<std::time::Duration>,
+        behind: Option<Duration>,
     },
     /// Asks for the changes of a bucket.
     Changes {
@@ -412,6 +413,29 @@ pub enum Message {
         is_complete: bool,
         /// A fingerprint of the sender's declarations and accounts.
         catalog: u64,
+    },
+    /// How a link for all buckets is doing.
+    ClusterProgress {
+        /// Its name.
+        link: LinkName,
+        /// The report.
+        report: Box<ClusterProgress>,
+    },
+    /// Asks which buckets have changed at the receiver.
+    ListChanged {
+        /// The request number.
+        request: u64,
+        /// Where its log has ended at an earlier answer.
+        after: Option<LogEnd>,
+    },
+    /// The answer to [`Message::ListChanged`].
+    ChangedListed {
+        /// The number of the [`Message::ListChanged`].
+        request: u64,
+        /// Where the sender's log ends now.
+        end: LogEnd,
+        /// `None` if any bucket may have changed.
+        buckets: Option<Vec<Bucket>>,
     },
     /// Asks for the clocks of the partitions that both nodes own.
     Probe {

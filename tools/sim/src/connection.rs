@@ -87,6 +87,9 @@ impl Connection {
             | Message::Links(_)
             | Message::DeclareLink { .. }
             | Message::LinkProgress(_)
+            | Message::ClusterProgress { .. }
+            | Message::ListChanged { .. }
+            | Message::ChangedListed { .. }
             | Message::Write(_)
             | Message::Relay(_)
             | Message::Relayed { .. }

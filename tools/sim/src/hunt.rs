@@ -204,12 +204,13 @@ fn scope(mutant: Mutant) -> Scope {
         }
         Mutant::ReplacedReturns => Some(Shape::Mesh),
         Mutant::DeleteNotPassedOn => Some(Shape::Cycle),
-        Mutant::HeldKeysNotAsked | Mutant::StandbyTakesWrites => Some(Shape::Chain),
+        Mutant::HeldKeysNotAsked | Mutant::StandbyTakesWrites | Mutant::ChangedBucketUnnamed => Some(Shape::Chain),
         Mutant::ClosedSpanBelieved
         | Mutant::LossNotAnnounced
         | Mutant::StandbyNotCompared
         | Mutant::LostTotalCountsTwice
         | Mutant::DrainedEarly
+        | Mutant::PartsNotAwaited
         | Mutant::UnlinkedStandbyFollowed => Some(Shape::Standby),
         _ => None,
     };
@@ -241,6 +242,7 @@ fn scope(mutant: Mutant) -> Scope {
         readers: Some(if is_about_feeds { 3 } else { 0 }),
         regions: Some(if is_about_regions { 2 } else { 1 }),
         links: shape.map(Some),
+        all_buckets: Some(matches!(mutant, Mutant::ChangedBucketUnnamed | Mutant::PartsNotAwaited)),
         strong: false,
         backup: Some(matches!(
             mutant,

@@ -8,7 +8,7 @@ mod standby;
 
 use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{
-    Answer, BucketSpec, LinkName, LinkRequest, LinkSpec, LinkState, LinkTask, LinkView, Reply, Request,
+    Answer, BucketSpec, Covers, LinkName, LinkRequest, LinkSpec, LinkState, LinkTask, LinkView, Reply, Request,
     SourceCredentials,
 };
 use annulus_ring::Bucket;
@@ -26,6 +26,9 @@ use crate::world::Death;
 
 /// Time limit for each step that must succeed once all faults have ended.
 const WITHIN: Nanos = 180 * SECOND;
+
+/// Stands for all buckets.
+const ALL: &str = "*";
 
 /// The buckets that clients write to. A run uses two of them, because each one has its own links.
 const BUCKETS: [(&str, ConflictPolicy); 5] = [
@@ -116,12 +119,26 @@ impl Run<'_> {
         self.check_eventually(promises::EQUAL, Self::compare)
     }
 
+    /// What the links between two clusters cover, one after the other.
+    fn linked_buckets(&self) -> Vec<&'static str> {
+        if self.links.for_all {
+            return vec![ALL];
+        }
+        self.clients.buckets.iter().map(|(bucket, _)| *bucket).collect()
+    }
+
     fn form(&mut self) -> Stage {
+        let shape = self.links.shape;
+        let is_standby = matches!(shape, Shape::Chain | Shape::Switch | Shape::Standby);
         for cluster in 0..self.clusters.count() {
             for node in 0..self.plan.nodes {
                 self.wait_until("the clusters form", |run| {
                     matches!(run.ask(cluster, node, Request::Ready), Some(Ok(_)))
                 })?;
+            }
+            if self.links.for_all && is_standby && cluster > 0 {
+                // The link must copy the declarations.
+                continue;
             }
             for (bucket, conflicts) in self.clients.buckets {
                 let spec = BucketSpec {
@@ -131,8 +148,6 @@ impl Run<'_> {
                 self.insist(cluster, &Request::DeclareBucket(named(bucket), spec))?;
             }
         }
-        let shape = self.links.shape;
-        let is_standby = matches!(shape, Shape::Chain | Shape::Switch | Shape::Standby);
         for &(source, follower) in shape
             .links()
             .iter()
@@ -142,6 +157,9 @@ impl Run<'_> {
             self.clients.standbys.extend(is_standby.then_some(follower));
         }
         self.advance(2 * SECOND);
+        if self.links.for_all {
+            self.check_declarations_copied()?;
+        }
         Ok(())
     }
 
@@ -224,12 +242,12 @@ impl Run<'_> {
             Planned::Look => self.look_at_standby(),
             Planned::Promote => {
                 self.clients.standbys.clear();
-                for (bucket, _) in self.clients.buckets {
+                for bucket in self.linked_buckets() {
                     self.clusters.world(1).operate(0, promotion(bucket));
                 }
             }
             Planned::Rejoin => {
-                for (bucket, _) in self.clients.buckets {
+                for bucket in self.linked_buckets() {
                     self.clusters.world(0).operate(0, link(1, bucket, None));
                 }
             }
@@ -315,10 +333,9 @@ impl Run<'_> {
     }
 
     fn change_links(&mut self, cluster: usize, request: impl Fn(&str) -> Request) -> Stage {
-        self.clients
-            .buckets
+        self.linked_buckets()
             .into_iter()
-            .try_for_each(|(bucket, _)| self.insist(cluster, &request(bucket)))
+            .try_for_each(|bucket| self.insist(cluster, &request(bucket)))
     }
 
     fn wait_until(&mut self, what: &'static str, mut done: impl FnMut(&mut Self) -> bool) -> Stage {
@@ -356,14 +373,21 @@ fn named(bucket: &str) -> Bucket {
 }
 
 fn link_name(source: usize, bucket: &str) -> LinkName {
+    let bucket = if bucket == ALL { "all" } else { bucket };
     LinkName::parse(&format!("{bucket}-from-{source}")).expect("the names of the buckets are short")
 }
 
 fn link(source: usize, bucket: &str, is_standby: Option<bool>) -> Request {
     let spec = LinkSpec {
         from: (0..3).map(|node| clusters::address(source, node)).collect(),
-        bucket: named(bucket),
-        source_bucket: named(bucket),
+        covers: match bucket {
+            ALL => Covers::Cluster,
+            one => Covers::Bucket {
+                bucket: named(one),
+                source_bucket: named(one),
+            },
+        },
+        accounts: None,
         is_standby,
         credentials: SourceCredentials::default(),
     };

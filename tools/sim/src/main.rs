@@ -70,6 +70,9 @@ struct Arguments {
     /// Run several linked clusters, in this shape or in one that the seed draws. By default, one seed in 16 does.
     #[arg(long, value_name = "SHAPE", conflicts_with_all = ["regions", "workloads", "readers", "joiners"])]
     links: Option<Option<Shape>>,
+    /// With --links: each link covers all buckets. By default, that is so in one run of three.
+    #[arg(long, requires = "links")]
+    all_buckets: bool,
     /// Give every run strong buckets. By default, one seed in four has them.
     #[arg(long, conflicts_with_all = ["links", "measure"])]
     strong: bool,
@@ -145,6 +148,7 @@ fn main() -> ExitCode {
         readers: arguments.readers.map(usize::from),
         regions: arguments.regions.map(usize::from),
         links: arguments.links,
+        all_buckets: arguments.all_buckets.then_some(true),
         strong: arguments.strong,
         backup: arguments.backup.then_some(true),
         measure: arguments.measure.then_some((5, 50, 100)),
@@ -335,6 +339,7 @@ fn narrowed(arguments: &Arguments) -> String {
         + &readers
         + &regions
         + &links
+        + if arguments.all_buckets { " --all-buckets" } else { "" }
         + if arguments.strong { " --strong" } else { "" }
         + &mutant
 }

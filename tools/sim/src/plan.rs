@@ -157,6 +157,8 @@ pub struct Scope {
     pub regions: Option<usize>,
     /// Several linked clusters, in this shape or in one that the seed draws.
     pub links: Option<Option<Shape>>,
+    /// Whether each of their links covers all buckets. `None` draws it.
+    pub all_buckets: Option<bool>,
     /// Whether every plan has strong buckets. Otherwise some have.
     pub strong: bool,
     /// Whether the cluster is backed up. `None` draws it.

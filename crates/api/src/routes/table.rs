@@ -136,6 +136,12 @@ resources! {
             .answers(&[status(200, "The page, or why there is none", &[LINK_PAGE])])
             .refuses(&[DEADLINE_PASSED]),
     }
+    Inventory Admin "/v1/follow" {
+        post("inventory", "The buckets that have changed, for another cluster's link for all buckets. Only nodes use this")
+            .body(LINK_PAGE)
+            .answers(&[status(200, "The buckets", &[LINK_PAGE]), status(204, "The link's consumers are removed", &[])])
+            .refuses(&[DEADLINE_PASSED]),
+    }
     Backup Admin "/v1/backup" {
         get("backupSurvey", "Show the buckets and accounts that a backup must store. Only `annulus backup run` and `annulus restore` use this")
             .takes(&[ACCESS_TAG])
@@ -199,7 +205,7 @@ resources! {
         get("link", "Show a link, and how far it is behind")
             .answers(&[status(200, "The link", &[json!(Link)])])
             .refuses(&[NOT_FOUND]),
-        put("putLink", "Make a bucket follow a bucket of another cluster, or change a link")
+        put("putLink", "Make one bucket, or all, follow another cluster, or change a link")
             .body(json!(LinkSettings))
             .answers(&[status(200, "The link", &[json!(Link)])])
             .refuses(&[CONFLICT, DEADLINE_PASSED]),

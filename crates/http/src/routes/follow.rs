@@ -1,8 +1,9 @@
-//! `POST /v1/follow/{bucket}`: a page of keys for a link of another cluster. Only nodes use this route.
+//! `/v1/follow`: what the links of other clusters read. Only nodes use these routes.
 
 use std::rc::Rc;
 
-use annulus_coordinator::{ACCEPT_PACKED, Answer, FOLLOW_MEDIA_TYPE, FollowRequest, Request, pack};
+use annulus_causality::DecodeError;
+use annulus_coordinator::{ACCEPT_PACKED, Answer, FOLLOW_MEDIA_TYPE, FollowRequest, InventoryRequest, Request, pack};
 use annulus_ring::Bucket;
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header, request::Parts};
@@ -12,7 +13,7 @@ use crate::{
     body::RequestBody,
     gate::Entered,
     parameters::{self, invalid},
-    problem::{Handled, NOT_READY},
+    problem::{Handled, NOT_READY, Problem},
     response::{self, Body, Response},
     state::{Connection, Service},
 };
@@ -20,6 +21,19 @@ use crate::{
 /// Room for the most keys that a request may name, each as long as a key can be.
 const MAX_REQUEST_BYTES: usize = 1100 << 10;
 
+/// `POST /v1/follow`.
+pub(crate) async fn inventory<S: Service>(connection: &Rc<Connection<S>>, head: Parts, body: RequestBody) -> Handled {
+    parameters::none(head.uri.query())?;
+    let (body, _held) = body.read(MAX_REQUEST_BYTES, &connection.server.gate).await?;
+    let request = InventoryRequest::decode(body).map_err(unknown_request)?;
+    match connection.ask(Request::Inventory(Box::new(request))).await? {
+        Answer::Inventory(inventory) => Ok(respond(as_accepted(&head, inventory.encode()))),
+        Answer::Dropped => Ok(response::new(StatusCode::NO_CONTENT, Body::empty())),
+        _ => Err(unexpected()),
+    }
+}
+
+/// `POST /v1/follow/{bucket}`.
 pub(crate) async fn page<S: Service>(
     connection: &Rc<Connection<S>>,
     bucket: Bucket,
@@ -30,12 +44,7 @@ pub(crate) async fn page<S: Service>(
     parameters::none(head.uri.query())?;
     let server = &connection.server;
     let (body, _held) = body.read(MAX_REQUEST_BYTES, &server.gate).await?;
-    let request = FollowRequest::decode(bucket, body).map_err(|error| {
-        let detail = format!(
-            "it is no request of a link that this version knows ({error}); programs read /v1/changes/{{bucket}} instead"
-        );
-        invalid("body", &detail)
-    })?;
+    let request = FollowRequest::decode(bucket, body).map_err(unknown_request)?;
     let _feeding = feed::open(server)?;
     let memory = feed::page_memory(server)?;
     drop(entered);
@@ -50,6 +59,13 @@ pub(crate) async fn page<S: Service>(
         .metrics
         .feed_events(followed.page.as_ref().map_or(0, |page| page.keys.len()));
     Ok(respond(memory.hold(as_accepted(&head, followed.encode()))))
+}
+
+fn unknown_request(error: DecodeError) -> Problem {
+    let detail = format!(
+        "it is no request of a link that this version knows ({error}); programs read /v1/changes/{{bucket}} instead"
+    );
+    invalid("body", &detail)
 }
 
 fn as_accepted(head: &Parts, body: Vec<u8>) -> Bytes {

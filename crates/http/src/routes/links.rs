@@ -5,8 +5,8 @@ use std::rc::Rc;
 use annulus_api::{self as api, routes::Verb};
 use annulus_causality::Keep;
 use annulus_coordinator::{
-    LinkName, LinkRequest, LinkSpec, LinkState, LinkTask, LinkView, MAX_SOURCE_ADDRESSES, Request, SourceCredentials,
-    Verified,
+    Covers, LinkName, LinkRequest, LinkSpec, LinkState, LinkTask, LinkView, MAX_SOURCE_ADDRESSES, Request,
+    SourceCredentials, Verified,
 };
 use annulus_ring::Bucket;
 use http::{StatusCode, Uri, request::Parts};
@@ -24,7 +24,9 @@ use crate::{
 };
 
 /// The members of a link that only a GET has. A PUT ignores them.
-const SHOWN_ONLY: [&str; 14] = [
+const SHOWN_ONLY: [&str; 16] = [
+    "buckets",
+    "left_out",
     "state",
     "differs",
     "checking",
@@ -124,6 +126,7 @@ fn parse(name: &LinkName, body: &[u8]) -> Result<LinkSpec, Problem> {
             &format!("it must have 1 to {MAX_SOURCE_ADDRESSES} addresses of nodes of the other cluster"),
         ));
     }
+    let covers = covers(&given)?;
     let token = given.token.map(|token| token.trim().to_owned());
     if token
         .as_ref()
@@ -161,14 +164,33 @@ fn parse(name: &LinkName, body: &[u8]) -> Result<LinkSpec, Problem> {
     }
     Ok(LinkSpec {
         from,
-        source_bucket: bucket(given.source_bucket.as_ref().unwrap_or(&given.bucket))?,
-        bucket: bucket(&given.bucket)?,
+        covers,
+        accounts: given.accounts,
         is_standby: given.standby,
         credentials: SourceCredentials {
             token,
             authority: given.authority,
         },
     })
+}
+
+fn covers(given: &api::LinkSettings) -> Result<Covers, Problem> {
+    let source = given.source_bucket.as_ref().unwrap_or(&given.bucket);
+    match [&given.bucket, source].map(|name| name == api::ALL_BUCKETS) {
+        [true, true] => Ok(Covers::Cluster),
+        [false, false] if given.accounts == Some(true) => Err(invalid(
+            "accounts",
+            "only a link for all buckets copies accounts; use \"bucket\":\"*\", or `annulus link add --all`",
+        )),
+        [false, false] => Ok(Covers::Bucket {
+            source_bucket: bucket(source)?,
+            bucket: bucket(&given.bucket)?,
+        }),
+        _ => Err(invalid(
+            "source_bucket",
+            "a link for all buckets keeps their names; send \"bucket\":\"*\" alone",
+        )),
+    }
 }
 
 fn bucket(name: &str) -> Result<Bucket, Problem> {
@@ -215,8 +237,11 @@ pub(super) fn document(view: LinkView) -> api::Link {
     };
     api::Link {
         name: view.name.as_str().to_owned(),
-        bucket: view.bucket.as_str().to_owned(),
-        source_bucket: view.source_bucket.as_str().to_owned(),
+        bucket: view.covers.bucket().to_owned(),
+        source_bucket: view.covers.source_bucket().to_owned(),
+        accounts: view.accounts,
+        buckets: view.buckets,
+        left_out: view.left_out.iter().map(Bucket::to_string).collect(),
         from: view.from,
         standby: view.is_standby,
         state,

@@ -266,7 +266,7 @@ impl Fake {
                 },
             ])),
             Request::Access(_) | Request::WithRights(_) => unreachable!("the tests with real nodes have accounts"),
-            Request::Links(_) | Request::Follow(_) | Request::Backup(_) => {
+            Request::Links(_) | Request::Follow(_) | Request::Inventory(_) | Request::Backup(_) => {
                 unreachable!("the tests with real nodes have links and backups")
             }
             Request::Traffic => Ok(Answer::Traffic(TrafficView {

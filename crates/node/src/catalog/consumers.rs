@@ -4,7 +4,8 @@ use annulus_coordinator::{Consumer, ConsumerName};
 use annulus_protocol::{ConsumerRecord, Message};
 use annulus_ring::NodeId;
 
-use crate::catalog::{Catalog, Kind, Record, Table};
+use crate::catalog::origins::is_part_consumer;
+use crate::catalog::{Catalog, Kind, MAX_PARTS, Record, Table};
 use crate::stored::Decode;
 
 impl Record for ConsumerRecord {
@@ -17,8 +18,6 @@ impl Record for ConsumerRecord {
     const DECODE: Decode<Self> = Self::decode;
     const MESSAGE: fn(Vec<Self>) -> Message = Message::Consumers;
     const DECLARE: fn(u64, Self) -> Message = |request, record| Message::DeclareConsumer { request, record };
-    // Some programs create and delete consumers all the time, each with a new name.
-    const MAX_REMOVED: usize = 1024;
 
     fn name(&self) -> ConsumerName {
         self.name.clone()
@@ -31,9 +30,21 @@ impl Record for ConsumerRecord {
     fn is_removed(&self) -> bool {
         self.consumer.is_none()
     }
+
+    /// Some programs create and delete consumers all the time, each with a new name. A link removes those of all its parts at once.
+    fn max_removed(&self) -> usize {
+        if is_part_consumer(&self.name) { MAX_PARTS } else { 1024 }
+    }
 }
 
 impl Table<ConsumerRecord> {
+    /// How many consumers are parts of other clusters' links for all buckets.
+    pub(crate) fn parts(&self) -> usize {
+        self.iter()
+            .filter(|record| !record.is_removed() && is_part_consumer(&record.name))
+            .count()
+    }
+
     pub(crate) fn consumer(&self, name: &ConsumerName) -> Option<&Consumer> {
         self.get(name)?.consumer.as_ref()
     }

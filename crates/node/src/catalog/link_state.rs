@@ -3,56 +3,76 @@
 use std::time::Duration;
 
 use annulus_causality::Origin;
-use annulus_coordinator::{Link, LinkRole, LinkState};
+use annulus_coordinator::{Link, LinkRole, LinkState, SourceLink};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{LinkProgress, LinkRecord};
+use annulus_protocol::LinkProgress;
 use annulus_ring::Bucket;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::catalog::origins::source_origins;
-use crate::catalog::{Catalog, wall_ms_of};
+use crate::catalog::{BucketLink, Catalog, ClusterLink, wall_ms_of};
 use crate::cluster::Cluster;
 
 /// Runners report every few seconds. After this time without a report, no node runs the link.
 const ABANDONED: Duration = Duration::from_secs(15);
 
 impl Catalog {
-    pub(crate) fn link_state(&self, cluster: &Cluster, record: &LinkRecord) -> LinkState {
-        let progress = self.links().progress_of(record);
-        let reported = progress.map_or(0, |progress| progress.version).max(record.version);
-        let silence = age_of(cluster, wall_ms_of(reported));
+    pub(crate) fn link_state(&self, cluster: &Cluster, link: &BucketLink) -> LinkState {
+        let progress = self.links().progress_of(link);
+        // A part reports only when it has news.
+        let whole = self.links().reports().of_cluster(&link.name, link.created);
+        let reports = [
+            progress.map(|progress| progress.version),
+            whole.map(|whole| whole.version),
+        ];
+        let reported = reports.into_iter().flatten().fold(link.version, u64::max);
         // A report about other addresses says nothing about these.
-        let access = record.link.as_ref().map(access_hash);
-        let current = progress.filter(|progress| Some(progress.access_hash) == access);
-        let error = current.and_then(|progress| progress.error.as_ref());
-        let error = error.or(progress.and_then(|progress| progress.checks.difference.as_ref()));
-        match (current, error) {
-            _ if silence >= ABANDONED => LinkState::Failing(format!(
-                "no node has reported on the link for {} seconds; check that a majority of this cluster's nodes is running",
-                silence.as_secs()
-            )),
-            (_, Some(error)) => LinkState::Failing(error.clone()),
-            (Some(progress), None)
-                if !progress.is_copying && !self.is_yet_to_be_compared(cluster, record, progress) =>
-            {
-                LinkState::Following
-            }
-            _ => LinkState::Copying,
-        }
+        let current = progress.filter(|progress| progress.access_hash == access_hash(link));
+        let errors = [
+            whole.and_then(|whole| whole.source_error.as_ref()),
+            current.and_then(|progress| progress.error.as_ref()),
+            progress.and_then(|progress| progress.checks.difference.as_ref()),
+        ];
+        let is_copying = current.is_none_or(|progress| self.is_copying(cluster, link, progress));
+        state_of(cluster, reported, errors.into_iter().flatten().next(), is_copying)
     }
 
-    /// Whether the bucket must equal its source, and no check has shown that since the link was declared.
-    fn is_yet_to_be_compared(&self, cluster: &Cluster, record: &LinkRecord, progress: &LinkProgress) -> bool {
-        let due = record.link.as_ref().and_then(|link| self.equal_as(link, progress));
-        due.is_some() && due != progress.checks.basis.equal_as && cluster.all_nodes_support_checks()
+    /// The worst state of all its buckets.
+    pub(crate) fn cluster_link_state(&self, cluster: &Cluster, link: &ClusterLink) -> LinkState {
+        let report = self.links().reports().of_cluster(&link.name, link.created);
+        let reported = report.map_or(0, |report| report.version).max(link.version);
+        let current = report.filter(|report| report.declared == link.declared);
+        let error = current.and_then(|report| report.source_error.as_ref().or(report.error.as_ref()));
+        state_of(cluster, reported, error, current.is_none_or(|report| report.is_copying))
+    }
+
+    /// Also true if the bucket must equal its source, and no check has shown that since the link was declared.
+    pub(crate) fn is_copying(&self, cluster: &Cluster, link: &BucketLink, progress: &LinkProgress) -> bool {
+        let due = self.equal_as(link, progress);
+        progress.is_copying
+            || (due.is_some() && due != progress.checks.basis.equal_as && cluster.all_nodes_support_checks())
+    }
+
+    /// This cluster's links for all buckets, as another cluster sees them. `leads_back` gets the ID of a link's source.
+    pub(crate) fn shown_cluster_links(&self, leads_back: impl Fn(&str) -> bool) -> impl Iterator<Item = SourceLink> {
+        self.links().for_all().iter().map(move |link| {
+            let report = self.links().reports().of_cluster(&link.name, link.created);
+            SourceLink {
+                created: link.created,
+                is_standby: link.role == LinkRole::Standby,
+                leads_back: report
+                    .and_then(|report| report.source_cluster.as_deref())
+                    .is_some_and(&leads_back),
+            }
+        })
     }
 
     /// [`Link::declared`], if the bucket must equal the link's source: nothing else writes to it, and the source does not follow it.
-    pub(crate) fn equal_as(&self, link: &Link, progress: &LinkProgress) -> Option<u64> {
+    pub(crate) fn equal_as(&self, link: &BucketLink, progress: &LinkProgress) -> Option<u64> {
         (self.is_sole_standby(link) && !progress.source.follows_back).then_some(link.declared)
     }
 
-    pub(crate) fn is_sole_standby(&self, link: &Link) -> bool {
+    pub(crate) fn is_sole_standby(&self, link: &BucketLink) -> bool {
         link.role == LinkRole::Standby
             && self.links().of_bucket(&link.bucket).count() == 1
             && !planted(Mutant::StandbyNotCompared)
@@ -63,6 +83,20 @@ impl Catalog {
         let is_of_origin = |progress: &&LinkProgress| source_origins(progress).any(|source| source == origin);
         let progress = self.links().positions_so_far(bucket).find(is_of_origin)?;
         progress.checks.lost_token.as_deref().or(progress.position.token())
+    }
+}
+
+/// `reported` is the version of the last report or declaration.
+fn state_of(cluster: &Cluster, reported: u64, error: Option<&String>, is_copying: bool) -> LinkState {
+    let silence = age_of(cluster, wall_ms_of(reported));
+    match error {
+        _ if silence >= ABANDONED => LinkState::Failing(format!(
+            "no node has reported on the link for {} seconds; check that a majority of this cluster's nodes is running",
+            silence.as_secs()
+        )),
+        Some(error) => LinkState::Failing(error.clone()),
+        None if is_copying => LinkState::Copying,
+        None => LinkState::Following,
     }
 }
 

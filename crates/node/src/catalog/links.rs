@@ -1,28 +1,22 @@
 //! Links to other clusters, and how far each has come. For each name, the record with the greatest version applies.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::ops::Deref;
+use std::sync::Arc;
 
 use annulus_causality::{Instant, Origin, Reach};
-use annulus_coordinator::{Failure, Link, LinkName, LinkRole, LinkTimes};
+use annulus_coordinator::{Covers, Failure, Link, LinkName, LinkRole, LinkTimes};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{LINKS_SINCE, LinkProgress, LinkRecord, Message};
+use annulus_protocol::{ClusterProgress, LINKS_SINCE, LinkProgress, LinkRecord, Message};
 use annulus_ring::{Bucket, NodeId};
 
+use crate::catalog::link_reports::{LinkReports, is_of_live_link};
 use crate::catalog::{Catalog, Kind, Record, Table};
 use crate::stored::{Decode, Lookup, Named, OpenError, encoded_all, read_all};
 
-/// While no keys arrive, a link's position is stored and confirmed only this often.
-pub(crate) const QUIET_CHECKPOINT: Duration = Duration::from_secs(60);
-
-/// Number of removed links whose progress is remembered.
-const MAX_WITNESSES: usize = 64;
-
-// Links and their progress are stored twice. The names without a number have only what protocol 10 knows, so that a node can go back to
-// that version. The others are loaded first, because the first of two records with the same version counts.
+// Links are stored twice. The name without a number has only what protocol 10 knows, so that a node can go back to that version. This one is
+// loaded first, because the first of two records with the same version counts.
 const LINKS_11: &str = "links-11";
-const PROGRESS_11: &str = "link-progress-11";
-const PROGRESS: &str = "link-progress";
 
 impl Record for LinkRecord {
     type Name = LinkName;
@@ -38,7 +32,6 @@ impl Record for LinkRecord {
         record: Box::new(record),
     };
     const SINCE: Option<u16> = Some(LINKS_SINCE);
-    const MAX_REMOVED: usize = 1024;
 
     fn name(&self) -> LinkName {
         self.name.clone()
@@ -52,6 +45,10 @@ impl Record for LinkRecord {
         self.link.is_none()
     }
 
+    fn max_removed(&self) -> usize {
+        1024
+    }
+
     fn store(table: &Table<Self>) -> Vec<Named> {
         let whole = encoded_all(table.iter(), Self::encode);
         vec![(LINKS_11, whole), (Self::STORED_AS, table.encoded())]
@@ -63,39 +60,138 @@ impl Record for LinkRecord {
     }
 }
 
+/// A link as it concerns one bucket. That of a link for all buckets is called a *part*.
+#[derive(Clone, Debug)]
+pub(crate) struct BucketLink {
+    pub(crate) name: LinkName,
+    /// See [`LinkRecord::version`].
+    pub(crate) version: u64,
+    /// See [`LinkRecord::created`].
+    pub(crate) created: u64,
+    pub(crate) bucket: Bucket,
+    pub(crate) source_bucket: Bucket,
+    link: Arc<Link>,
+}
+
+impl Deref for BucketLink {
+    type Target = Link;
+
+    fn deref(&self) -> &Link {
+        &self.link
+    }
+}
+
+impl BucketLink {
+    pub(crate) fn is_part(&self) -> bool {
+        self.covers == Covers::Cluster
+    }
+}
+
+/// A link for all buckets. It has a part for each bucket that has a [`LinkProgress`].
+#[derive(Clone, Debug)]
+pub(crate) struct ClusterLink {
+    pub(crate) name: LinkName,
+    /// See [`LinkRecord::version`].
+    pub(crate) version: u64,
+    /// See [`LinkRecord::created`].
+    pub(crate) created: u64,
+    link: Arc<Link>,
+}
+
+impl Deref for ClusterLink {
+    type Target = Link;
+
+    fn deref(&self) -> &Link {
+        &self.link
+    }
+}
+
+impl ClusterLink {
+    pub(crate) fn part(&self, bucket: &Bucket) -> BucketLink {
+        BucketLink {
+            name: self.name.clone(),
+            version: self.version,
+            created: self.created,
+            bucket: bucket.clone(),
+            source_bucket: bucket.clone(),
+            link: Arc::clone(&self.link),
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct KnownLinks {
     records: Table<LinkRecord>,
-    /// By [`LinkRecord::created`] and name.
-    progress: BTreeMap<(u64, LinkName), LinkProgress>,
-    /// When `progress` was stored last.
-    stored_at: Instant,
+    reports: LinkReports,
+    /// Derived from both.
+    by_bucket: BTreeMap<Bucket, Vec<BucketLink>>,
+    /// Derived from the records.
+    for_all: Vec<ClusterLink>,
 }
 
 impl KnownLinks {
     pub(super) fn load(get: Lookup<'_>) -> Result<KnownLinks, OpenError> {
         let mut known = KnownLinks {
             records: Table::load(get)?,
+            reports: LinkReports::load(get)?,
             ..KnownLinks::default()
         };
-        for name in [PROGRESS_11, PROGRESS] {
-            for report in read_all(get, name, LinkProgress::decode)? {
-                known.merge_progress(report);
+        known.derive();
+        Ok(known)
+    }
+
+    /// Call this when a record has changed, or a link has reported on a further bucket.
+    pub(super) fn derive(&mut self) {
+        let mut by_bucket = BTreeMap::<Bucket, Vec<BucketLink>>::new();
+        self.for_all.clear();
+        for record in self.records.iter() {
+            let Some(link) = record.link.clone().map(Arc::new) else {
+                continue;
+            };
+            let (name, version, created) = (record.name.clone(), record.version, record.created);
+            let mut add = |link: BucketLink| by_bucket.entry(link.bucket.clone()).or_default().push(link);
+            match link.covers.clone() {
+                Covers::Bucket { bucket, source_bucket } => add(BucketLink {
+                    name,
+                    version,
+                    created,
+                    bucket,
+                    source_bucket,
+                    link,
+                }),
+                Covers::Cluster => {
+                    let whole = ClusterLink {
+                        name,
+                        version,
+                        created,
+                        link,
+                    };
+                    self.reports
+                        .buckets_of(&whole.name, created)
+                        .for_each(|bucket| add(whole.part(bucket)));
+                    self.for_all.push(whole);
+                }
             }
         }
-        Ok(known)
+        self.by_bucket = by_bucket;
+        self.reports.forget_oldest(&self.records);
     }
 
     pub(crate) fn records(&self) -> &Table<LinkRecord> {
         &self.records
     }
 
-    pub(crate) fn reports(&self) -> impl Iterator<Item = &LinkProgress> {
-        self.progress.values()
+    pub(crate) fn reports(&self) -> &LinkReports {
+        &self.reports
     }
 
     pub(crate) fn has_had_any(&self) -> bool {
         self.records.names() > 0
+    }
+
+    /// Whether this node knows something of links that nodes of protocol 10 cannot read.
+    pub(crate) fn has_had_any_for_all(&self) -> bool {
+        !self.for_all.is_empty() || self.reports.of_clusters().next().is_some()
     }
 
     pub(crate) fn link(&self, name: &LinkName) -> Option<(&LinkRecord, &Link)> {
@@ -103,49 +199,66 @@ impl KnownLinks {
         Some((record, record.link.as_ref()?))
     }
 
-    pub(crate) fn live(&self) -> impl Iterator<Item = (&LinkRecord, &Link)> {
-        self.records
-            .iter()
-            .filter_map(|record| Some((record, record.link.as_ref()?)))
+    /// The links of all buckets, parts too.
+    pub(crate) fn of_buckets(&self) -> impl Iterator<Item = &BucketLink> {
+        self.by_bucket.values().flatten()
     }
 
-    pub(crate) fn of_bucket<'a>(&'a self, bucket: &'a Bucket) -> impl Iterator<Item = (&'a LinkRecord, &'a Link)> {
-        self.live().filter(move |(_, link)| link.bucket == *bucket)
+    pub(crate) fn of_bucket(&self, bucket: &Bucket) -> impl Iterator<Item = &BucketLink> + use<'_> {
+        self.by_bucket.get(bucket).into_iter().flatten()
+    }
+
+    /// The links for one bucket each.
+    pub(crate) fn single(&self) -> impl Iterator<Item = &BucketLink> {
+        self.records
+            .iter()
+            .filter_map(|record| match &record.link.as_ref()?.covers {
+                Covers::Bucket { bucket, .. } => self.of_bucket(bucket).find(|link| link.name == record.name),
+                Covers::Cluster => None,
+            })
+    }
+
+    pub(crate) fn for_all(&self) -> &[ClusterLink] {
+        &self.for_all
+    }
+
+    /// The role of each link that concerns a bucket. A link for all buckets does so before it has a part for it.
+    fn roles_for(&self, bucket: &Bucket) -> impl Iterator<Item = (&LinkName, LinkRole)> {
+        let single = self.of_bucket(bucket).filter(|link| !link.is_part());
+        let for_all = self.for_all.iter().map(|link| (&link.name, link.role));
+        single.map(|link| (&link.name, link.role)).chain(for_all)
     }
 
     /// The origins whose writes the present links of a bucket bring.
     pub(crate) fn origins_of(&self, bucket: &Bucket) -> BTreeSet<Origin> {
-        let reports = self
-            .of_bucket(bucket)
-            .filter_map(|(record, _)| self.progress_of(record));
+        let reports = self.of_bucket(bucket).filter_map(|link| self.progress_of(link));
         let sources = reports.map(|report| &report.source);
         sources
             .flat_map(|source| source.reach.0.iter().map(|(origin, _)| *origin).chain(source.origin))
             .collect()
     }
 
-    pub(crate) fn progress_of(&self, record: &LinkRecord) -> Option<&LinkProgress> {
-        self.progress.get(&(record.created, record.name.clone()))
+    pub(crate) fn progress_of(&self, link: &BucketLink) -> Option<&LinkProgress> {
+        let mut reports = self.reports.of_bucket(&link.bucket);
+        reports.find(|report| report.created == link.created && report.name == link.name)
     }
 
     /// The progress of all links that a bucket has had and whose source has answered, the latest link first.
     pub(crate) fn positions_so_far<'a>(&'a self, bucket: &'a Bucket) -> impl Iterator<Item = &'a LinkProgress> {
-        let all = self.progress.values().rev();
-        all.filter(move |progress| progress.bucket == *bucket && progress.position.token().is_some())
+        let all = self.reports.of_bucket(bucket).rev();
+        all.filter(|progress| progress.position.token().is_some())
     }
 
     /// The last progress of each link that a bucket no longer has.
     pub(crate) fn removed_from<'a>(&'a self, bucket: &'a Bucket) -> impl Iterator<Item = &'a LinkProgress> {
-        self.positions_so_far(bucket).filter(|progress| {
-            let link = self.link(&progress.name);
-            link.is_none_or(|(record, _)| record.created != progress.created)
-        })
+        self.positions_so_far(bucket)
+            .filter(|progress| !is_of_live_link(&self.records, progress))
     }
 
     /// For each other origin, the time up to which the bucket has got all of its writes and deletes, by any link that it has had.
     pub(crate) fn reach_of(&self, bucket: &Bucket) -> Reach {
         let mut reach = BTreeMap::<Origin, u64>::new();
-        let links = self.progress.values().filter(|progress| progress.bucket == *bucket);
+        let links = self.reports.of_bucket(bucket);
         for (origin, until_ms) in links.flat_map(|progress| &progress.source.reach.0) {
             let known = reach.entry(*origin).or_default();
             *known = (*known).max(*until_ms);
@@ -155,10 +268,8 @@ impl KnownLinks {
 
     /// The latest time that a source of the bucket has reported. `None` if it has no links but promoted ones, whose sources may be lost for good.
     pub(crate) fn time_of_sources(&self, bucket: &Bucket) -> Option<u64> {
-        let links = self
-            .of_bucket(bucket)
-            .filter(|(_, link)| link.role != LinkRole::Promoted);
-        let reports = links.map(|(record, _)| self.progress_of(record));
+        let links = self.of_bucket(bucket).filter(|link| link.role != LinkRole::Promoted);
+        let reports = links.map(|link| self.progress_of(link));
         reports
             .map(|progress| progress.map_or(0, |progress| progress.source_wall_ms))
             .max()
@@ -166,10 +277,8 @@ impl KnownLinks {
 
     pub(crate) fn times_of(&self, bucket: &Bucket) -> LinkTimes {
         let present = || {
-            let links = self
-                .of_bucket(bucket)
-                .filter(|(_, link)| link.role != LinkRole::Promoted);
-            links.map(|(record, _)| self.progress_of(record))
+            let links = self.of_bucket(bucket).filter(|link| link.role != LinkRole::Promoted);
+            links.map(|link| self.progress_of(link))
         };
         let current_at = |progress: &LinkProgress| progress.current_at_ms.filter(|_| !progress.is_source_behind);
         let direct = present().map(|progress| progress.and_then(current_at).unwrap_or(0));
@@ -197,59 +306,37 @@ impl KnownLinks {
 
     /// Whether the bucket was a standby, and takes writes now.
     pub(crate) fn is_promoted(&self, bucket: &Bucket) -> bool {
-        let has = |role| self.of_bucket(bucket).any(|(_, link)| link.role == role);
+        let has = |role| self.roles_for(bucket).any(|(_, other)| other == role);
         has(LinkRole::Promoted) && !has(LinkRole::Standby)
     }
 
     /// Refuses a client's write to the bucket of a standby.
     pub(crate) fn check_no_standby(&self, bucket: &Bucket) -> Result<(), Failure> {
-        match self.of_bucket(bucket).find(|(_, link)| link.role == LinkRole::Standby) {
-            Some((record, _)) if !planted(Mutant::StandbyTakesWrites) => Err(Failure::Standby {
+        match self.roles_for(bucket).find(|(_, role)| *role == LinkRole::Standby) {
+            Some((name, _)) if !planted(Mutant::StandbyTakesWrites) => Err(Failure::Standby {
                 bucket: bucket.as_str().to_owned(),
-                link: record.name.to_string(),
+                link: name.to_string(),
             }),
             _ => Ok(()),
         }
     }
-
-    /// Returns whether a restart would lose much if the report were not stored.
-    fn merge_progress(&mut self, progress: LinkProgress) -> bool {
-        let key = (progress.created, progress.name.clone());
-        let known = self.progress.get(&key);
-        if known.is_some_and(|known| (known.version, known.by) >= (progress.version, progress.by)) {
-            return false;
-        }
-        let stage = |progress: &LinkProgress| {
-            let position = std::mem::discriminant(&progress.position);
-            let safeguards = (progress.checks.clone(), progress.source.standby_link);
-            (progress.counts, position, progress.is_source_restored, safeguards)
-        };
-        let has_moved = known.is_none_or(|known| stage(known) != stage(&progress));
-        self.progress.insert(key, progress);
-        if self.progress.len() > self.records.live() + MAX_WITNESSES {
-            let is_live = |(created, name): &&(u64, LinkName)| {
-                self.link(name).is_some_and(|(record, _)| record.created == *created)
-            };
-            if let Some(oldest) = self.progress.keys().find(|key| !is_live(key)).cloned() {
-                self.progress.remove(&oldest);
-            }
-        }
-        has_moved
-    }
 }
 
 impl Catalog {
-    /// Keeps the later report of each link. Returns what to store, if that is due.
-    pub(crate) fn merge_link_progress(&mut self, reports: Vec<LinkProgress>, now: Instant) -> Option<[Named; 2]> {
-        let links = &mut self.links;
-        let has_moved = reports
-            .into_iter()
-            .fold(false, |any, report| links.merge_progress(report) | any);
-        (has_moved || links.stored_at + QUIET_CHECKPOINT <= now).then(|| {
-            links.stored_at = now;
-            let whole = encoded_all(links.reports(), LinkProgress::encode);
-            let first = encoded_all(links.reports(), |report, out| report.encode_as(LINKS_SINCE, out));
-            [(PROGRESS_11, whole), (PROGRESS, first)]
-        })
+    /// Keeps the later report of each link and bucket.
+    pub(crate) fn merge_link_progress(&mut self, reports: Vec<LinkProgress>, now: Instant) {
+        if self.links.reports.merge(reports, now) {
+            self.links.derive();
+        }
+    }
+
+    /// The same for a link for all buckets.
+    pub(crate) fn merge_cluster_progress(&mut self, link: LinkName, report: ClusterProgress, now: Instant) {
+        self.links.reports.merge_of_cluster(link, report, now);
+    }
+
+    /// The reports that must be stored now.
+    pub(crate) fn take_due_reports(&mut self, now: Instant) -> Vec<Named> {
+        self.links.reports.take_due(now)
     }
 }

@@ -1,14 +1,16 @@
 //! The names by which linked clusters know each other: origins, and the consumers that stand for links.
 
 use annulus_causality::Origin;
-use annulus_coordinator::{Consumer, ConsumerName, Failure, LINK_CONSUMER_PREFIX, Link, LinkName};
+use annulus_coordinator::{Consumer, ConsumerName, Failure, LINK_CONSUMER_PREFIX, LinkName};
 use annulus_membership::ClusterId;
 use annulus_protocol::LinkProgress;
 use annulus_ring::{Bucket, MAX_NAME_BYTES, Placement};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::catalog::Catalog;
+use crate::catalog::{BucketLink, Catalog};
 use crate::cluster::Cluster;
+
+const PART_MARK: &str = "_all_";
 
 impl Catalog {
     /// The links of other clusters that follow a bucket of this one.
@@ -27,7 +29,7 @@ impl Catalog {
     }
 
     /// Whether the source of a link, in `cluster`, has a consumer here, for a link in the other direction.
-    pub(crate) fn is_followed_by(&self, link: &Link, cluster: &str) -> bool {
+    pub(crate) fn is_followed_by(&self, link: &BucketLink, cluster: &str) -> bool {
         let prefix = consumer_prefix(cluster, &link.source_bucket);
         self.followers(&link.bucket).any(|(name, _)| name.starts_with(&prefix))
     }
@@ -38,7 +40,7 @@ impl Catalog {
             return Ok(());
         };
         let detail = format!(
-            "another cluster follows bucket {bucket} (consumer {follower}), and could miss deletes if `n` or `regions` changed; wait until its \
+            "another cluster follows bucket {bucket} (consumer {follower}), and could miss deletes if the bucket began anew; wait until its \
              link has caught up, remove the link, and add it again afterwards"
         );
         Err(Failure::Invalid { parameter: "n", detail })
@@ -58,12 +60,14 @@ fn origin_of(cluster: ClusterId, bucket: &Bucket, placement: Placement) -> Origi
 
 /// The origins that a link's source may be. The link does not know its placement.
 pub(crate) fn source_origins(progress: &LinkProgress) -> impl Iterator<Item = Origin> {
-    let cluster = progress
-        .source_cluster
-        .as_deref()
-        .and_then(|id| ClusterId::parse(id).ok());
+    origins_in(progress.source_cluster.as_deref(), &progress.source_bucket)
+}
+
+/// The origins that a bucket of the cluster with this ID may be.
+pub(crate) fn origins_in<'a>(cluster: Option<&str>, bucket: &'a Bucket) -> impl Iterator<Item = Origin> + use<'a> {
+    let cluster = cluster.and_then(|id| ClusterId::parse(id).ok());
     let placements = (0..=u8::MAX).filter_map(Placement::numbered);
-    placements.filter_map(move |placement| Some(origin_of(cluster?, &progress.source_bucket, placement)))
+    placements.filter_map(move |placement| Some(origin_of(cluster?, bucket, placement)))
 }
 
 /// How the names of a bucket's links begin among the consumers of their sources.
@@ -74,9 +78,29 @@ pub(crate) fn consumer_prefix(cluster: &str, bucket: &Bucket) -> String {
 
 /// The name of a cluster's link among the consumers of its source.
 pub(crate) fn consumer_name(cluster: &str, bucket: &Bucket, link: &LinkName) -> ConsumerName {
-    let mut name = consumer_prefix(cluster, bucket) + link.as_str();
+    named(consumer_prefix(cluster, bucket), link.as_str())
+}
+
+/// The same for one bucket of a link for all buckets. Among thousands of buckets, two may have the same prefix.
+pub(crate) fn part_consumer_name(cluster: &str, bucket: &Bucket, link: &LinkName) -> ConsumerName {
+    let rest_of_hash = xxh3_64(bucket.as_str().as_bytes()) >> 32;
+    named(
+        consumer_prefix(cluster, bucket) + PART_MARK,
+        &format!("{rest_of_hash:08x}-{link}"),
+    )
+}
+
+/// Whether [`part_consumer_name`] has made this name.
+pub(crate) fn is_part_consumer(name: &ConsumerName) -> bool {
+    let rest = name.as_str().strip_prefix(LINK_CONSUMER_PREFIX);
+    rest.and_then(|rest| rest.splitn(3, '-').nth(2))
+        .is_some_and(|rest| rest.starts_with(PART_MARK))
+}
+
+fn named(prefix: String, rest: &str) -> ConsumerName {
+    let mut name = prefix + rest;
     if name.len() > MAX_NAME_BYTES {
-        let hash = format!("-{:016x}", xxh3_64(link.as_str().as_bytes()));
+        let hash = format!("-{:016x}", xxh3_64(rest.as_bytes()));
         name.replace_range(MAX_NAME_BYTES - hash.len().., &hash);
     }
     ConsumerName::parse(&name).expect("the parts are valid names, and it is short enough")
@@ -93,5 +117,9 @@ mod tests {
         let name = |link: &str| consumer_name("0123456789abcdef", &bucket, &LinkName::parse(link).unwrap());
         assert!(name("dr").as_str().starts_with("link-01234567-") && name("dr").as_str().ends_with("-dr"));
         assert_ne!(name(&"a".repeat(64)), name(&("a".repeat(63) + "b")));
+        let long = LinkName::parse(&"a".repeat(64)).unwrap();
+        assert!(
+            is_part_consumer(&part_consumer_name("0123456789abcdef", &bucket, &long)) && !is_part_consumer(&name("dr"))
+        );
     }
 }

@@ -27,9 +27,6 @@ pub(crate) trait Record: Clone {
     const DECLARE: fn(u64, Self) -> Message;
     /// The first protocol version with these messages. `None` if all versions have them.
     const SINCE: Option<u16> = None;
-    /// Number of removed names to remember. Beyond it, the record that was removed first is forgotten. A node that was away since before
-    /// then brings the name back.
-    const MAX_REMOVED: usize = usize::MAX;
 
     fn name(&self) -> Self::Name;
 
@@ -37,6 +34,12 @@ pub(crate) trait Record: Clone {
     fn version(&self) -> (u64, NodeId);
 
     fn is_removed(&self) -> bool;
+
+    /// Number of removed names to remember, among the records that have the same number. Beyond it, the one that was removed first is
+    /// forgotten. A node that was away since before then brings the name back.
+    fn max_removed(&self) -> usize {
+        usize::MAX
+    }
 
     /// Joins another record of the same name with this one. `None` if that changes nothing. By default, the greater version wins.
     fn join(&self, other: Self) -> Option<Self> {
@@ -66,8 +69,8 @@ pub(crate) trait Record: Clone {
 #[derive(Debug)]
 pub(crate) struct Table<R: Record> {
     records: BTreeMap<R::Name, R>,
-    /// The number of records that are removals.
-    removed: usize,
+    /// The number of records that are removals, by [`Record::max_removed`].
+    removed: BTreeMap<usize, usize>,
     fingerprint: u64,
     /// The fingerprints that peers have sent last.
     of_peers: BTreeMap<NodeId, u64>,
@@ -77,7 +80,7 @@ impl<R: Record> Default for Table<R> {
     fn default() -> Table<R> {
         Table {
             records: BTreeMap::new(),
-            removed: 0,
+            removed: BTreeMap::new(),
             fingerprint: 0,
             of_peers: BTreeMap::new(),
         }
@@ -111,7 +114,7 @@ impl<R: Record> Table<R> {
 
     /// The number of names that are not removed.
     pub(crate) fn live(&self) -> usize {
-        self.records.len() - self.removed
+        self.records.len() - self.removed.values().sum::<usize>()
     }
 
     /// Two nodes with the same records have the same fingerprint. It is 0 if there are no records.
@@ -154,14 +157,19 @@ impl<R: Record> Table<R> {
             None => Some(record),
         };
         let Some(joined) = joined else { return false };
-        self.removed += usize::from(joined.is_removed());
+        let most = joined.max_removed();
+        let count = self.removed.entry(most).or_default();
+        *count += usize::from(joined.is_removed());
         let replaced = self.records.insert(name, joined);
-        self.removed -= usize::from(replaced.is_some_and(|record| record.is_removed()));
-        if self.removed > R::MAX_REMOVED {
-            let removed = self.iter().filter(|record| record.is_removed());
+        *count -= usize::from(replaced.is_some_and(|record| record.is_removed()));
+        if *count > most {
+            let removed = self
+                .records
+                .values()
+                .filter(|record| record.is_removed() && record.max_removed() == most);
             if let Some(first) = removed.min_by_key(|record| record.version()).map(R::name) {
                 self.records.remove(&first);
-                self.removed -= 1;
+                *count -= 1;
             }
         }
         true

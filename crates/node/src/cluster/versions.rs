@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use annulus_coordinator::Failure;
 use annulus_membership::MACHINES_SINCE;
-use annulus_protocol::{BACKUPS_SINCE, CHECKS_SINCE, GROUPS_SINCE, LINKS_SINCE, MOVES_SINCE, PINS_SINCE, RANKS_SINCE};
+use annulus_protocol::{
+    BACKUPS_SINCE, CHECKS_SINCE, CLUSTER_LINKS_SINCE, GROUPS_SINCE, LINKS_SINCE, MOVES_SINCE, PINS_SINCE, RANKS_SINCE,
+};
 use annulus_ring::{Member, NodeId, Topology};
 
 use crate::cluster::Cluster;
@@ -79,6 +81,16 @@ impl Cluster {
         let mut older = self.nodes_before(BACKUPS_SINCE);
         older.extend((self.settings.newest_protocol < BACKUPS_SINCE).then_some(self.me));
         self.check_upgraded(&older, "backups need this version on all nodes")
+    }
+
+    /// Fails while any node may not know links for all buckets.
+    pub(crate) fn check_all_know_cluster_links(&self) -> Result<(), Failure> {
+        let mut older = self.nodes_before(CLUSTER_LINKS_SINCE);
+        older.extend((self.settings.newest_protocol < CLUSTER_LINKS_SINCE).then_some(self.me));
+        self.check_upgraded(
+            &older,
+            "a link for all buckets needs this version on all nodes of both clusters",
+        )
     }
 
     /// Fails while any node would end a [hold](crate::catalog::Hold) after some seconds, and take writes that a late declaration hides.

@@ -66,6 +66,7 @@ fn highest_number(message: &Message) -> u64 {
         Message::DeclareAccess { record, .. } => Some(record.version().0),
         Message::DeclareLink { record, .. } => Some(record.version),
         Message::LinkProgress(reports) => reports.iter().map(|report| report.version).max(),
+        Message::ClusterProgress { report, .. } => Some(report.version),
         Message::ClockHashes { durable, synced, .. } => Some(durable.incarnation.max(durable.batch).max(*synced)),
         Message::Closing { below, .. } => Some(*below),
         Message::Groups(messages) => messages.iter().map(|message| message.envelope.term).max(),

@@ -6,6 +6,7 @@ use annulus_coordinator::{
 use annulus_protocol::ConsumerRecord;
 
 use crate::catalog::Catalog;
+use crate::catalog::origins::is_part_consumer;
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::declare::{Declaration, declare};
@@ -13,7 +14,7 @@ use crate::data::store::Store;
 use crate::data::store::history::position_of;
 use crate::requester::Requester;
 
-/// Maximum number of consumers in a cluster.
+/// Maximum number of consumers in a cluster. Those of links for all buckets have a limit of their own.
 const MAX_CONSUMERS: usize = 256;
 /// An account adds no consumer if it may use this many already. So it leaves room for the others.
 const MAX_CONSUMERS_OF_ACCOUNT: usize = MAX_CONSUMERS / 2;
@@ -61,7 +62,11 @@ pub(crate) fn check_consumer_rights(
     known.map_or(Ok(()), |known| rights.need_consumer(known))?;
     let Some(spec) = spec else { return Ok(()) };
     rights.need_consumer(&new_consumer(cluster, catalog, name, spec.clone())?)?;
-    let all = catalog.consumers().iter().filter_map(|record| record.consumer.as_ref());
+    let counted = catalog
+        .consumers()
+        .iter()
+        .filter(|record| !is_part_consumer(&record.name));
+    let all = counted.filter_map(|record| record.consumer.as_ref());
     let usable = all.filter(|consumer| rights.need_consumer(consumer).is_ok());
     if known.is_none() && usable.count() >= MAX_CONSUMERS_OF_ACCOUNT {
         let detail = format!(
@@ -80,7 +85,7 @@ fn new_consumer(
     spec: ConsumerSpec,
 ) -> Result<Consumer, Failure> {
     let known = catalog.consumers().consumer(name);
-    if known.is_none() && catalog.consumers().live() >= MAX_CONSUMERS {
+    if known.is_none() && catalog.consumers().live() - catalog.consumers().parts() >= MAX_CONSUMERS {
         let detail = format!("there are {MAX_CONSUMERS} consumers, which is the limit; delete one that is not needed");
         return Err(Failure::LimitReached { detail });
     }

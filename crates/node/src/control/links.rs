@@ -2,32 +2,91 @@
 //!
 //! Nothing depends on there being only one runner: applying a key again changes nothing, and every earlier position is safe (ADR 35).
 
+mod cluster_runner;
+pub(crate) mod inventory;
 pub(crate) mod operator;
 mod runner;
+mod source;
 pub(crate) mod view;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::{ChangesRequest, Followed, LinkCounts, LinkName, Reply};
+use annulus_coordinator::{ChangesRequest, Link, LinkCounts, LinkName, Reply, SourceAnswer, SourceRequest};
 use annulus_protocol::LINKS_SINCE;
 use annulus_ring::{Bucket, NodeId, Topology};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use self::runner::{Runner, Tools};
+use self::cluster_runner::ClusterRunner;
+use self::runner::Runner;
+use self::source::url_of;
+use crate::catalog::{BucketLink, ClusterLink};
 use crate::cluster::Cluster;
 use crate::control::Control;
+use crate::control::merging::store_due_reports;
 use crate::data::store::Store;
+use crate::io::{Call, Effect};
 use crate::requester::Requester;
 
 /// A link asks its source to answer after this time, even if there was no change. That is its heartbeat.
 const HEARTBEAT: Duration = Duration::from_secs(2);
 
+/// What a runner works with.
+struct Tools<'a> {
+    control: Control<'a>,
+    last_number: &'a mut u64,
+    for_feeds: &'a mut Vec<(u64, ChangesRequest)>,
+    counts: &'a mut BTreeMap<LinkName, LinkCounts>,
+}
+
+impl Tools<'_> {
+    fn next_number(&mut self) -> u64 {
+        *self.last_number += 1;
+        *self.last_number
+    }
+
+    /// Calls one of a link's addresses, and returns the number of the call.
+    fn call(&mut self, link: &Link, address: usize, request: SourceRequest) -> u64 {
+        let number = self.next_number();
+        self.control.outbox.push(Effect::Call(Box::new(Call {
+            number,
+            address: url_of(link, address).to_owned(),
+            credentials: link.credentials.clone(),
+            request,
+        })));
+        number
+    }
+}
+
+/// What the runners of both kinds of links react to.
+trait Runs {
+    /// The version of the link's record. A change of it starts another runner.
+    fn version(&self) -> u64;
+
+    fn has_called(&self, number: u64) -> bool;
+
+    fn on_called(&mut self, tools: &mut Tools<'_>, number: u64, result: Result<SourceAnswer, String>);
+
+    /// Whether it has made this request of its own cluster.
+    fn has_requested(&self, number: u64) -> bool;
+
+    fn on_reply(&mut self, tools: &mut Tools<'_>, number: u64, reply: Reply);
+
+    fn resume_if_due(&mut self, tools: &mut Tools<'_>);
+
+    /// Tells the other nodes how far the link is, if there is news or they have not heard for a while.
+    fn each_second(&mut self, tools: &mut Tools<'_>);
+
+    /// Tells them a last time.
+    fn stop(&mut self, control: &mut Control<'_>);
+}
+
 /// The links that this node runs.
 #[derive(Debug, Default)]
 pub(crate) struct Links {
     runners: BTreeMap<LinkName, Runner>,
+    cluster_runners: BTreeMap<LinkName, ClusterRunner>,
     /// The number of the last call to a source, or request to this cluster.
     last_number: u64,
     /// The runners' requests to this cluster's change feed that have not begun, with their numbers.
@@ -38,7 +97,10 @@ pub(crate) struct Links {
 
 impl Links {
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.runners.values().filter_map(Runner::paused_until).min()
+        let single = self.runners.values().filter_map(Runner::paused_until);
+        single
+            .chain(self.cluster_runners.values().filter_map(ClusterRunner::next_deadline))
+            .min()
     }
 
     /// Starts and stops runners, and lets each one report.
@@ -46,27 +108,24 @@ impl Links {
         self.counts
             .retain(|name, _| control.catalog.links().link(name).is_some());
         self.assign(control);
-        self.for_each(control, Runner::report);
+        self.for_each(control, |runner, tools| runner.each_second(tools));
+        store_due_reports(control);
     }
 
     /// Continues the runners whose pause is over.
     pub(crate) fn on_deadline(&mut self, control: &mut Control<'_>) {
-        self.for_each(control, Runner::resume_if_due);
+        self.for_each(control, |runner, tools| runner.resume_if_due(tools));
     }
 
     /// The bucket of the link that has made this call.
     pub(crate) fn bucket_of_call(&self, number: u64) -> Option<&Bucket> {
-        let mut runners = self.runners.values();
+        let parts = self.cluster_runners.values().flat_map(ClusterRunner::busy_parts);
+        let mut runners = self.runners.values().chain(parts);
         runners.find(|runner| runner.has_called(number)).map(Runner::bucket)
     }
 
     /// A source has answered a call, or the call has failed.
-    pub(crate) fn on_called(
-        &mut self,
-        control: &mut Control<'_>,
-        number: u64,
-        result: Result<Option<Box<Followed>>, String>,
-    ) {
+    pub(crate) fn on_called(&mut self, control: &mut Control<'_>, number: u64, result: Result<SourceAnswer, String>) {
         let mut result = Some(result);
         self.for_each(control, |runner, tools| {
             if let Some(result) = result.take_if(|_| runner.has_called(number)) {
@@ -98,26 +157,32 @@ impl Links {
 
     /// Starts the runners of the links that this node should run, and stops the others.
     pub(super) fn assign(&mut self, control: &mut Control<'_>) {
-        let mine = control.catalog.links().live().filter(|(record, _)| {
-            runner_of(control.cluster, control.store, &record.name) == Some(control.cluster.me())
-        });
-        let mine: BTreeMap<LinkName, u64> = mine.map(|(record, _)| (record.name.clone(), record.version)).collect();
-        for (_, runner) in self
-            .runners
-            .extract_if(.., |name, runner| mine.get(name) != Some(&runner.declared()))
-        {
-            runner.stop(control);
+        let is_mine = |name: &LinkName| runner_of(control.cluster, control.store, name) == Some(control.cluster.me());
+        let links = control.catalog.links();
+        let single: Vec<BucketLink> = links.single().filter(|link| is_mine(&link.name)).cloned().collect();
+        let for_all: Vec<ClusterLink> = links
+            .for_all()
+            .iter()
+            .filter(|link| is_mine(&link.name))
+            .cloned()
+            .collect();
+        let versions = single.iter().map(|link| (&link.name, link.version));
+        let versions: BTreeMap<&LinkName, u64> = versions
+            .chain(for_all.iter().map(|link| (&link.name, link.version)))
+            .collect();
+        stop_others(&mut self.runners, control, &versions);
+        stop_others(&mut self.cluster_runners, control, &versions);
+        for link in single {
+            let entry = self.runners.entry(link.name.clone());
+            entry.or_insert_with(|| Runner::start(control.cluster, control.catalog, link));
         }
-        for name in mine.into_keys() {
-            if !self.runners.contains_key(&name)
-                && let Some(runner) = Runner::start(control.cluster, control.catalog, &name)
-            {
-                self.runners.insert(name, runner);
-            }
+        for link in for_all {
+            let entry = self.cluster_runners.entry(link.name.clone());
+            entry.or_insert_with(|| ClusterRunner::start(control.cluster, control.catalog, link));
         }
     }
 
-    fn for_each(&mut self, control: &mut Control<'_>, mut act: impl FnMut(&mut Runner, &mut Tools<'_>)) {
+    fn for_each(&mut self, control: &mut Control<'_>, mut act: impl FnMut(&mut dyn Runs, &mut Tools<'_>)) {
         let mut tools = Tools {
             control: control.reborrow(),
             last_number: &mut self.last_number,
@@ -125,6 +190,20 @@ impl Links {
             counts: &mut self.counts,
         };
         self.runners.values_mut().for_each(|runner| act(runner, &mut tools));
+        self.cluster_runners
+            .values_mut()
+            .for_each(|runner| act(runner, &mut tools));
+    }
+}
+
+/// Stops the runners that are not for these versions of their links.
+fn stop_others(
+    runners: &mut BTreeMap<LinkName, impl Runs>,
+    control: &mut Control<'_>,
+    versions: &BTreeMap<&LinkName, u64>,
+) {
+    for (_, mut runner) in runners.extract_if(.., |name, runner| versions.get(name) != Some(&runner.version())) {
+        runner.stop(control);
     }
 }
 

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_coordinator::{Answer, BackupSurvey, BucketView, BucketsView, Level, Mode, Reply};
+use annulus_coordinator::{Agreed, Answer, BackupSurvey, BucketView, BucketsView, Inventory, Level, Mode, Reply};
 use annulus_protocol::Message;
 use annulus_ring::{Bucket, NodeId};
 
 use crate::catalog::{Catalog, default_config};
 use crate::cluster::Cluster;
 use crate::control::bucket::bucket_view;
+use crate::control::links::inventory::with_listing;
 use crate::control::{Behaviour, Control, ControlPlane};
 use crate::data::request::list::may_list;
 use crate::requester::{Requester, TaskId};
@@ -37,11 +38,13 @@ pub(crate) struct BucketsPart {
 }
 
 /// Who wants the buckets.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) enum Purpose {
     Listing,
     /// It needs the accounts too, and must be sure that this node knows all declarations.
     Backup,
+    /// Another cluster, which gets them as part of this answer.
+    Inventory(Box<Inventory>),
 }
 
 #[derive(Debug)]
@@ -158,9 +161,9 @@ fn advance_buckets(control: &mut Control<'_>, task: Box<Task<BucketsWork>>) {
     control.tasks.keep_until(control.cluster.now() + pause, task);
 }
 
-fn reply_buckets(control: &mut Control<'_>, task: Task<BucketsWork>) {
+fn reply_buckets(control: &mut Control<'_>, mut task: Task<BucketsWork>) {
     let (cluster, catalog) = (&*control.cluster, &*control.catalog);
-    let reply = match task.work.purpose {
+    let reply = match std::mem::replace(&mut task.work.purpose, Purpose::Listing) {
         Purpose::Listing => Ok(Answer::Buckets(buckets_view(cluster, catalog, task.work))),
         Purpose::Backup => survey(
             cluster,
@@ -168,21 +171,38 @@ fn reply_buckets(control: &mut Control<'_>, task: Task<BucketsWork>) {
             cluster.now().saturating_duration_since(task.started),
             task.work,
         ),
+        Purpose::Inventory(inventory) => {
+            let (buckets, agreed) = agreed_buckets(cluster, catalog, task.work);
+            Ok(Answer::Inventory(with_listing(catalog, inventory, buckets, agreed)))
+        }
     };
     control.reply(task.requester, reply);
 }
 
-/// The nodes were asked `took` ago.
-fn survey(cluster: &Cluster, catalog: &Catalog, took: Duration, mut work: BucketsWork) -> Reply {
+/// The buckets, and which nodes agree with them.
+fn agreed_buckets(cluster: &Cluster, catalog: &Catalog, mut work: BucketsWork) -> (Vec<BucketView>, Agreed) {
     // A node with other declarations has not named the buckets that only it knows to be declared.
     work.complete
         .retain(|_, theirs| *theirs == catalog_fingerprint(catalog));
-    let is_majority = cluster.count_members(|member| work.complete.contains_key(&member)) >= cluster.majority();
+    let members = cluster.count_members(|member| work.complete.contains_key(&member));
     let BucketsView { buckets, is_complete } = buckets_view(cluster, catalog, work);
+    let agreed = if members == cluster.member_count() {
+        Agreed::All
+    } else if is_complete && members >= cluster.majority() {
+        Agreed::Majorities
+    } else {
+        Agreed::TooFew
+    };
+    (buckets, agreed)
+}
+
+/// The nodes were asked `took` ago.
+fn survey(cluster: &Cluster, catalog: &Catalog, took: Duration, work: BucketsWork) -> Reply {
+    let (buckets, agreed) = agreed_buckets(cluster, catalog, work);
     Ok(Answer::Surveyed(Box::new(BackupSurvey {
         cluster: cluster.formed()?.id.to_string(),
         wall_ms: cluster.wall_millis(),
-        complete_until_ms: (is_complete && is_majority).then(|| cluster.wall_millis_before(took)),
+        complete_until_ms: (agreed > Agreed::TooFew).then(|| cluster.wall_millis_before(took)),
         buckets,
         access: Arc::clone(catalog.shown_access()),
         access_fingerprint: catalog.access().fingerprint(),

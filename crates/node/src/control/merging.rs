@@ -2,8 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use annulus_coordinator::LinkName;
 use annulus_membership::MACHINES_SINCE;
-use annulus_protocol::{GROUPS_SINCE, LINKS_SINCE, LinkProgress, MOVES_SINCE, Message};
+use annulus_protocol::{
+    CLUSTER_LINKS_SINCE, ClusterProgress, GROUPS_SINCE, LINKS_SINCE, LinkProgress, MOVES_SINCE, Message,
+};
 use annulus_ring::{NodeId, Topology};
 
 use crate::catalog::{Catalog, Changed, Kind, Record};
@@ -31,6 +34,17 @@ pub(super) fn publish<R: Record>(control: &mut Control<'_>, request: u64, record
     }
     merge_records(control, vec![record.clone()]);
     peers
+}
+
+/// Stores records here, and sends them to all peers that can be reached. Nobody waits for that.
+pub(super) fn spread<R: Record>(control: &mut Control<'_>, records: Vec<R>) {
+    let changed = control.catalog.merge(records.clone());
+    if changed.is_some() {
+        for peer in control.cluster.peers_that_speak(R::SINCE.unwrap_or(0)) {
+            control.outbox.send(peer, R::MESSAGE(records.clone()));
+        }
+    }
+    on_merged(control, changed);
 }
 
 /// Stores a record that a peer publishes, and confirms that once it is durable.
@@ -116,7 +130,7 @@ pub(super) fn hear_declarations(cluster: &mut Cluster, catalog: &Catalog) {
 }
 
 /// Nodes of protocol 9 cannot read versions from other clusters, and would let clients write to a standby. Those of protocol 10 know no
-/// strong buckets and no machines.
+/// strong buckets, machines, moved buckets or links for all buckets.
 pub(crate) fn refuse_older_peers(cluster: &mut Cluster, catalog: &Catalog) {
     if cluster.has_groups() {
         cluster.membership_mut().require_protocol(GROUPS_SINCE);
@@ -124,21 +138,40 @@ pub(crate) fn refuse_older_peers(cluster: &mut Cluster, catalog: &Catalog) {
         cluster.membership_mut().require_protocol(MACHINES_SINCE);
     } else if cluster.topology().is_some_and(Topology::has_moved_buckets) {
         cluster.membership_mut().require_protocol(MOVES_SINCE);
+    } else if catalog.links().has_had_any_for_all() {
+        cluster.membership_mut().require_protocol(CLUSTER_LINKS_SINCE);
     } else if catalog.links().has_had_any() {
         cluster.membership_mut().require_protocol(LINKS_SINCE);
     }
 }
 
 pub(crate) fn merge_link_progress(control: &mut Control<'_>, reports: Vec<LinkProgress>) {
-    if let Some(stored) = control.catalog.merge_link_progress(reports, control.cluster.now()) {
-        stage_named(control.store, &stored);
-    }
+    control.catalog.merge_link_progress(reports, control.cluster.now());
+    store_due_reports(control);
+}
+
+pub(crate) fn merge_cluster_progress(control: &mut Control<'_>, link: LinkName, report: ClusterProgress) {
+    control
+        .catalog
+        .merge_cluster_progress(link, report, control.cluster.now());
+    store_due_reports(control);
+}
+
+pub(super) fn store_due_reports(control: &mut Control<'_>) {
+    stage_named(control.store, &control.catalog.take_due_reports(control.cluster.now()));
 }
 
 /// Tells a peer that was away how far the links are. It may have to run some of them.
 pub(super) fn send_link_progress(control: &mut Control<'_>, peer: NodeId) {
-    let reports: Vec<LinkProgress> = control.catalog.links().reports().cloned().collect();
+    let known = control.catalog.links().reports();
+    let knows_parts = control.cluster.speaks(peer, CLUSTER_LINKS_SINCE);
+    let reports = known.of_buckets().filter(|report| knows_parts || !report.is_part);
+    let reports: Vec<LinkProgress> = reports.cloned().collect();
     if !reports.is_empty() && control.cluster.speaks(peer, LINKS_SINCE) {
         control.outbox.send(peer, Message::LinkProgress(reports));
+    }
+    for (link, report) in known.of_clusters().filter(|_| knows_parts) {
+        let (link, report) = (link.clone(), Box::new(report.clone()));
+        control.outbox.send(peer, Message::ClusterProgress { link, report });
     }
 }

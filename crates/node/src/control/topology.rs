@@ -151,7 +151,8 @@ pub(crate) fn note_cluster(control: &mut Control<'_>) {
         needs_format_6: formed.topology.was_pinned_or_renamed()
             || formed.topology.has_machines()
             || formed.topology.has_moved_buckets()
-            || control.cluster.has_groups(),
+            || control.cluster.has_groups()
+            || control.catalog.links().has_had_any_for_all(),
     });
 }
 

@@ -8,6 +8,7 @@ use crate::control::backup::on_backup_request;
 use crate::control::bucket::read_bucket;
 use crate::control::consumer::{check_consumer_rights, consumer_views, delete_consumer, put_consumer, read_consumer};
 use crate::control::declaring::{Asked, Declaring};
+use crate::control::links::inventory::on_inventory_request;
 use crate::control::links::operator::on_link_request;
 use crate::control::list_buckets::{Purpose, list_buckets};
 use crate::control::ring_change::plan::plan_change;
@@ -19,8 +20,8 @@ use crate::requester::Requester;
 
 impl Node {
     pub(super) fn on_client(&mut self, id: ClientId, request: Request, arrived: Instant) {
-        // An open console must not slow down the background work that it shows.
-        if !matches!(request, Request::Overview) {
+        // An open console must not slow down the background work that it shows. Nor must a standby, which asks all the time.
+        if !matches!(request, Request::Overview | Request::Inventory(_)) {
             self.store.note_client_work(&self.cluster);
         }
         match &request {
@@ -61,6 +62,7 @@ impl Node {
                 let (data, cx) = &mut control.data_path();
                 return data.start_follow(cx, requester, *request);
             }
+            Request::Inventory(request) => return on_inventory_request(control, requester, *request),
             Request::Backup(request) => return on_backup_request(control, requester, *request),
             Request::DeclareBucket(bucket, spec) => {
                 let declaring = Declaring::new(control.cluster, requester, bucket, Asked::Whole(spec));

@@ -9,8 +9,11 @@ use crate::cluster::ring::DurableTopology;
 use crate::control::ceiling::is_plausible;
 use crate::control::declare::on_declared;
 use crate::control::holding::{on_hold, on_still_held};
+use crate::control::links::inventory::{on_changed_listed, on_list_changed};
 use crate::control::list_buckets::{BucketsPart, on_buckets_listed, on_list_buckets};
-use crate::control::merging::{compare_records, merge_link_progress, merge_records, on_declare};
+use crate::control::merging::{
+    compare_records, merge_cluster_progress, merge_link_progress, merge_records, on_declare,
+};
 use crate::control::topology::{advertise, confirm_epoch, on_topology};
 use crate::data::feeds::majority::on_probe;
 use crate::data::replication::handoff::{on_hint, on_hints_wait};
@@ -184,6 +187,7 @@ impl Node {
             Message::Access(records) => merge_records(&mut self.control(), records),
             Message::Links(records) => merge_records(&mut self.control(), records),
             Message::LinkProgress(reports) => merge_link_progress(&mut self.control(), reports),
+            Message::ClusterProgress { link, report } => merge_cluster_progress(&mut self.control(), link, *report),
             Message::Declare { request, record } => on_declare(&mut self.control(), from, request, &record),
             Message::DeclareConsumer { request, record } => on_declare(&mut self.control(), from, request, &record),
             Message::DeclareAccess { request, record } => on_declare(&mut self.control(), from, request, &*record),
@@ -211,6 +215,10 @@ impl Node {
                     catalog,
                 };
                 on_buckets_listed(&mut self.control(), from, request, part);
+            }
+            Message::ListChanged { request, after } => on_list_changed(&mut self.control(), from, request, after),
+            Message::ChangedListed { request, end, buckets } => {
+                on_changed_listed(&mut self.control(), request, from, (end, buckets))
             }
             Message::Inspect { request, question } => {
                 self.with_control(|plane, control| plane.overviews.on_inspect(control, from, request, &question));

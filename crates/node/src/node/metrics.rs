@@ -394,7 +394,7 @@ fn regions(regions: &[RegionView], text: &mut Text) {
 
 fn links(links: &[(LinkView, LinkCounts)], text: &mut Text) {
     fn labels(view: &LinkView) -> [(&str, &str); 2] {
-        [("link", view.name.as_str()), ("bucket", view.bucket.as_str())]
+        [("link", view.name.as_str()), ("bucket", view.covers.bucket())]
     }
     let mut samples = text.gauge(
         "link_behind_seconds",

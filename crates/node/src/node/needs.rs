@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::{Action, KeyRequest, MAX_PAGE, Request, Transaction};
+use annulus_coordinator::{Action, KeyRequest, MAX_PAGE, Request, SourceAnswer, Transaction};
 use annulus_protocol::{Caught, CaughtPart, Message, Question, WireKey, Wish};
 use annulus_ring::{Address, Bucket, Key, NodeId};
 use annulus_storage::Fetch;
@@ -77,7 +77,7 @@ impl Node {
             Input::Message { from, message } => self.need_of_message(*from, message),
             Input::Called {
                 number,
-                result: Ok(Some(followed)),
+                result: Ok(SourceAnswer::Page(followed)),
             } => {
                 let (bucket, page) = (self.plane.links.bucket_of_call(*number)?, followed.page.as_ref().ok()?);
                 let keys = page.keys.iter().map(|(key, _)| key);

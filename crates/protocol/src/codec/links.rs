@@ -5,13 +5,15 @@ use annulus_causality::{
     put_varint,
 };
 use annulus_coordinator::{
-    Link, LinkCounts, LinkName, LinkOrder, LinkRole, LinkTask, Losses, SourceCredentials, Verified,
+    Covers, Link, LinkCounts, LinkName, LinkOrder, LinkRole, LinkTask, LogEnd, Losses, SourceCredentials, Verified,
 };
+use annulus_ring::Bucket;
 
 use super::value::{Wire, wire_by_itself, wire_enum, wire_struct};
 use crate::handshake::PROTOCOL_MAX;
 use crate::links::{
-    CheckBasis, KnownSource, LINKS_SINCE, LinkChecks, LinkPosition, LinkProgress, LinkRecord, SourceRole,
+    CheckBasis, ClusterProgress, KnownSource, LINKS_SINCE, LinkChecks, LinkPosition, LinkProgress, LinkRecord,
+    SourceRole,
 };
 
 wire_by_itself!(Export);
@@ -151,14 +153,33 @@ wire_enum!(LinkPosition {
 });
 
 wire_struct!(SourceCredentials { token, authority });
+
+/// Two names, as in protocol 10.
+impl Wire for Covers {
+    fn put(&self, out: &mut Vec<u8>, _: u16) {
+        put_bytes(out, self.bucket().as_bytes());
+        put_bytes(out, self.source_bucket().as_bytes());
+    }
+
+    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+        let (bucket, source_bucket) = (reader.string(what)?, reader.string(what)?);
+        match (Bucket::parse(&bucket), Bucket::parse(&source_bucket)) {
+            (Ok(bucket), Ok(source_bucket)) => Ok(Covers::Bucket { bucket, source_bucket }),
+            _ if bucket == Covers::Cluster.bucket() && source_bucket == bucket => Ok(Covers::Cluster),
+            _ => Err(reader.malformed(what)),
+        }
+    }
+}
+
+wire_struct!(LogEnd { incarnation, batch });
 wire_struct!(Link {
     from,
-    bucket,
-    source_bucket,
+    covers,
     role,
     credentials,
     declared since 11,
-    order since 11
+    order since 11,
+    accounts since 11
 });
 wire_struct!(LinkRecord {
     name,
@@ -193,7 +214,28 @@ wire_struct!(LinkProgress {
     source_wall_ms,
     counts,
     checks since 11,
-    source since 11
+    source since 11,
+    is_part since 11
+});
+wire_struct!(ClusterProgress {
+    created,
+    version,
+    declared,
+    source_cluster,
+    standby_link,
+    source_error,
+    error,
+    warning,
+    is_copying,
+    differs,
+    current_at_ms,
+    lag_ms,
+    order,
+    waits_for,
+    verified,
+    counts,
+    buckets,
+    left_out
 });
 
 /// On disk, a record begins with the protocol version of its encoding. So later versions can add fields.
@@ -225,4 +267,4 @@ macro_rules! stored {
     )+ };
 }
 
-stored!(LinkRecord, LinkProgress);
+stored!(LinkRecord, LinkProgress, ClusterProgress);

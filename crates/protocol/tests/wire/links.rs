@@ -6,11 +6,13 @@ use annulus_causality::{
     Actor, CausalContext, ConflictPolicy, Dot, Export, Keep, Object, Origin, Reach, Reader, Timestamp, Version,
 };
 use annulus_coordinator::{
-    Asked, FollowRequest, Followed, FollowedPage, Follower, HeldKeys, Link, LinkCounts, LinkName, LinkOrder, LinkRole,
-    LinkTask, Losses, NoPage, SourceCredentials, SourceFacts, SourceLink, Verified,
+    Agreed, Asked, Covers, Durability, FollowRequest, Followed, FollowedPage, Follower, HeldKeys, Inventory,
+    InventoryRequest, InventoryWish, Link, LinkCounts, LinkName, LinkOrder, LinkRole, LinkTask, ListedBucket, Listing,
+    LogEnd, Losses, Mark, Mode, NoPage, SharedSettings, SourceCredentials, SourceFacts, SourceLink, Verified,
 };
 use annulus_protocol::{
-    CheckBasis, KnownSource, LinkChecks, LinkPosition, LinkProgress, LinkRecord, Message, PROTOCOL_MAX, SourceRole,
+    CheckBasis, ClusterProgress, KnownSource, LinkChecks, LinkPosition, LinkProgress, LinkRecord, Message,
+    PROTOCOL_MAX, SourceRole,
 };
 use annulus_ring::{Bucket, Key, NodeId};
 use proptest::collection::vec;
@@ -38,8 +40,11 @@ fn record() -> LinkRecord {
         created: 8,
         link: Some(Link {
             from: vec!["https://10.1.0.1:8101".to_owned()],
-            bucket: carts(),
-            source_bucket: carts(),
+            covers: Covers::Bucket {
+                bucket: carts(),
+                source_bucket: carts(),
+            },
+            accounts: false,
             role: LinkRole::Standby,
             credentials: SourceCredentials {
                 token: Some("token".to_owned()),
@@ -109,7 +114,101 @@ fn progress() -> LinkProgress {
             standby_link: Some((4, 8)),
             reach: Reach(vec![(Origin(1), 1_700_000_000_000)]),
         },
+        is_part: false,
     }
+}
+
+const LOG_END: LogEnd = LogEnd {
+    incarnation: 300,
+    batch: 77,
+};
+
+/// The messages about links for all buckets.
+pub(crate) fn cluster_samples() -> [Message; 3] {
+    let report = ClusterProgress {
+        created: 8,
+        version: 10,
+        declared: 9,
+        standby_link: Some((4, 8)),
+        error: Some("bucket carts: it differs".to_owned()),
+        differs: true,
+        current_at_ms: Some(1_700_000_000_000),
+        lag_ms: 40,
+        buckets: 1000,
+        left_out: vec![carts()],
+        ..ClusterProgress::default()
+    };
+    [
+        Message::ClusterProgress {
+            link: record().name,
+            report: Box::new(report),
+        },
+        Message::ListChanged {
+            request: 5,
+            after: Some(LOG_END),
+        },
+        Message::ChangedListed {
+            request: 5,
+            end: LOG_END,
+            buckets: Some(vec![carts()]),
+        },
+    ]
+}
+
+#[test]
+fn inventories_match_the_golden_files() {
+    let mark = Mark {
+        logs: [(NodeId(7), LOG_END)].into(),
+        circumstances: 5,
+        declarations: Some(6),
+        accounts: None,
+    };
+    let request = InventoryRequest {
+        receiver: "0123456789abcdef".repeat(2),
+        link: record().name,
+        wish: InventoryWish::News {
+            since: mark.clone(),
+            accounts: true,
+            confirmed: vec![(carts(), "token".to_owned())],
+        },
+    };
+    let settings = SharedSettings {
+        is_strong: false,
+        mode: Mode::Strict,
+        durability: Durability::Memory,
+        conflicts: ConflictPolicy::Counter,
+        ttl: Some(Duration::from_millis(1500)),
+        max_siblings: 300,
+    };
+    let listed = ListedBucket {
+        bucket: carts(),
+        version: 9,
+        settings: Some(settings),
+        exists: true,
+    };
+    let inventory = Inventory {
+        cluster: request.receiver.clone(),
+        mark,
+        changed: Some(vec![carts()]),
+        listing: Some(Listing {
+            buckets: vec![listed],
+            agreed: Agreed::Majorities,
+        }),
+        accounts: Some("records".into()),
+        links: vec![SourceLink {
+            created: 4,
+            is_standby: true,
+            leads_back: false,
+        }],
+        lacks_consumers: true,
+    };
+    let (asked, answered) = (request.encode(), inventory.encode());
+    assert_golden(&golden("InventoryRequest"), hex(&asked).as_bytes());
+    assert_golden(&golden("Inventory"), hex(&answered).as_bytes());
+    assert!((0..asked.len()).all(|end| InventoryRequest::decode(asked[..end].to_vec().into()).is_err()));
+    assert!((0..answered.len()).all(|end| Inventory::decode(answered[..end].to_vec().into()).is_err()));
+    assert_eq!(InventoryRequest::decode(asked.into()), Ok(request));
+    assert_eq!(Inventory::decode(answered.into()), Ok(inventory));
 }
 
 pub(crate) fn samples() -> [Message; 3] {
@@ -138,9 +237,13 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
         option::of(text()),
     );
     let link = link.prop_map(|(from, bucket, source_bucket, role, token, authority)| Link {
+        covers: if from.len() == 2 {
+            Covers::Cluster
+        } else {
+            Covers::Bucket { bucket, source_bucket }
+        },
         from,
-        bucket,
-        source_bucket,
+        accounts: false,
         role,
         credentials: SourceCredentials { token, authority },
         declared: 0,

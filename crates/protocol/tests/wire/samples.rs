@@ -414,6 +414,7 @@ pub(crate) fn messages() -> Vec<Message> {
         request: 6,
         clocks: Some(vec![clock]),
     });
+    messages.extend(crate::links::cluster_samples());
     messages
 }
 

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use annulus_coordinator::{Answer, FollowRequest, Followed, Reply, Request, SourceRequest};
+use annulus_coordinator::{
+    Answer, FollowRequest, Followed, Inventory, InventoryRequest, Reply, Request, SourceAnswer, SourceRequest, pack,
+};
 use annulus_node::Input;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -40,7 +42,7 @@ enum Crossing {
     },
     Answer {
         call: u64,
-        result: Result<Option<Box<Followed>>, String>,
+        result: Result<SourceAnswer, String>,
     },
     Silence {
         call: u64,
@@ -168,10 +170,16 @@ impl Clusters {
             self.crossings
                 .push(self.now + SILENCE, Crossing::Silence { call: self.last_call });
             let mut request = call.request;
-            if let SourceRequest::Page(page) = &mut request {
-                // The real program sends these bytes.
-                **page =
-                    FollowRequest::decode(page.bucket.clone(), page.encode().into()).expect("a request can be decoded");
+            // The real program sends these bytes.
+            match &mut request {
+                SourceRequest::Page(page) => {
+                    **page = FollowRequest::decode(page.bucket.clone(), page.encode().into())
+                        .expect("a request can be decoded");
+                }
+                SourceRequest::Inventory(asked) => {
+                    **asked = InventoryRequest::decode(asked.encode().into()).expect("a request can be decoded");
+                }
+                SourceRequest::Confirm { .. } | SourceRequest::Leave(_) => {}
             }
             self.cross(Crossing::Request {
                 call: self.last_call,
@@ -186,10 +194,14 @@ impl Clusters {
             // The real program sends these bytes.
             Some(Ok(Answer::Followed(followed))) => {
                 self.keys_sent += followed.page.as_ref().map_or(0, |page| page.keys.len() as u64);
-                let decoded = Followed::decode(followed.encode().into()).expect("an answer can be decoded");
-                Ok(Some(Box::new(decoded)))
+                let decoded = Followed::decode(pack(followed.encode()).into()).expect("an answer can be decoded");
+                Ok(SourceAnswer::Page(Box::new(decoded)))
             }
-            Some(Ok(_)) => Ok(None),
+            Some(Ok(Answer::Inventory(inventory))) => {
+                let decoded = Inventory::decode(inventory.encode().into()).expect("an answer can be decoded");
+                Ok(SourceAnswer::Inventory(Box::new(decoded)))
+            }
+            Some(Ok(_)) => Ok(SourceAnswer::Done),
             Some(Err(failure)) => Err(failure.to_string()),
             None => Err("the connection broke".to_owned()),
         };
@@ -221,7 +233,7 @@ impl Clusters {
         }
     }
 
-    fn end_call(&mut self, call: u64, result: Result<Option<Box<Followed>>, String>) {
+    fn end_call(&mut self, call: u64, result: Result<SourceAnswer, String>) {
         let Some(caller) = self.callers.remove(&call) else {
             return;
         };

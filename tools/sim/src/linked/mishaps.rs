@@ -125,7 +125,7 @@ impl Run<'_> {
 
     /// Sends an operator's request for each bucket. It may fail.
     fn command(&mut self, (cluster, node): (usize, usize), request: impl Fn(&str) -> Request) {
-        for (bucket, _) in self.clients.buckets {
+        for bucket in self.linked_buckets() {
             self.clusters.world(cluster).operate(node, request(bucket));
         }
     }

@@ -1,7 +1,7 @@
 //! What linked clusters promise, checked against what their clients have done.
 
 use annulus_causality::ConflictPolicy;
-use annulus_coordinator::{Answer, Level, LinkTask, Operation, Options};
+use annulus_coordinator::{Answer, Level, LinkTask, Operation, Options, Request};
 use annulus_ring::Placement;
 use annulus_storage::Replica;
 
@@ -18,6 +18,8 @@ pub(super) const STAYS_GONE: &str = "nothing returns";
 const STANDBY: &str = "a standby takes no writes";
 const QUIET: &str = "quiet links send nothing";
 const ONE_EVENT: &str = "one event per link";
+const PROMPT: &str = "a write to a quiet bucket crosses at once";
+const DECLARED: &str = "a link for all buckets copies their declarations";
 const FORGOTTEN: &str = "deletes are forgotten";
 pub(super) const NO_FALSE_ALARM: &str = "only a loss is a difference";
 
@@ -167,6 +169,20 @@ impl Run<'_> {
         Ok(())
     }
 
+    pub(super) fn check_declarations_copied(&mut self) -> Stage {
+        self.check_eventually(DECLARED, |run| {
+            for cluster in 0..run.clusters.count() {
+                for (bucket, conflicts) in run.clients.buckets {
+                    match run.ask(cluster, 0, Request::GetBucket(named(bucket))) {
+                        Some(Ok(Answer::Bucket(view))) if view.config.conflicts == conflicts => {}
+                        other => return Err(format!("{bucket} in c{cluster}: {other:?}")),
+                    }
+                }
+            }
+            Ok(())
+        })
+    }
+
     pub(super) fn check_quiet(&mut self) -> Stage {
         self.check_eventually(QUIET, |run| {
             let before = run.clusters.keys_sent;
@@ -189,7 +205,12 @@ impl Run<'_> {
             0,
             &clients::request((self.clients.buckets[0], KEYS), put, clients::strict()),
         )?;
-        self.advance(10 * SECOND);
+        // The inventory is asked for twice a second. That answer, the next one and the page each take a round trip.
+        self.advance(SECOND + 6 * self.links.distance);
+        if self.links.for_all && self.clusters.keys_sent == before {
+            return broken(PROMPT, "no follower has asked for it".to_owned());
+        }
+        self.advance(9 * SECOND - 6 * self.links.distance);
         let links = shape
             .links()
             .iter()

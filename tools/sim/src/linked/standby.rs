@@ -6,7 +6,7 @@ use annulus_coordinator::{Answer, BucketSpec, Level, LinkTask, Operation, Option
 use super::clients::{self, Fate, KEYS};
 use super::mishaps::self_and_peers;
 use super::promises::{self, broken};
-use super::{Run, Stage, is_following, link, link_name, named, order, promotion, removal};
+use super::{ALL, Run, Stage, is_following, link, link_name, named, order, promotion, removal};
 use crate::faults;
 use crate::plan::linked::Mishap;
 use crate::queue::SECOND;
@@ -27,7 +27,7 @@ impl Run<'_> {
                 if !is_following(link) || link.task.is_some() {
                     return Err(format!("{link:?}"));
                 }
-                run.compare_stored(Some(link.bucket.as_str()))?;
+                run.compare_stored(link.covers.bucket())?;
             }
             Ok(())
         })?;
@@ -55,7 +55,7 @@ impl Run<'_> {
         if let Some(link) = links.iter().find(|link| link.differs) {
             return broken(REPAIRED, format!("{link:?}"));
         }
-        self.check_eventually(REPAIRED, |run| run.compare_stored(None))?;
+        self.check_eventually(REPAIRED, |run| run.compare_stored(ALL))?;
         self.check_counted_once()?;
         self.switch()?;
         self.empty_old_primary()
@@ -70,6 +70,8 @@ impl Run<'_> {
             };
             (0..2)
                 .try_for_each(|cluster| self.insist(cluster, &Request::DeclareBucket(named(bucket), spec.clone())))?;
+        }
+        for bucket in self.linked_buckets() {
             let is_set_up = |link: &_| link_name(0, bucket) == *link;
             let links = self.await_links(1, "listing the links", |_| true)?;
             if !links.iter().any(|link| is_set_up(&link.name) && link.is_standby) {
@@ -80,13 +82,13 @@ impl Run<'_> {
     }
 
     /// Compares one bucket, or all. The stored values of `lww` buckets may have expired, so they are read.
-    fn compare_stored(&mut self, only: Option<&str>) -> Result<(), String> {
+    fn compare_stored(&mut self, only: &str) -> Result<(), String> {
         let (source, standby) = (self.stored(0), self.stored(1));
         for bucket in self
             .clients
             .buckets
             .into_iter()
-            .filter(|bucket| only.is_none_or(|only| only == bucket.0))
+            .filter(|bucket| only == ALL || only == bucket.0)
         {
             for key in (0..KEYS).filter(|key| source[&(bucket.0, *key)] != standby[&(bucket.0, *key)]) {
                 let [there, here] = [0, 1].map(|cluster| self.read_all_owners(cluster, (bucket, key)));
@@ -116,12 +118,14 @@ impl Run<'_> {
         let after = self.stored(1);
         self.check_kept(KEEPS_BOTH, &before, &after)?;
         self.check_counted_once()?;
-        let is_counter = |bucket: &str| self.clients.buckets.contains(&(bucket, ConflictPolicy::Counter));
-        if links
-            .iter()
-            .any(|link| link.differs && is_counter(link.bucket.as_str()))
+        let has_counters = self.clients.buckets.contains(&("counters", ConflictPolicy::Counter));
+        let counters = if self.links.for_all { ALL } else { "counters" };
+        if has_counters
+            && links
+                .iter()
+                .any(|link| link.differs && link.covers.bucket() == counters)
         {
-            self.insist(1, &order(0, "counters", LinkTask::Repair(Keep::Source)))?;
+            self.insist(1, &order(0, counters, LinkTask::Repair(Keep::Source)))?;
         }
         Ok(())
     }

@@ -116,6 +116,9 @@ pub(crate) struct PlannedLinks {
     pub(crate) switch: (Nanos, Nanos),
     #[serde(default)]
     pub(crate) mishaps: Vec<PlannedMishap>,
+    /// Whether each link covers all buckets. Otherwise each bucket has its own.
+    #[serde(default)]
+    pub(crate) for_all: bool,
 }
 
 /// A [`Mishap`] with its time.
@@ -218,6 +221,7 @@ impl Plan {
             outages,
             switch: (promoted, rng.random_range(promoted..self.length)),
             mishaps: self.draw_mishaps(shape, rng),
+            for_all: scope.all_buckets.unwrap_or_else(|| rng.random_ratio(1, 3)),
         });
         if shape == Shape::Standby {
             // With one copy, a lost disk takes all copies of its keys along.
@@ -280,10 +284,15 @@ impl PlannedLinks {
             )
         });
         let first = format!(
-            "{} clusters as a {:?}, up to {} ms apart",
+            "{} clusters as a {:?}, up to {} ms apart{}",
             self.shape.clusters(),
             self.shape,
-            self.distance / MILLISECOND
+            self.distance / MILLISECOND,
+            if self.for_all {
+                ", with links for all buckets"
+            } else {
+                ""
+            }
         );
         let mishaps = self.mishaps.iter().map(move |mishap| {
             let (at, lasts) = (seconds(mishap.at), seconds(mishap.lasts));

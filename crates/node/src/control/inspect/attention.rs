@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_api as api;
-use annulus_coordinator::{BACKUP_CONSUMER_PREFIX, ConsumerView, LinkView, RegionView};
+use annulus_coordinator::{BACKUP_CONSUMER_PREFIX, ConsumerView, Covers, LinkView, RegionView};
 
 use self::Urgency::{Critical, Note, Warning};
 use crate::cluster::machines::MachineRisk;
@@ -333,10 +333,14 @@ fn links(facts: &Facts, items: &mut Items) {
     for link in &facts.links {
         let (name, behind) = (&link.name, roughly(link.behind));
         if let Some(error) = link.state.error() {
-            let what = format!(
-                "Link {name} is failing, so bucket {} is {behind} behind its source.",
-                link.bucket
-            );
+            let what = match &link.covers {
+                Covers::Bucket { bucket, .. } => {
+                    format!("Link {name} is failing, so bucket {bucket} is {behind} behind its source.")
+                }
+                Covers::Cluster => {
+                    format!("Link {name} is failing, so buckets are up to {behind} behind their source.")
+                }
+            };
             items.add(Critical, "link-failing", &[], what, format!("The cause: {error}."));
         } else if link.current_at_ms.is_some() && link.behind >= FAR_BEHIND {
             let advice = "If the lag does not shrink, the network to the source has too little bandwidth, or this cluster is overloaded. `annulus link list` has the figures.";

@@ -2,9 +2,10 @@
 
 use annulus_causality::Keep;
 use annulus_coordinator::{
-    Answer, Failure, Link, LinkName, LinkOrder, LinkRequest, LinkRole, LinkSpec, LinkTask, Reply, SourceRequest,
+    Answer, Covers, Failure, InventoryRequest, InventoryWish, Link, LinkName, LinkOrder, LinkRequest, LinkRole,
+    LinkSpec, LinkTask, Reply, SourceRequest,
 };
-use annulus_protocol::LinkRecord;
+use annulus_protocol::{LinkProgress, LinkRecord};
 
 use crate::catalog::Catalog;
 use crate::catalog::origins::consumer_name;
@@ -43,14 +44,9 @@ pub(crate) fn on_link_request(control: &mut Control<'_>, requester: Requester, r
 }
 
 pub(crate) fn read_link(control: &Control<'_>, name: &LinkName) -> Reply {
-    let (record, link) = existing_link(control.catalog, name)?;
-    Ok(Answer::Link(Box::new(link_view(
-        control.cluster,
-        control.catalog,
-        control.store,
-        record,
-        link,
-    ))))
+    let view = link_view(control.cluster, control.catalog, control.store, name);
+    let view = view.ok_or_else(|| Failure::NoSuchLink { name: name.to_string() })?;
+    Ok(Answer::Link(Box::new(view)))
 }
 
 fn existing_link<'a>(catalog: &'a Catalog, name: &LinkName) -> Result<(&'a LinkRecord, &'a Link), Failure> {
@@ -63,40 +59,46 @@ fn existing_link<'a>(catalog: &'a Catalog, name: &LinkName) -> Result<(&'a LinkR
 fn put_link(control: &mut Control<'_>, name: LinkName, spec: LinkSpec) -> Result<LinkRecord, Failure> {
     control.cluster.check_all_know_links()?;
     check_not_own_address(control.cluster, &spec.from)?;
-    if control
-        .catalog
-        .bucket_config(control.cluster, &spec.bucket)
-        .placement
-        .is_strong()
-    {
-        return Err(Failure::StrongFollower {
-            bucket: spec.bucket.as_str().to_owned(),
-        });
+    match &spec.covers {
+        Covers::Bucket { bucket, .. }
+            if control
+                .catalog
+                .bucket_config(control.cluster, bucket)
+                .placement
+                .is_strong() =>
+        {
+            let bucket = bucket.as_str().to_owned();
+            return Err(Failure::StrongFollower { bucket });
+        }
+        Covers::Bucket { .. } => {}
+        Covers::Cluster => control.cluster.check_all_know_cluster_links()?,
     }
     let mut link = Link {
         from: spec.from,
-        bucket: spec.bucket,
-        source_bucket: spec.source_bucket,
+        covers: spec.covers,
+        accounts: spec.accounts.unwrap_or(false),
         role: LinkRole::Active,
         credentials: spec.credentials,
         declared: 0,
         order: None,
     };
     match control.catalog.links().link(&name) {
-        Some((_, known)) if (&known.bucket, &known.source_bucket) != (&link.bucket, &link.source_bucket) => {
-            let parameter = if known.bucket == link.bucket {
+        Some((_, known)) if known.covers != link.covers => {
+            let parameter = if known.covers.bucket() == link.covers.bucket() {
                 "source_bucket"
             } else {
                 "bucket"
             };
             let detail = format!(
                 "link {name} makes bucket {} follow bucket {}; remove it first, or choose another name",
-                known.bucket, known.source_bucket
+                known.covers.bucket(),
+                known.covers.source_bucket()
             );
             return Err(Failure::Invalid { parameter, detail });
         }
         Some((_, known)) => {
             (link.role, link.order) = (known.role, known.order);
+            link.accounts = spec.accounts.unwrap_or(known.accounts);
             let (new, old) = (&mut link.credentials, known.credentials.clone());
             new.authority = new.authority.take().or(old.authority.clone());
             // The token must not go to servers of somebody else.
@@ -131,10 +133,15 @@ fn promote_link(control: &mut Control<'_>, name: LinkName) -> Result<LinkRecord,
 }
 
 fn order_link(control: &mut Control<'_>, name: LinkName, task: LinkTask) -> Result<LinkRecord, Failure> {
-    let (record, link) = existing_link(control.catalog, &name)?;
-    let progress = control.catalog.links().progress_of(record);
-    if task == LinkTask::Repair(Keep::Source) && progress.is_some_and(|progress| progress.source.lacks_bucket) {
-        let (parameter, bucket) = ("keep", &link.source_bucket);
+    let (link, links) = (existing_link(control.catalog, &name)?.1, control.catalog.links());
+    let parts = links.of_buckets().filter(|part| part.name == name);
+    // Of the buckets of a cluster, some are empty on both sides.
+    let is_at_risk = |progress: &&LinkProgress| {
+        progress.source.lacks_bucket && (!progress.is_part || progress.checks.difference.is_some())
+    };
+    let at_risk = parts.filter_map(|part| links.progress_of(part)).find(is_at_risk);
+    if let Some(progress) = at_risk.filter(|_| task == LinkTask::Repair(Keep::Source)) {
+        let (parameter, bucket) = ("keep", &progress.source_bucket);
         let detail = format!(
             "the source has no bucket {bucket}, so this would delete all keys; if you want that, declare the bucket there first"
         );
@@ -155,7 +162,15 @@ fn order_link(control: &mut Control<'_>, name: LinkName, task: LinkTask) -> Resu
 
 fn remove_link(control: &mut Control<'_>, name: LinkName) -> Result<LinkRecord, Failure> {
     let link = existing_link(control.catalog, &name)?.1.clone();
-    let consumer = consumer_name(&control.cluster.formed()?.id.to_string(), &link.bucket, &name);
+    let receiver = control.cluster.formed()?.id.to_string();
+    let leave = match &link.covers {
+        Covers::Bucket { bucket, .. } => SourceRequest::Leave(consumer_name(&receiver, bucket, &name)),
+        Covers::Cluster => SourceRequest::Inventory(Box::new(InventoryRequest {
+            receiver,
+            link: name.clone(),
+            wish: InventoryWish::Leave,
+        })),
+    };
     let record = next_link_record(control, name, |_| None)?;
     // Nobody waits for the answers. If none arrives, an operator removes the consumer at the source.
     for address in link.from {
@@ -163,7 +178,7 @@ fn remove_link(control: &mut Control<'_>, name: LinkName) -> Result<LinkRecord, 
             number: 0,
             address,
             credentials: link.credentials.clone(),
-            request: SourceRequest::Leave(consumer.clone()),
+            request: leave.clone(),
         })));
     }
     Ok(record)

@@ -1,4 +1,4 @@
-//! Runs one link: asks the source for a page, merges its keys, and only then moves the position.
+//! Runs the link of one bucket: asks the source for a page, merges its keys, and only then moves the position.
 
 mod applying;
 mod asking;
@@ -8,13 +8,13 @@ mod facts;
 mod page_size;
 mod relayed;
 mod report;
+mod turns;
 mod verdict;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::{ChangesRequest, Failure, Link, LinkCounts, LinkName, Reply};
+use annulus_coordinator::{Failure, LinkCounts, Reply, SourceAnswer};
 use annulus_protocol::{KnownSource, LinkChecks, LinkPosition, LinkProgress, SourceRole};
 use annulus_ring::Bucket;
 
@@ -22,40 +22,23 @@ use self::applying::Applying;
 use self::asking::Question;
 use self::check::Check;
 use self::page_size::PageSize;
+pub(super) use self::report::publish_all;
+pub(super) use self::turns::Turn;
+use self::turns::Turns;
 use crate::catalog::link_state::access_hash;
-use crate::catalog::{Catalog, wall_ms_of};
+use crate::catalog::{BucketLink, Catalog};
 use crate::cluster::Cluster;
 use crate::control::Control;
-use crate::control::links::HEARTBEAT;
+use crate::control::links::source::{FIRST_PAUSE, pause_after, takeover_pause, url_of};
+use crate::control::links::{Runs, Tools};
 use crate::io::Severity;
 
-/// The pause after a failure. It doubles with each further one, up to [`HEARTBEAT`].
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-/// A node that takes over first waits so long for the last report of its predecessor.
-const TAKEOVER: Duration = Duration::from_millis(500);
 /// Failures in this cluster are common while nodes restart. They are reported after so many in a row.
 const TOLERATED: u32 = 4;
 
-/// What a runner works with.
-pub(super) struct Tools<'a> {
-    pub(super) control: Control<'a>,
-    pub(super) last_number: &'a mut u64,
-    pub(super) for_feeds: &'a mut Vec<(u64, ChangesRequest)>,
-    pub(super) counts: &'a mut BTreeMap<LinkName, LinkCounts>,
-}
-
-impl Tools<'_> {
-    fn next_number(&mut self) -> u64 {
-        *self.last_number += 1;
-        *self.last_number
-    }
-}
-
 #[derive(Debug)]
 pub(super) struct Runner {
-    /// The version of the declaration. A change of it starts another runner.
-    declared: u64,
-    link: Link,
+    link: BucketLink,
     progress: LinkProgress,
     step: Step,
     /// The index of the address to call.
@@ -81,6 +64,7 @@ pub(super) struct Runner {
     confirmed: Option<(Instant, u64)>,
     /// The source's loss that the token of the position names as checked.
     checked_in_token: u64,
+    turns: Turns,
 }
 
 /// Why the link asks its source.
@@ -117,16 +101,14 @@ enum Step {
 }
 
 impl Runner {
-    pub(super) fn start(cluster: &Cluster, catalog: &Catalog, name: &LinkName) -> Option<Runner> {
-        let (record, link) = catalog.links().link(name)?;
-        let known = catalog.links().progress_of(record).cloned();
-        let is_taking_over = known.as_ref().is_none_or(|known| known.by != cluster.me())
-            && wall_ms_of(record.version) < cluster.wall_millis().saturating_sub(1000);
+    pub(super) fn start(cluster: &Cluster, catalog: &Catalog, link: BucketLink) -> Runner {
+        let known = catalog.links().progress_of(&link).cloned();
+        let is_taking_over = known.as_ref().is_none_or(|known| known.by != cluster.me()) && !link.is_part();
         let mut progress = known.unwrap_or_else(|| LinkProgress {
-            name: name.clone(),
+            name: link.name.clone(),
             version: 0,
             by: cluster.me(),
-            created: record.created,
+            created: link.created,
             access_hash: 0,
             bucket: link.bucket.clone(),
             source_bucket: link.source_bucket.clone(),
@@ -144,14 +126,18 @@ impl Runner {
             counts: LinkCounts::default(),
             checks: LinkChecks::default(),
             source: KnownSource::default(),
+            is_part: link.is_part(),
         });
-        if progress.access_hash != access_hash(link) {
-            (progress.access_hash, progress.error, progress.is_copying) = (access_hash(link), None, true);
+        if progress.access_hash != access_hash(&link) {
+            (progress.access_hash, progress.error, progress.is_copying) = (access_hash(&link), None, true);
         }
-        let pause = if is_taking_over { TAKEOVER } else { Duration::ZERO };
-        Some(Runner {
-            declared: record.version,
-            link: link.clone(),
+        let pause = if is_taking_over {
+            takeover_pause(cluster, link.version)
+        } else {
+            Duration::ZERO
+        };
+        Runner {
+            link,
             progress,
             step: Step::Paused {
                 until: cluster.now() + pause,
@@ -170,17 +156,16 @@ impl Runner {
             confirming: None,
             confirmed: None,
             checked_in_token: 0,
-        })
-    }
-
-    pub(super) fn stop(mut self, control: &mut Control<'_>) {
-        if self.is_answering {
-            self.publish(control);
+            turns: Turns::default(),
         }
     }
 
-    pub(super) fn declared(&self) -> u64 {
-        self.declared
+    pub(super) fn link(&self) -> &BucketLink {
+        &self.link
+    }
+
+    pub(super) fn progress(&self) -> &LinkProgress {
+        &self.progress
     }
 
     pub(super) fn paused_until(&self) -> Option<Instant> {
@@ -194,48 +179,10 @@ impl Runner {
         &self.link.bucket
     }
 
-    pub(super) fn has_called(&self, call: u64) -> bool {
-        matches!(self.step, Step::Asking { number, .. } if number == call) || self.confirming == Some(call)
-    }
-
-    pub(super) fn has_requested(&self, request: u64) -> bool {
-        match &self.step {
-            Step::Listing { number, .. } => *number == request,
-            Step::Applying(page) => page.is_merging(request),
-            Step::Paused { .. } | Step::Asking { .. } => false,
-        }
-    }
-
-    pub(super) fn resume_if_due(&mut self, tools: &mut Tools<'_>) {
-        let Step::Paused { until, page } = &mut self.step else {
-            return;
-        };
-        if tools.control.cluster.now() < *until {
-            return;
-        }
-        let conflicts = tools
-            .control
-            .catalog
-            .bucket_config(tools.control.cluster, &self.link.bucket)
-            .conflicts;
-        match page.take().filter(|page| page.conflicts == conflicts) {
-            Some(page) => self.apply(tools, page),
-            None => {
-                self.adopt_later_report(tools.control.catalog);
-                self.next_page(tools);
-            }
-        }
-    }
-
     /// Another node may have run the link meanwhile.
     fn adopt_later_report(&mut self, catalog: &Catalog) {
-        let known = catalog
-            .links()
-            .link(&self.progress.name)
-            .and_then(|(record, _)| catalog.links().progress_of(record));
-        if let Some(later) =
-            known.filter(|known| known.created == self.progress.created && known.version > self.progress.version)
-        {
+        let known = catalog.links().progress_of(&self.link);
+        if let Some(later) = known.filter(|known| known.version > self.progress.version) {
             self.progress = LinkProgress {
                 access_hash: self.progress.access_hash,
                 ..later.clone()
@@ -245,18 +192,8 @@ impl Runner {
         }
     }
 
-    /// A request to this cluster has ended.
-    pub(super) fn on_reply(&mut self, tools: &mut Tools<'_>, number: u64, reply: Reply) {
-        let (until, page) = (tools.control.cluster.now(), None);
-        match std::mem::replace(&mut self.step, Step::Paused { until, page }) {
-            Step::Applying(page) => self.on_merged(tools, page, number, reply),
-            Step::Listing { errand, .. } => self.on_listed(tools, errand, reply),
-            step @ (Step::Paused { .. } | Step::Asking { .. }) => self.step = step,
-        }
-    }
-
     fn on_source_failure(&mut self, control: &mut Control<'_>, errand: Errand, reason: &str) {
-        let error = format!("{}: {reason}", self.url());
+        let error = format!("{}: {reason}", url_of(&self.link, self.address));
         self.address = (self.address + 1) % self.link.from.len().max(1);
         if errand != Errand::Follow && self.reads_changes() {
             return self.on_hindrance(control.cluster, error);
@@ -308,9 +245,7 @@ impl Runner {
     }
 
     fn pause(&mut self, cluster: &Cluster, page: Option<Box<Applying>>) {
-        // Try all addresses before the pauses grow.
-        let rounds = self.failures / self.link.from.len().max(1) as u32;
-        let pause = FIRST_PAUSE.saturating_mul(1 << rounds.min(16)).min(HEARTBEAT);
+        let pause = pause_after(&self.link, self.failures);
         self.failures = self.failures.saturating_add(1);
         self.step = Step::Paused {
             until: cluster.now() + pause,
@@ -318,18 +253,95 @@ impl Runner {
         };
     }
 
+    /// How the log names the link.
+    fn title(&self) -> String {
+        let BucketLink { name, bucket, .. } = &self.link;
+        if self.link.is_part() {
+            format!("{name}, in bucket {bucket},")
+        } else {
+            name.to_string()
+        }
+    }
+
     fn set_error(&mut self, control: &mut Control<'_>, error: Option<String>) {
-        let name = &self.progress.name;
         match (&self.progress.error, &error) {
             (None, Some(error)) => control.outbox.log(
                 Severity::Warn,
-                format!("Link {name} is failing, and keeps trying: {error}."),
+                format!("Link {} is failing, and keeps trying: {error}.", self.title()),
             ),
-            (Some(_), None) => control.outbox.log(Severity::Info, format!("Link {name} works again.")),
+            (Some(_), None) => control
+                .outbox
+                .log(Severity::Info, format!("Link {} works again.", self.title())),
             _ => return self.progress.error = error,
         }
         self.progress.error = error;
         self.publish(control);
+    }
+}
+
+impl Runs for Runner {
+    fn version(&self) -> u64 {
+        self.link.version
+    }
+
+    fn has_called(&self, call: u64) -> bool {
+        matches!(self.step, Step::Asking { number, .. } if number == call) || self.confirming == Some(call)
+    }
+
+    fn has_requested(&self, request: u64) -> bool {
+        match &self.step {
+            Step::Listing { number, .. } => *number == request,
+            Step::Applying(page) => page.is_merging(request),
+            Step::Paused { .. } | Step::Asking { .. } => false,
+        }
+    }
+
+    fn resume_if_due(&mut self, tools: &mut Tools<'_>) {
+        let Step::Paused { until, page } = &mut self.step else {
+            return;
+        };
+        if tools.control.cluster.now() < *until {
+            return;
+        }
+        let conflicts = tools
+            .control
+            .catalog
+            .bucket_config(tools.control.cluster, &self.link.bucket)
+            .conflicts;
+        match page.take().filter(|page| page.conflicts == conflicts) {
+            Some(page) => self.apply(tools, page),
+            None => {
+                self.adopt_later_report(tools.control.catalog);
+                self.next_page(tools);
+            }
+        }
+    }
+
+    fn on_reply(&mut self, tools: &mut Tools<'_>, number: u64, reply: Reply) {
+        let (until, page) = (tools.control.cluster.now(), None);
+        match std::mem::replace(&mut self.step, Step::Paused { until, page }) {
+            Step::Applying(page) => self.on_merged(tools, page, number, reply),
+            Step::Listing { errand, .. } => self.on_listed(tools, errand, reply),
+            step @ (Step::Paused { .. } | Step::Asking { .. }) => self.step = step,
+        }
+    }
+
+    fn on_called(&mut self, tools: &mut Tools<'_>, number: u64, result: Result<SourceAnswer, String>) {
+        if self.confirming.take_if(|confirming| *confirming == number).is_some() {
+            self.progress.unconfirmed = result.err().filter(|_| self.is_answering);
+        } else {
+            self.on_answer(tools, result);
+        }
+    }
+
+    fn each_second(&mut self, tools: &mut Tools<'_>) {
+        self.report(&mut tools.control);
+    }
+
+    fn stop(&mut self, control: &mut Control<'_>) {
+        if self.is_answering {
+            self.publish(control);
+        }
     }
 }
 

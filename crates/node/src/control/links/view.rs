@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use annulus_causality::MAX_SKEW;
-use annulus_coordinator::{Link, LinkRole, LinkState, LinkTask, LinkView};
-use annulus_protocol::{LinkProgress, LinkRecord, SourceRole};
+use annulus_coordinator::{Covers, Link, LinkName, LinkRole, LinkState, LinkTask, LinkView};
+use annulus_protocol::{ClusterProgress, LinkProgress, SourceRole};
 
 use crate::catalog::link_state::age_of;
 use crate::catalog::{Catalog, wall_ms_of};
@@ -14,74 +14,98 @@ use crate::data::store::Store;
 
 /// A heartbeat may take so much longer than usual before the link counts as behind. Reports alone are up to a second old.
 const GRACE: Duration = Duration::from_secs(2);
+
 /// All links, sorted by name.
 pub(crate) fn link_views(cluster: &Cluster, catalog: &Catalog, store: &Store) -> Vec<LinkView> {
-    catalog
-        .links()
-        .live()
-        .map(|(record, link)| link_view(cluster, catalog, store, record, link))
+    let records = catalog.links().records().iter();
+    records
+        .filter_map(|record| link_view(cluster, catalog, store, &record.name))
         .collect()
 }
 
-pub(super) fn link_view(
-    cluster: &Cluster,
-    catalog: &Catalog,
-    store: &Store,
-    record: &LinkRecord,
-    link: &Link,
-) -> LinkView {
-    let progress = catalog.links().progress_of(record);
-    let current_at_ms = progress.and_then(|progress| progress.current_at_ms);
-    let unheard = age_of(cluster, current_at_ms.unwrap_or(wall_ms_of(record.created)));
-    let state = catalog.link_state(cluster, record);
-    let behind = match progress {
-        // The source holds the next request until something changes.
-        Some(progress) if state == LinkState::Following && unheard <= HEARTBEAT + GRACE => {
-            Duration::from_millis(progress.lag_ms)
+/// `None` if there is no such link.
+pub(super) fn link_view(cluster: &Cluster, catalog: &Catalog, store: &Store, name: &LinkName) -> Option<LinkView> {
+    let links = catalog.links();
+    let (record, link) = links.link(name)?;
+    let (state, report) = match &link.covers {
+        Covers::Bucket { bucket, .. } => {
+            let link = links.of_bucket(bucket).find(|link| link.name == *name)?;
+            let report = links
+                .progress_of(link)
+                .map(|progress| summary(cluster, catalog, link, progress));
+            (catalog.link_state(cluster, link), report)
         }
-        _ => unheard,
+        Covers::Cluster => {
+            let link = links.for_all().iter().find(|link| link.name == *name)?;
+            let report = links.reports().of_cluster(name, link.created).cloned();
+            (catalog.cluster_link_state(cluster, link), report)
+        }
     };
-    let finished = progress.map_or(0, |progress| progress.checks.order);
+    let report = report.unwrap_or_default();
+    let unheard = age_of(cluster, report.current_at_ms.unwrap_or(wall_ms_of(record.created)));
+    // The source holds the next request until something changes.
+    let is_waiting = state == LinkState::Following && unheard <= HEARTBEAT + GRACE;
     let task = link
         .order
-        .filter(|order| order.version > finished)
+        .filter(|order| order.version > report.order)
         .map(|order| order.task);
-    LinkView {
-        name: record.name.clone(),
+    Some(LinkView {
+        name: name.clone(),
         from: link.from.clone(),
-        bucket: link.bucket.clone(),
-        source_bucket: link.source_bucket.clone(),
+        covers: link.covers.clone(),
+        accounts: link.accounts,
+        buckets: (link.covers == Covers::Cluster).then_some(report.buckets),
+        left_out: report.left_out,
         is_standby: link.role == LinkRole::Standby,
         state,
-        differs: progress.is_some_and(|progress| progress.checks.difference.is_some()),
+        differs: report.differs,
         task,
-        waits_for: progress.zip(task).and_then(|(progress, task)| {
-            let checks = &progress.checks;
-            let difference = checks.difference.as_ref().filter(|_| task == LinkTask::Drain);
-            progress
-                .error
-                .as_ref()
-                .or(checks.hindrance.as_ref())
-                .or(difference)
-                .cloned()
-        }),
-        verified: progress
-            .filter(|_| matches!(task, None | Some(LinkTask::Drain)))
-            .and_then(|progress| progress.checks.verified.clone()),
-        behind,
-        warning: progress.and_then(|progress| link_warning(cluster, catalog, progress)),
-        node: runner_of(cluster, store, &record.name).map(|node| cluster.name_of(node)),
-        source_cluster: progress.and_then(|progress| progress.source_cluster.clone()),
-        current_at_ms,
-        counts: progress.map(|progress| progress.counts).unwrap_or_default(),
+        waits_for: task.and(report.waits_for),
+        verified: report.verified.filter(|_| matches!(task, None | Some(LinkTask::Drain))),
+        behind: if is_waiting {
+            Duration::from_millis(report.lag_ms)
+        } else {
+            unheard
+        },
+        warning: report.warning,
+        node: runner_of(cluster, store, name).map(|node| cluster.name_of(node)),
+        source_cluster: report.source_cluster,
+        current_at_ms: report.current_at_ms,
+        counts: report.counts,
+    })
+}
+
+/// What a view shows of a link for one bucket, in the form that a link for all buckets reports.
+fn summary(cluster: &Cluster, catalog: &Catalog, link: &Link, progress: &LinkProgress) -> ClusterProgress {
+    ClusterProgress {
+        source_cluster: progress.source_cluster.clone(),
+        warning: link_warning(cluster, catalog, progress),
+        differs: progress.checks.difference.is_some(),
+        current_at_ms: progress.current_at_ms,
+        lag_ms: progress.lag_ms,
+        order: progress.checks.order,
+        waits_for: link.order.and_then(|order| waits_for(progress, order.task)).cloned(),
+        verified: progress.checks.verified.clone(),
+        counts: progress.counts,
+        ..ClusterProgress::default()
     }
 }
 
-fn link_warning(cluster: &Cluster, catalog: &Catalog, progress: &LinkProgress) -> Option<String> {
+/// Why a task gets no further.
+pub(super) fn waits_for(progress: &LinkProgress, task: LinkTask) -> Option<&String> {
+    let checks = &progress.checks;
+    let difference = checks.difference.as_ref().filter(|_| task == LinkTask::Drain);
+    progress.error.as_ref().or(checks.hindrance.as_ref()).or(difference)
+}
+
+pub(super) fn link_warning(cluster: &Cluster, catalog: &Catalog, progress: &LinkProgress) -> Option<String> {
     if let Some(warning) = warning_about_writes(cluster, catalog, progress) {
         return Some(warning);
     }
-    if progress.source.lacks_bucket && (!progress.is_copying || progress.checks.difference.is_some()) {
+    if progress.source.lacks_bucket
+        && !progress.is_part
+        && (!progress.is_copying || progress.checks.difference.is_some())
+    {
         return Some(format!(
             "the source has no bucket {}; if the name is wrong, remove the link and add it again",
             progress.source_bucket
@@ -112,7 +136,7 @@ pub(super) fn warning_about_writes(cluster: &Cluster, catalog: &Catalog, progres
     let (record, link) = catalog.links().link(&progress.name)?;
     let takes_writes = progress.is_source_promoted
         || (link.role == LinkRole::Promoted && progress.source.role == SourceRole::TakesWrites);
-    if takes_writes && catalog.links().is_promoted(&link.bucket) {
+    if takes_writes && catalog.links().is_promoted(&progress.bucket) {
         return Some(format!(
             "this bucket was promoted, but its source takes writes too; the link merges them and loses none; keys that were written on \
              both sides so far: {}; if only one side should take writes, make the other one a standby",

@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::backup::backup_reply;
 use crate::catalog::Record;
-use crate::catalog::origins::{origin, source_origins};
+use crate::catalog::origins::{origin, origins_in, source_origins};
 use crate::cluster::Cluster;
 use crate::data::{Context, DataPath};
 use crate::requester::Requester;
@@ -89,7 +89,7 @@ pub(super) fn changes_reply(
             .catalog
             .links()
             .of_bucket(bucket)
-            .any(|(record, _)| cx.catalog.link_state(cluster, record) != LinkState::Following),
+            .any(|link| cx.catalog.link_state(cluster, link) != LinkState::Following),
         witnessed: cx.catalog.token_read_of(bucket, receiver).map(str::to_owned),
         page,
         facts: facts.transpose()?,
@@ -115,10 +115,14 @@ fn source_facts(
 ) -> Result<SourceFacts, Failure> {
     let cluster = cx.cluster;
     let bucket = &request.bucket;
-    let links = cx.catalog.links().of_bucket(bucket).map(|(record, link)| SourceLink {
-        created: record.created,
+    let for_all = cx
+        .catalog
+        .shown_cluster_links(|source| origins_in(Some(source), bucket).any(|origin| origin == receiver));
+    let single = cx.catalog.links().of_bucket(bucket).filter(|link| !link.is_part());
+    let links = single.map(|link| SourceLink {
+        created: link.created,
         is_standby: link.role == LinkRole::Standby,
-        leads_back: (cx.catalog.links().progress_of(record))
+        leads_back: (cx.catalog.links().progress_of(link))
             .is_some_and(|progress| source_origins(progress).any(|origin| origin == receiver)),
     });
     Ok(SourceFacts {
@@ -129,7 +133,7 @@ fn source_facts(
             .buckets()
             .get(bucket)
             .is_some_and(|record| !record.is_removed()),
-        links: links.collect(),
+        links: links.chain(for_all).collect(),
         reach: cx.catalog.links().reach_of(bucket),
         knows_token: match (&request.since, page) {
             (Since::Token(token), None) => is_place_known || cx.store.knows_token(cluster, bucket, token),

@@ -162,8 +162,8 @@ fn cutoffs(cx: &Context<'_>) -> Cutoffs {
     let linked: BTreeSet<&Bucket> = cx
         .catalog
         .links()
-        .live()
-        .map(|(_, link)| &link.bucket)
+        .of_buckets()
+        .map(|link| &link.bucket)
         .chain(followed)
         .collect();
     Cutoffs {
@@ -182,10 +182,10 @@ fn cutoff(cx: &Context<'_>, bucket: &Bucket) -> Cutoff {
             .batch
             .min(cx.store.batch_read_by(cx.cluster, follower).unwrap_or(0));
     }
-    for (record, _) in cx.catalog.links().of_bucket(bucket) {
-        let progress = cx.catalog.links().progress_of(record);
+    for link in cx.catalog.links().of_bucket(bucket) {
+        let progress = cx.catalog.links().progress_of(link);
         let current = progress.filter(|progress| {
-            cx.catalog.link_state(cx.cluster, record) == LinkState::Following && !progress.is_source_behind
+            cx.catalog.link_state(cx.cluster, link) == LinkState::Following && !progress.is_source_behind
         });
         cutoff.wall_ms = cutoff
             .wall_ms
@@ -198,11 +198,11 @@ fn cutoff(cx: &Context<'_>, bucket: &Bucket) -> Cutoff {
 /// A source learns of deletes only if it follows this bucket too. If one source does not, it may still send deleted versions of any origin.
 fn informed(catalog: &Catalog, bucket: &Bucket) -> Informed {
     let links: Vec<_> = catalog.links().of_bucket(bucket).collect();
-    if matches!(links[..], [(_, link)] if link.role == LinkRole::Standby) {
+    if matches!(links[..], [link] if link.role == LinkRole::Standby) {
         return Informed::All;
     }
-    let following = links.iter().map(|(record, link)| {
-        let progress = catalog.links().progress_of(record)?;
+    let following = links.iter().map(|link| {
+        let progress = catalog.links().progress_of(link)?;
         let prefix = consumer_prefix(progress.source_cluster.as_deref()?, &link.source_bucket);
         catalog
             .followers(bucket)

@@ -130,6 +130,9 @@ impl Requests {
     ) -> Result<(), Failure> {
         let cluster = cx.cluster;
         cluster.formed()?;
+        if transaction.writes() {
+            cx.catalog.links().check_no_standby(&transaction.bucket)?;
+        }
         let deadline = cluster.now() + transaction.timeout.unwrap_or(cluster.settings().timeout);
         // Meanwhile its client may have sent it through another node, and that answer may be forgotten.
         if let (Some(since), Some(idempotency)) = (cluster.paused_since(), transaction.idempotency)

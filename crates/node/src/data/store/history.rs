@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use annulus_coordinator::{Consumer, FeedPosition, Place};
+use annulus_coordinator::{Consumer, FeedPosition, LogEnd, Place};
 use annulus_membership::{MemberRecord, Witnessed};
 use annulus_protocol::ConsumerRecord;
 use annulus_ring::Bucket;
@@ -73,6 +73,19 @@ impl Store {
         let first = places.map(|place| place.batch).min();
         self.replica
             .retain_history(first, cluster.settings().consumer_history_bytes);
+    }
+
+    /// Where the log ends, and which buckets have changed since it has ended at `after`. `None` if any may have.
+    pub(crate) fn changed_buckets(
+        &mut self,
+        cluster: &Cluster,
+        after: Option<LogEnd>,
+    ) -> (LogEnd, Option<Vec<Bucket>>) {
+        self.replica.watch_buckets();
+        let (incarnation, batch) = (cluster.incarnation(), self.replica.last_batch());
+        let after = after.filter(|after| after.incarnation == incarnation);
+        let changed = after.and_then(|after| self.replica.buckets_changed_after(after.batch));
+        (LogEnd { incarnation, batch }, changed)
     }
 
     /// Where a consumer could continue in this node's log.

@@ -37,6 +37,9 @@ pub(super) fn of_message(message: &Message) -> Option<(&'static str, u64)> {
         | Message::Leads(_)
         | Message::Echo { .. }
         | Message::Echoed { .. }
+        | Message::ClusterProgress { .. }
+        | Message::ListChanged { .. }
+        | Message::ChangedListed { .. }
         | Message::LinkProgress(_) => {
             return None;
         }

@@ -85,6 +85,9 @@ impl Names {
             Message::Links(records) => format!("{} links", records.len()),
             Message::DeclareLink { record, .. } => record.name.to_string(),
             Message::LinkProgress(_)
+            | Message::ClusterProgress { .. }
+            | Message::ListChanged { .. }
+            | Message::ChangedListed { .. }
             | Message::DeclareAccess { .. }
             | Message::Inspect { .. }
             | Message::Inspected { .. } => String::new(),

@@ -14,10 +14,10 @@ use bytes::Bytes;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::control::Control;
-use crate::control::links::HEARTBEAT;
 use crate::control::links::runner::asking::Question;
 use crate::control::links::runner::check::{Aim, Check, Evidence, Pass, Reviewed};
-use crate::control::links::runner::{Errand, Runner, Step, Tools, unexpected};
+use crate::control::links::runner::{Errand, Runner, Step, unexpected};
+use crate::control::links::{HEARTBEAT, Tools};
 use crate::io::Severity;
 use crate::requester::Requester;
 
@@ -91,7 +91,6 @@ impl Runner {
             Errand::Review => page.keys.retain(|(key, _)| question.held.binary_search(key).is_ok()),
             Errand::Compare => {}
         }
-        let has_value = |export: &Export| !export.versions().is_empty() || !export.echoed().is_empty();
         self.progress.source.lacks_bucket &= !page.keys.iter().any(|(_, export)| has_value(export));
         let is_partial = facts.is_some_and(|facts| !facts.is_unanimous);
         let reach = facts.map(|facts| facts.reach.clone()).unwrap_or_default();
@@ -106,10 +105,14 @@ impl Runner {
             .saturating_add(waited_ms)
             .min(tools.control.cluster.wall_millis());
         let applying = Applying {
-            conflicts: followed.conflicts,
+            conflicts: tools
+                .control
+                .catalog
+                .bucket_config(tools.control.cluster, &self.link.bucket)
+                .conflicts,
             caution,
             expires: sent.monotonic + HEARTBEAT + tools.control.cluster.settings().link_delete_lifetime / 2,
-            compared: compared(&question, &page, has_value),
+            compared: compared(&question, &page),
             drains: facts.map_or_else(|| is_quiet(&page), |facts| facts.is_past_barrier),
             waiting: page.keys.into_iter().rev().collect(),
             merging: BTreeMap::new(),
@@ -132,6 +135,7 @@ impl Runner {
             return self.pause(tools.control.cluster, None);
         }
         let window = MAX_MERGING.min(tools.control.cluster.settings().max_tasks.div_ceil(4));
+        let window = window.div_ceil(self.turns.last.map_or(1, |turn| turn.sharers));
         while page.failure.is_none()
             && page.merging.len() < window
             && let Some((key, export)) = page.waiting.pop()
@@ -247,6 +251,7 @@ impl Runner {
 
     fn move_position(&mut self, control: &mut Control<'_>, page: Applying) {
         let Question { since, sent, .. } = page.question;
+        self.turns.present_at = page.current_at_ms.map(|_| sent.monotonic);
         let was_copy = !matches!(self.progress.position, LinkPosition::Following(_));
         if !page.refused.is_empty() {
             // Whoever runs the link next must look for these keys.
@@ -297,7 +302,7 @@ impl Runner {
             self.barrier = None;
         }
         let has_caught_up = std::mem::take(&mut self.progress.is_copying);
-        if has_caught_up {
+        if has_caught_up && !self.link.is_part() {
             let text = format!(
                 "Link {} has caught up with bucket {} of its source, and follows its changes.",
                 self.progress.name, self.link.source_bucket
@@ -346,8 +351,12 @@ impl Runner {
     }
 }
 
+pub(super) fn has_value(export: &Export) -> bool {
+    !export.versions().is_empty() || !export.echoed().is_empty()
+}
+
 /// The number of keys that either side has in the range of a page.
-fn compared(question: &Question, page: &FollowedPage, has_value: impl Fn(&Export) -> bool) -> u64 {
+fn compared(question: &Question, page: &FollowedPage) -> u64 {
     if question.errand != Errand::Compare {
         return 0;
     }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_coordinator::{
-    Answer, Asked, ChangesPage, ChangesRequest, Event, FollowRequest, Followed, Follower, HeldKeys, KeyEvent, KeyState,
-    LinkTask, ListRequest, Part, Reply, Since, SourceRequest, Values,
+    Answer, Asked, ChangesPage, ChangesRequest, Event, FollowRequest, Follower, HeldKeys, KeyEvent, KeyState, LinkTask,
+    ListRequest, Part, Reply, Since, SourceAnswer, SourceRequest, Values,
 };
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{LinkPosition, SourceRole};
@@ -13,12 +13,11 @@ use annulus_ring::Key;
 use bytes::Bytes;
 
 use crate::catalog::origins::origin;
-use crate::control::links::HEARTBEAT;
 use crate::control::links::runner::check::{Aim, Pass};
 use crate::control::links::runner::page_size::PageSize;
 use crate::control::links::runner::verdict::Verdict;
-use crate::control::links::runner::{Errand, Runner, Step, Tools, unexpected};
-use crate::io::{Call, Effect};
+use crate::control::links::runner::{Errand, Runner, Step, unexpected};
+use crate::control::links::{HEARTBEAT, Tools};
 use crate::requester::Requester;
 use crate::settings::Now;
 
@@ -44,6 +43,10 @@ impl Runner {
     pub(super) fn next_page(&mut self, tools: &mut Tools<'_>) {
         self.plan_check(&mut tools.control);
         let now = tools.control.cluster.now();
+        if self.link.is_part() && !std::mem::take(&mut self.turns.is_granted) {
+            self.step = Step::Paused { until: now, page: None };
+            return;
+        }
         let reads_changes = self.reads_changes();
         let is_turn_of_changes = reads_changes && self.last_errand != Errand::Follow;
         let other = if is_turn_of_changes {
@@ -194,13 +197,14 @@ impl Runner {
             checked_loss: self.progress.checks.basis.source_loss,
         };
         let barrier = self.barrier.clone().filter(|_| errand == Errand::Follow);
+        let wait = self.wait_for(errand, tools.control.cluster.now());
         let request = FollowRequest {
             bucket: self.link.source_bucket.clone(),
             receiver,
             since,
             held,
             limit: self.size_for(errand).keys(),
-            wait: self.wait_for(errand, tools.control.cluster.now()),
+            wait: self.turns.last.map_or(wait, |turn| wait.min(turn.longest_wait)),
             follower: Some(Follower {
                 checked_loss: question.checked_loss,
                 barrier: barrier.map(|(token, _)| token),
@@ -208,7 +212,7 @@ impl Runner {
         };
         self.last_errand = errand;
         self.step = Step::Asking {
-            number: self.call(tools, SourceRequest::Page(Box::new(request))),
+            number: tools.call(&self.link, self.address, SourceRequest::Page(Box::new(request))),
             question: Box::new(question),
         };
     }
@@ -233,39 +237,16 @@ impl Runner {
         }
     }
 
-    pub(super) fn call(&self, tools: &mut Tools<'_>, request: SourceRequest) -> u64 {
-        let number = tools.next_number();
-        tools.control.outbox.push(Effect::Call(Box::new(Call {
-            number,
-            address: self.url().to_owned(),
-            credentials: self.link.credentials.clone(),
-            request,
-        })));
-        number
-    }
-
-    pub(super) fn url(&self) -> &str {
-        self.link.from.get(self.address).map_or("", String::as_str)
-    }
-
-    pub(crate) fn on_called(
-        &mut self,
-        tools: &mut Tools<'_>,
-        number: u64,
-        result: Result<Option<Box<Followed>>, String>,
-    ) {
-        if self.confirming.take_if(|confirming| *confirming == number).is_some() {
-            self.progress.unconfirmed = result.err().filter(|_| self.is_answering);
-            return;
-        }
+    /// The source has answered a question, or the call has failed.
+    pub(super) fn on_answer(&mut self, tools: &mut Tools<'_>, result: Result<SourceAnswer, String>) {
         let (until, page) = (tools.control.cluster.now(), None);
         let Step::Asking { question, .. } = std::mem::replace(&mut self.step, Step::Paused { until, page }) else {
             return;
         };
         let errand = question.errand;
         let followed = match result {
-            Ok(Some(followed)) => *followed,
-            Ok(None) => return self.on_source_failure(&mut tools.control, errand, "it has sent no page"),
+            Ok(SourceAnswer::Page(followed)) => *followed,
+            Ok(_) => return self.on_source_failure(&mut tools.control, errand, "it has sent no page"),
             Err(reason) => {
                 self.size_for(errand).shrink();
                 return self.on_source_failure(&mut tools.control, errand, &reason);

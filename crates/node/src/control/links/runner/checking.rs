@@ -15,7 +15,7 @@ use crate::io::Severity;
 
 impl Runner {
     /// The order that is not finished.
-    pub(super) fn task(&self) -> Option<LinkTask> {
+    pub(crate) fn task(&self) -> Option<LinkTask> {
         let order = self
             .link
             .order
@@ -148,7 +148,7 @@ impl Runner {
         match (before, &self.progress.checks.difference) {
             (None, Some(text)) => control
                 .outbox
-                .log(Severity::Warn, format!("Link {name} is failing: {text}.")),
+                .log(Severity::Warn, format!("Link {} is failing: {text}.", self.title())),
             (Some(_), None) => control.outbox.log(
                 Severity::Info,
                 format!("The bucket of link {name} no longer differs from its source."),
@@ -179,7 +179,7 @@ impl Runner {
         };
         // What another link has found about its source also holds for what this one relays.
         let links = catalog.links().of_bucket(&self.link.bucket);
-        let others = links.filter_map(|(record, _)| catalog.links().progress_of(record));
+        let others = links.filter_map(|link| catalog.links().progress_of(link));
         let doubted = others.filter(|other| {
             other.name != self.progress.name && other.checks.is_doubted && other.checks.difference.is_some()
         });

@@ -1,14 +1,14 @@
 //! Keeps what a source says about itself.
 
 use annulus_causality::Reach;
-use annulus_coordinator::{Followed, LinkRole, SourceFacts};
-use annulus_mutants::{Mutant, planted};
+use annulus_coordinator::{Followed, LinkRole};
 use annulus_protocol::SourceRole;
 
 use crate::catalog::Catalog;
 use crate::catalog::origins::{consumer_prefix, origin, source_origins};
 use crate::cluster::Cluster;
 use crate::control::links::runner::Runner;
+use crate::control::links::source::{check_still_linked, hear_standby_link};
 
 /// A link remembers the reach of so many origins.
 const MAX_ORIGINS: usize = 128;
@@ -31,10 +31,7 @@ impl Runner {
         source.follows_back = facts.links.iter().any(|link| link.leads_back);
         source.lacks_bucket &= !facts.is_declared && facts.links.is_empty();
         (source.origin, source.loss) = (Some(facts.origin), facts.losses.last);
-        let back = standbys().find(|link| link.leads_back);
-        if back.is_some() || self.link.role == LinkRole::Standby {
-            source.standby_link = back.map(|back| (back.created, self.link.declared));
-        }
+        hear_standby_link(&mut source.standby_link, &self.link, &facts.links);
         let basis = &mut self.progress.checks.basis;
         if facts.losses.hidden > basis.source_loss {
             basis.source_loss = facts.losses.hidden;
@@ -53,27 +50,20 @@ impl Runner {
         }
     }
 
-    /// Why the link must not follow a source that was a standby of this bucket, and has removed that link. Its operator may empty it now.
+    /// See [`check_still_linked`].
     pub(super) fn check_still_linked(&mut self, catalog: &Catalog, followed: &Followed) -> Result<(), String> {
         if followed.facts.is_none() && self.has_source_left(catalog, &followed.cluster) {
             self.progress.source.standby_link = Some((REMOVED, self.link.declared));
         }
-        let Some((created, declared)) = self.progress.source.standby_link else {
-            return Ok(());
+        let is_there = |created| match &followed.facts {
+            Some(facts) => facts.links.iter().any(|link| link.created == created),
+            None => created != REMOVED,
         };
-        let is_there = |facts: &SourceFacts| facts.links.iter().any(|link| link.created == created);
-        if self.link.role == LinkRole::Standby
-            || declared != self.link.declared
-            || followed.facts.as_ref().map_or(created != REMOVED, is_there)
-            || planted(Mutant::UnlinkedStandbyFollowed)
-        {
-            return Ok(());
-        }
-        Err(format!(
-            "the source was a standby of this bucket, and has removed that link; nothing is merged any more, so that emptying it deletes \
-             nothing here; remove link {} too, or add it again to take all that the source has written and deleted since",
-            self.progress.name
-        ))
+        check_still_linked(
+            self.progress.source.standby_link,
+            (&self.link.name, &self.link),
+            is_there,
+        )
     }
 
     /// A source of the first version does not name its links. But a link that is removed deletes its consumer here.
@@ -84,7 +74,7 @@ impl Runner {
             .iter()
             .filter(|record| record.name.as_str().starts_with(&prefix));
         self.link.role == LinkRole::Promoted
-            && consumers.any(|record| record.consumer.is_none() && record.version > self.declared)
+            && consumers.any(|record| record.consumer.is_none() && record.version > self.link.version)
     }
 
     /// The link has brought all that the source had at its time `wall_ms`, and so all that the source had of other origins.

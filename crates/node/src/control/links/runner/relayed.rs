@@ -33,7 +33,7 @@ impl Runner {
         let source = &self.progress.source;
         let is_followed = |origin| {
             let links = catalog.links().of_bucket(&self.link.bucket);
-            let mut reports = links.filter_map(|(record, _)| catalog.links().progress_of(record));
+            let mut reports = links.filter_map(|link| catalog.links().progress_of(link));
             source.origin == Some(origin) || reports.any(|report| report.source.origin == Some(origin))
         };
         let is_unchecked = |removed: &&LinkProgress| removed.version > self.progress.checks.basis.removed_link;

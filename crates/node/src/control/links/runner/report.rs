@@ -3,50 +3,46 @@
 use std::time::Duration;
 
 use annulus_coordinator::SourceRequest;
-use annulus_protocol::{LINKS_SINCE, Message};
+use annulus_protocol::{CLUSTER_LINKS_SINCE, LINKS_SINCE, LinkProgress, Message};
 
-use crate::catalog::QUIET_CHECKPOINT;
 use crate::catalog::origins::consumer_name;
+use crate::catalog::{Catalog, QUIET_CHECKPOINT};
 use crate::control::Control;
-use crate::control::links::HEARTBEAT;
-use crate::control::links::runner::{Runner, Tools};
+use crate::control::links::runner::Runner;
 use crate::control::links::view::warning_about_writes;
+use crate::control::links::{HEARTBEAT, Tools};
 use crate::control::merging::merge_link_progress;
 
 /// While keys arrive, the source learns this often how far the link has come.
 const CONFIRM: Duration = Duration::from_secs(5);
 
 impl Runner {
-    /// Tells the other nodes how far the link is, if there is news or they have not heard for a while.
-    pub(crate) fn report(&mut self, tools: &mut Tools<'_>) {
-        let known = tools
-            .control
-            .catalog
-            .links()
-            .link(&self.progress.name)
-            .and_then(|(record, _)| tools.control.catalog.links().progress_of(record));
-        let has_news = self.is_answering && known != Some(&self.progress);
-        if has_news || self.reported_at + 2 * HEARTBEAT <= tools.control.cluster.now() {
-            self.publish(&mut tools.control);
+    pub(super) fn report(&mut self, control: &mut Control<'_>) {
+        if self.has_news(control.catalog) || self.reported_at + 2 * HEARTBEAT <= control.cluster.now() {
+            self.publish(control);
         }
-        if let Some(warning) = warning_about_writes(tools.control.cluster, tools.control.catalog, &self.progress) {
-            tools
-                .control
-                .outbox
-                .warn_once("link writes", format!("Link {}: {warning}.", self.progress.name));
+        if let Some(warning) = warning_about_writes(control.cluster, control.catalog, &self.progress) {
+            let text = format!("Link {}: {warning}.", self.progress.name);
+            control.outbox.warn_once("link writes", text);
         }
     }
 
+    /// Whether the other nodes lack something that this runner has learned.
+    pub(crate) fn has_news(&self, catalog: &Catalog) -> bool {
+        self.is_answering && catalog.links().progress_of(&self.link) != Some(&self.progress)
+    }
+
     pub(super) fn publish(&mut self, control: &mut Control<'_>) {
+        let report = self.next_report(control);
+        publish_all(control, vec![report]);
+    }
+
+    /// The caller must [publish](publish_all) it.
+    pub(crate) fn next_report(&mut self, control: &mut Control<'_>) -> LinkProgress {
         self.progress.version = control.store.version_after(control.cluster, self.progress.version);
         self.progress.by = control.cluster.me();
         self.reported_at = control.cluster.now();
-        for peer in control.cluster.peers_that_speak(LINKS_SINCE) {
-            control
-                .outbox
-                .send(peer, Message::LinkProgress(vec![self.progress.clone()]));
-        }
-        merge_link_progress(control, vec![self.progress.clone()]);
+        self.progress.clone()
     }
 
     pub(super) fn confirm_if_due(&mut self, tools: &mut Tools<'_>) {
@@ -55,7 +51,9 @@ impl Runner {
             let is_quiet = received == received_then && self.progress.unconfirmed.is_none();
             at + if is_quiet { QUIET_CHECKPOINT } else { CONFIRM } <= now
         });
-        if let (true, None, Some(token), Ok(formed)) = (
+        if is_due && self.link.is_part() {
+            (self.turns.owes_confirmation, self.confirmed) = (true, Some((now, received)));
+        } else if let (true, None, Some(token), Ok(formed)) = (
             is_due,
             self.confirming,
             self.progress.position.token(),
@@ -66,8 +64,22 @@ impl Runner {
                 bucket: self.link.source_bucket.clone(),
                 token: token.to_owned(),
             };
-            self.confirming = Some(self.call(tools, request));
+            self.confirming = Some(tools.call(&self.link, self.address, request));
             self.confirmed = Some((now, received));
         }
     }
+}
+
+/// Sends reports of one link to all nodes.
+pub(crate) fn publish_all(control: &mut Control<'_>, reports: Vec<LinkProgress>) {
+    let Some(first) = reports.first() else { return };
+    let protocol = if first.is_part {
+        CLUSTER_LINKS_SINCE
+    } else {
+        LINKS_SINCE
+    };
+    for peer in control.cluster.peers_that_speak(protocol) {
+        control.outbox.send(peer, Message::LinkProgress(reports.clone()));
+    }
+    merge_link_progress(control, reports);
 }

@@ -1,11 +1,13 @@
 //! Decides whether the answer of a source may be applied.
 
-use annulus_coordinator::{Followed, LinkTask, NoPage};
+use annulus_coordinator::{Followed, FollowedPage, LinkTask, NoPage};
 use annulus_protocol::{LinkPosition, LinkProgress};
 
 use crate::catalog::Catalog;
 use crate::control::Control;
+use crate::control::links::runner::applying::has_value;
 use crate::control::links::runner::{Errand, Runner};
+use crate::control::links::source::check_identity;
 
 /// What follows from an answer.
 pub(super) enum Verdict {
@@ -18,7 +20,12 @@ pub(super) enum Verdict {
 
 impl Runner {
     pub(super) fn judge(&mut self, control: &mut Control<'_>, errand: Errand, followed: &Followed) -> Verdict {
-        let fits = misfit(control, &self.progress, followed).map_or(Ok(()), Err);
+        let fits = check_identity(
+            control.cluster,
+            self.progress.source_cluster.as_deref(),
+            &followed.cluster,
+        )
+        .and_then(|()| misfit(control, &self.progress, followed).map_or(Ok(()), Err));
         if let Err(reason) = fits.and_then(|()| self.check_still_linked(control.catalog, followed)) {
             return Verdict::Refuse(reason);
         }
@@ -130,14 +137,10 @@ fn misfit(control: &Control<'_>, progress: &LinkProgress, followed: &Followed) -
         followed.conflicts.as_str(),
         control.catalog.bucket_config(cluster, bucket).conflicts.as_str(),
     );
-    let source = &followed.cluster;
-    Some(if cluster.formed().is_ok_and(|own| own.id.to_string() == *source) {
-        "it belongs to this cluster, or to a copy of its data directories; a link follows another cluster".to_owned()
-    } else if let Some(known) = progress.source_cluster.as_ref().filter(|known| *known != source) {
-        format!(
-            "it belongs to cluster {source}, but the link has followed cluster {known}; correct the address, or remove the link and add it again"
-        )
-    } else if theirs != ours {
+    // A bucket gets another type only when it is empty, and a part must bring the last deletes before its own bucket can follow.
+    let has_values = |page: &FollowedPage| page.keys.iter().any(|(_, export)| has_value(export));
+    let only_deletes = progress.is_part && !followed.page.as_ref().is_ok_and(has_values);
+    Some(if theirs != ours && !only_deletes {
         format!(
             "bucket {source_bucket} has `conflicts` {theirs} there, but bucket {bucket} has {ours} here; declare the same `conflicts` for both"
         )

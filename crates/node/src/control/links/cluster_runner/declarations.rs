@@ -1,0 +1,220 @@
+//! Copies the declarations of a source, except for what depends on a cluster's nodes: `n`, `regions`, `home`, `r` and `w`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use annulus_causality::Instant;
+use annulus_coordinator::{BucketPatch, Consistency, LinkRole, ListedBucket, Patch, Reply, SharedSettings, SourceLink};
+use annulus_ring::Bucket;
+
+use crate::catalog::{Catalog, ClusterLink, default_config};
+use crate::control::Control;
+use crate::control::declaring::{Asked, Declaring};
+use crate::control::links::Tools;
+use crate::requester::Requester;
+
+/// Declarations in progress. They share syncs.
+const MAX_RUNNING: usize = 8;
+/// The pause after a declaration has failed.
+const RETRY: Duration = Duration::from_secs(2);
+
+/// When a declaration of the source replaces the one here. Clusters that follow each other must not undo each other's changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Rule {
+    /// The source is a standby of this cluster, so its declarations are only copies.
+    #[default]
+    Never,
+    IfLater,
+    /// This cluster is a standby of the source, and of no other one.
+    Always,
+}
+
+impl Rule {
+    pub(super) fn of(catalog: &Catalog, link: &ClusterLink, theirs: &[SourceLink]) -> Rule {
+        let is_own_standby = theirs.iter().any(|back| back.is_standby && back.leads_back);
+        match (link.role == LinkRole::Standby, is_own_standby) {
+            (false, true) => Rule::Never,
+            (true, false) if catalog.links().for_all().len() == 1 => Rule::Always,
+            _ => Rule::IfLater,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Declarations {
+    rule: Rule,
+    /// As of the last listing with which majorities have agreed.
+    theirs: BTreeMap<Bucket, ListedBucket>,
+    /// The fingerprint of this cluster's declarations when they were last compared with these.
+    compared: Option<u64>,
+    /// The buckets whose declaration has yet to begin.
+    waiting: BTreeSet<Bucket>,
+    /// By the numbers of their requests.
+    running: BTreeMap<u64, Bucket>,
+    /// When to try again, and why the last attempt has failed.
+    failed: BTreeMap<Bucket, (Instant, String)>,
+}
+
+impl Declarations {
+    pub(super) fn follow(&mut self, rule: Rule) {
+        if std::mem::replace(&mut self.rule, rule) != rule {
+            self.compared = None;
+        }
+    }
+
+    pub(super) fn hear(&mut self, listed: Vec<ListedBucket>) {
+        self.theirs = listed
+            .into_iter()
+            .map(|listed| (listed.bucket.clone(), listed))
+            .collect();
+        self.compared = None;
+    }
+
+    pub(super) fn strong_at_source(&self) -> impl Iterator<Item = &Bucket> {
+        self.theirs
+            .values()
+            .filter(|listed| is_strong(listed))
+            .map(|listed| &listed.bucket)
+    }
+
+    pub(super) fn is_strong_at_source(&self, bucket: &Bucket) -> bool {
+        self.theirs.get(bucket).is_some_and(is_strong)
+    }
+
+    pub(super) fn is_strong_on_either_side(&self, catalog: &Catalog, bucket: &Bucket) -> bool {
+        let own = catalog.buckets().config(bucket);
+        self.is_strong_at_source(bucket) || own.is_some_and(|config| config.placement.is_strong())
+    }
+
+    /// Whether the source has only copies of this cluster's buckets.
+    pub(super) fn is_source_a_copy(&self) -> bool {
+        self.rule == Rule::Never
+    }
+
+    /// Whether the first attempt to declare the bucket has not ended.
+    pub(super) fn is_awaited(&self, bucket: &Bucket) -> bool {
+        (self.waiting.contains(bucket) || self.is_running(bucket)) && !self.failed.contains_key(bucket)
+    }
+
+    /// Whether no first attempt is left.
+    pub(super) fn is_at_rest(&self) -> bool {
+        self.waiting
+            .iter()
+            .chain(self.running.values())
+            .all(|bucket| self.failed.contains_key(bucket))
+    }
+
+    /// Why some bucket has other settings than at the source. A strong bucket is left out anyway, and a deleted one has no keys.
+    pub(super) fn error(&self) -> Option<String> {
+        let matters = |bucket: &Bucket| {
+            self.theirs
+                .get(bucket)
+                .is_some_and(|listed| listed.exists && !is_strong(listed))
+        };
+        let (bucket, (_, why)) = self.failed.iter().find(|(bucket, _)| matters(bucket))?;
+        Some(format!(
+            "bucket {bucket} cannot get the settings that it has at the source: {why}"
+        ))
+    }
+
+    /// Finds the buckets that need a declaration.
+    pub(super) fn compare(&mut self, control: &Control<'_>) {
+        let own = control.catalog.buckets().fingerprint();
+        if self.compared.replace(own) != Some(own) {
+            let differing = self
+                .theirs
+                .keys()
+                .filter(|bucket| self.needed(control, bucket).is_some());
+            self.waiting = differing.cloned().collect();
+            self.failed.retain(|bucket, _| self.waiting.contains(bucket));
+        }
+    }
+
+    /// Begins as many declarations as may be in progress.
+    pub(super) fn advance(&mut self, tools: &mut Tools<'_>) {
+        let now = tools.control.cluster.now();
+        while self.running.len() < MAX_RUNNING {
+            let is_due =
+                |bucket: &&Bucket| !self.is_running(bucket) && self.failed.get(bucket).is_none_or(|(at, _)| *at <= now);
+            let Some(bucket) = self.waiting.iter().find(is_due).cloned() else {
+                break;
+            };
+            self.waiting.remove(&bucket);
+            let Some(asked) = self.needed(&tools.control, &bucket) else {
+                self.failed.remove(&bucket);
+                continue;
+            };
+            let number = tools.next_number();
+            let declaring = Declaring::new(tools.control.cluster, Requester::Link(number), bucket.clone(), asked);
+            tools.control.resumed.push_back(declaring);
+            self.running.insert(number, bucket);
+        }
+    }
+
+    pub(super) fn has_requested(&self, number: u64) -> bool {
+        self.running.contains_key(&number)
+    }
+
+    pub(super) fn on_reply(&mut self, tools: &mut Tools<'_>, number: u64, reply: Reply) {
+        let Some(bucket) = self.running.remove(&number) else {
+            return;
+        };
+        match reply {
+            Ok(_) => _ = self.failed.remove(&bucket),
+            Err(failure) => {
+                self.failed.insert(
+                    bucket.clone(),
+                    (tools.control.cluster.now() + RETRY, failure.to_string()),
+                );
+                self.waiting.insert(bucket);
+            }
+        }
+        self.advance(tools);
+    }
+
+    fn is_running(&self, bucket: &Bucket) -> bool {
+        self.running.values().any(|running| running == bucket)
+    }
+
+    /// The request that makes a bucket's declaration like the source's. `None` if it is, or if it must stay as it is.
+    fn needed(&self, control: &Control<'_>, bucket: &Bucket) -> Option<Asked> {
+        let listed = self.theirs.get(bucket)?;
+        let own = control.catalog.buckets().config(bucket).map(SharedSettings::from);
+        let is_later = listed.version > control.catalog.declared_version(bucket);
+        if own == listed.settings || self.rule == Rule::Never || (self.rule == Rule::IfLater && !is_later) {
+            return None;
+        }
+        if !listed.exists {
+            return is_later.then_some(Asked::Removal);
+        }
+        let defaults = || SharedSettings::from(&default_config(control.cluster.usual_placement()));
+        let wanted = listed.settings.unwrap_or_else(defaults);
+        (own != Some(wanted)).then(|| Asked::Patch(patch_to(wanted)))
+    }
+}
+
+fn is_strong(listed: &ListedBucket) -> bool {
+    listed.settings.is_some_and(|settings| settings.is_strong)
+}
+
+fn patch_to(wanted: SharedSettings) -> BucketPatch {
+    let common = BucketPatch {
+        conflicts: Patch::Set(wanted.conflicts),
+        ttl: wanted.ttl.map_or(Patch::Reset, Patch::Set),
+        ..BucketPatch::default()
+    };
+    if wanted.is_strong {
+        // Without a declaration, programs would get an eventual bucket after a promotion, and their locks would not hold.
+        return BucketPatch {
+            consistency: Patch::Set(Consistency::Strong),
+            ..common
+        };
+    }
+    BucketPatch {
+        consistency: Patch::Reset,
+        mode: Patch::Set(wanted.mode),
+        durability: Patch::Set(wanted.durability),
+        max_siblings: Patch::Set(wanted.max_siblings),
+        ..common
+    }
+}
