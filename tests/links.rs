@@ -1,5 +1,6 @@
 //! Linked clusters of real nodes.
 
+mod all_buckets;
 mod bad_input;
 mod differences;
 mod played_source;

@@ -1,0 +1,183 @@
+//! One link for all buckets of a cluster.
+
+use serde_json::{Value, json};
+
+use crate::support::{Cluster, eventually};
+
+impl Cluster {
+    fn follow_all(&self, source: &Cluster) {
+        self.follow("dr", "*", source, json!({"standby": true}));
+        self.await_following("dr");
+    }
+
+    fn declaration(&self, bucket: &str) -> Value {
+        self.get(0, &format!("/v1/buckets/{bucket}")).json()
+    }
+
+    fn link_consumers(&self) -> usize {
+        self.get(0, "/v1/consumers").json()["consumers"]
+            .as_array()
+            .unwrap()
+            .len()
+    }
+}
+
+#[test]
+fn a_standby_gets_present_and_later_buckets_and_is_switched_to() {
+    let (source, standby) = (Cluster::start(3), Cluster::start(1));
+    source.command("bucket declare carts --n 2 --w all --ttl 24h --conflicts lww");
+    source.write("carts/eve", "bread");
+    source.write("undeclared/k", "v");
+    let added = standby.command(&format!("link add dr --all --standby --check --from {}", source.urls()));
+    assert!(added.contains("buckets that it follows: 2"), "{added}");
+    standby.await_value("undeclared/k", Some("v"));
+    let settings = ["ttl", "conflicts", "n", "w"].map(|name| standby.declaration("carts")[name].clone());
+    assert_eq!(json!(settings), json!(["24h", "lww", 3, "quorum"]));
+    assert_eq!(standby.put(0, "/v1/kv/unknown/k", b"v").status, 409);
+
+    source.declare("visits", "counter");
+    assert_eq!(
+        source
+            .request(0, "POST", "/v1/kv/visits/k?op=increment&by=7", &[], b"")
+            .status,
+        204
+    );
+    source.write("later/k", "v");
+    source.remove("/v1/kv/undeclared/k");
+    source.command("bucket set carts --ttl 48h");
+    standby.await_value("visits/k", Some("7"));
+    standby.await_value("later/k", Some("v"));
+    standby.await_value("undeclared/k", None);
+    eventually("the new ttl", || standby.declaration("carts")["ttl"] == "48h");
+
+    source.write("last/k", "v");
+    assert!(standby.command("link switch dr").contains("this cluster takes writes"));
+    assert_eq!(standby.get(0, "/v1/kv/last/k").text(), "v");
+    assert_eq!(source.put(0, "/v1/kv/carts/eve", b"milk").status, 409);
+    standby.command("bucket set carts --ttl 72h");
+    standby.write("newest/k", "v");
+    source.await_value("newest/k", Some("v"));
+    eventually("the old primary to get the ttl", || {
+        source.declaration("carts")["ttl"] == "72h"
+    });
+    assert_eq!(
+        (
+            standby.declaration("carts")["ttl"].as_str(),
+            source.declaration("carts")["n"].as_u64()
+        ),
+        (Some("72h"), Some(2))
+    );
+
+    source.command("link remove dr");
+    source.remove("/v1/kv/newest/k");
+    standby.await_error("dr", "has removed that link");
+    assert_eq!(standby.get(0, "/v1/kv/newest/k").status, 200);
+    standby.command("link remove dr");
+    eventually("the consumers to go", || {
+        source.link_consumers() + standby.link_consumers() == 0
+    });
+}
+
+#[test]
+fn a_standby_that_lacks_a_strong_bucket_says_so_and_does_not_switch() {
+    let (source, standby) = (Cluster::start(1), Cluster::start(1));
+    source.command("bucket declare locks --consistency strong");
+    source.write("locks/k", "v");
+    source.write("b/k", "v");
+    standby.follow_all(&source);
+    let link = standby.link("dr");
+    assert_eq!((&link["left_out"], &link["buckets"]), (&json!(["locks"]), &json!(1)));
+    assert!(link["warning"].to_string().contains("incomplete"), "{link}");
+    for command in ["link verify dr", "link switch dr"] {
+        assert!(
+            standby.command_ending(1, command).contains("lacks the keys of locks"),
+            "{command}"
+        );
+    }
+    source.write("b/k", "w");
+    eventually("the declaration", || {
+        standby.declaration("locks")["consistency"] == "strong"
+    });
+    assert_eq!(standby.put(0, "/v1/kv/locks/k", b"v").status, 409);
+    assert!(standby.command("link promote dr").contains("lacks the keys of locks"));
+}
+
+#[test]
+fn a_drill_is_found_in_any_bucket_and_undone() {
+    let (source, standby) = (Cluster::start(1), Cluster::start(1));
+    source.write("b/k", "v");
+    standby.follow_all(&source);
+    standby.command("link promote dr --drill");
+    standby.write("b/k", "test");
+    standby.write("only-here/k", "test");
+    standby.follow("dr", "*", &source, json!({"standby": true}));
+    assert!(
+        standby
+            .command_ending(1, "link verify dr")
+            .starts_with("b/k\nonly-here/k\n")
+    );
+    assert!(
+        standby
+            .command_ending(1, "link repair dr --keep source")
+            .contains("has no bucket only-here")
+    );
+    standby.command("link repair dr --keep both");
+    assert_eq!(source.get(0, "/v1/kv/only-here/k").text(), "test");
+    standby.await_following("dr");
+}
+
+#[test]
+fn a_bucket_that_is_emptied_and_deleted_goes_at_the_standby_too() {
+    let (source, standby) = (Cluster::start(1), Cluster::start(1));
+    source.declare("tags", "set");
+    assert_eq!(
+        source.request(0, "POST", "/v1/kv/tags/k?op=add", &[], b"red").status,
+        204
+    );
+    standby.follow_all(&source);
+    // Otherwise the standby would get the delete before the bucket is gone.
+    standby.signal(0, "STOP");
+    source.remove("/v1/kv/tags/k");
+    source.remove("/v1/buckets/tags");
+    standby.signal(0, "CONT");
+    eventually("the bucket to go", || standby.get(0, "/v1/buckets/tags").status == 404);
+    source.write("tags/k", "plain");
+    standby.await_value("tags/k", Some("plain"));
+}
+
+#[test]
+fn the_tokens_of_the_source_work_at_its_standby() {
+    let (source, standby) = (Cluster::start_secure(1, &[]), Cluster::start_secure(1, &[]));
+    let authority = std::fs::read_to_string(source.certificate("ca.pem")).unwrap();
+    let follow_with = |token: String| {
+        let from = [format!("https://{}", source.http(0))];
+        let more = json!({"from": from, "standby": true, "accounts": true, "token": token, "authority": authority});
+        standby.follow("dr", "*", &source, more);
+    };
+    let app = source.add_account("app --read carts");
+    source.write("carts/eve", "bread");
+    follow_with(source.add_account("reader --read * --monitor"));
+    standby.await_error("dr", "administrator");
+    follow_with(source.add_account("standby --admin"));
+    let status = || standby.with_token(0, &app, "GET /v1/kv/carts/eve", "").status;
+    eventually("the token to work", || status() == 200);
+    source.remove("/v1/accounts/app");
+    eventually("the token to end", || status() == 401);
+}
+
+#[test]
+fn only_a_link_for_all_buckets_copies_accounts_and_it_keeps_their_names() {
+    let cluster = Cluster::start(1);
+    for (mut link, parameter) in [
+        (json!({"bucket": "b", "accounts": true}), "accounts"),
+        (json!({"bucket": "*", "source_bucket": "b"}), "source_bucket"),
+        (json!({"bucket": "b", "source_bucket": "*"}), "source_bucket"),
+    ] {
+        link["from"] = json!([format!("{}:1", cluster.host())]);
+        let refused = cluster.put(0, "/v1/links/dr", link.to_string().as_bytes());
+        assert_eq!(
+            (refused.status, refused.json()["parameter"].as_str()),
+            (400, Some(parameter))
+        );
+    }
+}
