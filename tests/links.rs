@@ -3,6 +3,7 @@
 mod all_buckets;
 mod bad_input;
 mod differences;
+mod first_year;
 mod played_source;
 mod switches;
 
