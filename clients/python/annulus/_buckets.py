@@ -106,6 +106,7 @@ class BaseClient:
         """Returns all buckets. `declared` is false if a bucket is not declared, but holds keys.
 
         Only strong buckets have `consistency`, and `survives`: `"region"`, `"node"` or `"nothing"`.
+        Only a bucket that is moving has `change`: the ID of that change of the ring.
         """
         buckets = yield from self._list("buckets", "/v1/buckets")
         return [{"declared": True} | bucket for bucket in buckets]
@@ -273,6 +274,9 @@ class BaseBucket:
         """Declares the bucket. Settings that you leave out get their defaults, also if it was declared before.
 
         Counters, sets, maps and strong buckets must be declared before their use.
+
+        Another `n` or other `regions` move a bucket that has keys, and `regions={}` gives regions up. The call does not
+        wait for the move. Until it has ended, `Client.buckets` shows its ID as `change`.
         """
         # If `siblings` were named, a forgotten `conflicts` would change an `lww` bucket that has keys.
         kind = None if self._conflicts == "siblings" else self._conflicts

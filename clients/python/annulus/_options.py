@@ -63,9 +63,12 @@ class Settings(TypedDict, total=False):
     consistency: Literal["eventual", "strong"]
     survives: Literal["region", "node", "nothing"]
     """Only in what the nodes answer. A declaration ignores it."""
+    change: str
+    """Only in what the nodes answer, while the bucket moves: the ID of that change. A declaration ignores it."""
     conflicts: Literal["siblings", "lww"]
     n: int
     regions: dict[str, int]
+    """Other `regions` or another `n` move a bucket that has keys. `{}` gives regions up."""
     home: str
     r: Quorum
     w: Quorum

@@ -19,6 +19,9 @@ REMEMBER_MARGIN, LONGEST_REMEMBER = 30, 24 * 3600
 ONLY_EVENTUAL = ("r", "w", "sloppy", "durability", "max_siblings")
 """Nodes show these settings for a strong bucket, but refuse them in its declaration."""
 
+ONLY_SHOWN = ("survives", "change")
+"""Nodes show these members of a declaration, but they are no settings."""
+
 
 def revision_of(response: Response) -> int | None:
     text = response.headers.get("annulus-revision")
@@ -58,10 +61,10 @@ def idempotency_headers(given: str | None, seconds_left: float) -> dict[str, str
 
 
 def declarable(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Leaves out what a strong bucket refuses, if the settings come from a node."""
-    was_read = "bucket" in settings or "survives" in settings
+    """Leaves out what nodes only show, and what a strong bucket refuses if the settings come from a node."""
+    was_read = any(name in settings for name in ("bucket", *ONLY_SHOWN))
     refused = ONLY_EVENTUAL if was_read and settings.get("consistency") == "strong" else ()
-    return {name: value for name, value in settings.items() if name not in (*refused, "survives")}
+    return {name: value for name, value in settings.items() if name not in (*refused, *ONLY_SHOWN)}
 
 
 class Consistencies:

@@ -114,7 +114,7 @@ def test_reader_survives_a_killed_node(cluster: LocalCluster, client: Client) ->
 def test_old_token_says_what_to_do(client: Client) -> None:
     bucket = client.bucket("feed-old")
     token = bucket.changes().token
-    bucket.declare(n=2)  # A token is no longer valid if the number of copies has changed.
+    bucket.declare(n=2)  # A bucket without keys does not move, so its tokens are no longer valid.
     with pytest.raises(TokenTooOldError, match='since="beginning"'):
         seen(bucket, since=token)
     with pytest.raises(AnnulusError, match="token"):

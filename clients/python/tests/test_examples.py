@@ -129,7 +129,7 @@ def test_search_index_continues_where_it_stopped_or_begins_again(client: Client)
     with Example(EXAMPLES / "search_index.py"):
         await_index(articles)
     articles.clear()
-    articles.declare(n=2)  # A token is no longer valid if the number of copies has changed.
+    articles.declare(n=2)  # A bucket without keys does not move, so its tokens are no longer valid.
     articles.put("third", "an article")
     with Example(EXAMPLES / "search_index.py") as index:
         assert "starting again" in index.output.readline()

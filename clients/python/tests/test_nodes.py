@@ -19,7 +19,16 @@ from urllib.request import urlopen
 import pytest
 from conftest import LocalCluster, program
 
-from annulus import AnnulusError, AsyncClient, Client, ConditionFailedError, OutcomeUnknownError, SiblingsError, testing
+from annulus import (
+    AnnulusError,
+    AsyncClient,
+    Client,
+    ConditionFailedError,
+    OutcomeUnknownError,
+    SiblingsError,
+    UsageWarning,
+    testing,
+)
 
 FOLDER = Path(__file__).parents[1]
 
@@ -224,6 +233,38 @@ def test_bucket_with_regions_says_which_one_has_answered(client: Client) -> None
     entry = bucket.read("k", r="local_quorum")
     assert (entry.value, entry.region) == (1, "default")
     assert client.bucket("anywhere").read("k").region is None
+
+
+def test_bucket_with_keys_moves(cluster: LocalCluster) -> None:
+    # One node, because the others hear of a declaration a moment later.
+    with Client(cluster.urls[0], discover=False) as client:
+        bucket = client.bucket("moving")
+
+        def shown() -> dict[str, Any]:
+            return next(found for found in client.buckets() if found["bucket"] == bucket.name)
+
+        def moved() -> dict[str, Any]:
+            end = time.monotonic() + 60
+            while "change" in (found := shown()):
+                assert time.monotonic() < end, found
+                time.sleep(0.1)
+            return found
+
+        bucket.put("k", 1, w="all")
+        bucket.declare(regions={"default": 3})
+        moving = shown()
+        assert moving["change"].isdigit() and moving["regions"] == {"default": 3}
+        with pytest.warns(UsageWarning) as warnings:
+            bucket.declare(**moving)
+        assert not any("no option 'change'" in str(warning.message) for warning in warnings)
+        assert moved()["regions"] == {"default": 3}
+
+        with pytest.raises(AnnulusError, match="status 409"):
+            bucket.declare()
+        bucket.declare(regions={}, n=2)
+        assert shown()["change"] != moving["change"]
+        found = moved()
+        assert (found["n"], found.get("regions"), bucket.get("k")) == (2, None, 1)
 
 
 def test_values_can_be_stored_at_the_end_of_a_program(client: Client) -> None:

@@ -122,11 +122,13 @@ export interface Declaration {
   consistency?: "eventual" | "strong";
   /** What a strong bucket can lose, and still serve all keys. */
   survives?: "region" | "node" | "nothing";
+  /** While the bucket moves to this `n` and these `regions`: the ID of that change of the ring. */
+  change?: string;
   /** What becomes of concurrent writes. `"lww"`: the last one wins. */
   conflicts: "siblings" | "lww" | "counter" | "set" | "map";
   /** Copies of each key. */
   n: number;
-  /** How many copies live in which region. Without it, `n` copies live anywhere. */
+  /** How many copies live in which region. Without it, `n` copies live anywhere. `{}` gives regions up. */
   regions?: Record<string, number>;
   /** With `regions`: the region whose nodes coordinate writes. */
   home?: string;
@@ -144,7 +146,9 @@ export interface Declaration {
 }
 
 /** Members that you leave out get their defaults. */
-export type Settings = Partial<Omit<Declaration, "bucket" | "conflicts" | "declared" | "survives" | "ttl">> & {
+export type Settings = Partial<
+  Omit<Declaration, "bucket" | "change" | "conflicts" | "declared" | "survives" | "ttl">
+> & {
   ttl?: Duration | null;
 };
 
@@ -258,6 +262,9 @@ abstract class Keys {
    * Declares the bucket. Settings that you leave out get their defaults, also if it was declared before.
    *
    * Counters, sets, maps and strong buckets must be declared before their use.
+   *
+   * Another `n` or other `regions` move a bucket that has keys. The call does not wait for the move. Until it has ended,
+   * `Client.buckets` shows its ID as `change`.
    */
   async declare(settings: Settings = {}, options: CallOptions = {}): Promise<void> {
     await this.#configure("declare", "PUT", options, this.#declaration(declarable(settings)));

@@ -59,13 +59,12 @@ export function randomId(): string {
   return Array.from(crypto.getRandomValues(new Uint32Array(4)), (part) => part.toString(16).padStart(8, "0")).join("");
 }
 
-/** Leaves out what a strong bucket refuses, if the settings come from a node. */
-export function declarable(settings: Settings & { survives?: string }): Settings {
-  if (settings.consistency !== "strong" || !("bucket" in settings || "survives" in settings)) {
-    const { survives, ...others } = settings;
-    return others;
-  }
-  const { survives, r, w, sloppy, durability, maxSiblings, ...others } = settings;
+/** Leaves out what nodes only show, and what a strong bucket refuses if the settings come from a node. */
+export function declarable(settings: Settings & { survives?: string; change?: string }): Settings {
+  const { survives, change, ...declared } = settings;
+  const wasRead = ["bucket", "survives", "change"].some((name) => name in settings);
+  if (settings.consistency !== "strong" || !wasRead) return declared;
+  const { r, w, sloppy, durability, maxSiblings, ...others } = declared;
   return others;
 }
 

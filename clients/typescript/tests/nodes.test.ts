@@ -191,6 +191,33 @@ test("a bucket with regions says which one has answered", async () => {
   assert.equal((await client.bucket("anywhere").read("k")).region, undefined);
 });
 
+test("a bucket with keys moves", { timeout: 120_000 }, async () => {
+  // One node, because the others hear of a declaration a moment later.
+  const near = new Client(urls[0], { discover: false });
+  const bucket = near.bucket<number>("moving");
+  const shown = async () => {
+    const declaration = (await near.buckets()).find((declaration) => declaration.bucket === bucket.name);
+    assert.ok(declaration);
+    return declaration;
+  };
+  const moved = async () => {
+    while ((await shown()).change !== undefined) await sleep(100);
+    return shown();
+  };
+  await bucket.put("k", 1, { w: "all" });
+  await bucket.declare({ regions: { default: 3 } });
+  const moving = await shown();
+  assert.match(moving.change ?? "", /^\d+$/);
+  await bucket.declare({ ...moving, conflicts: "siblings" });
+  assert.deepEqual((await moved()).regions, { default: 3 });
+
+  await assert.rejects(bucket.declare(), { status: 409 });
+  await bucket.declare({ regions: {}, n: 2 });
+  assert.notEqual((await shown()).change, moving.change);
+  const { n, regions } = await moved();
+  assert.deepEqual([n, regions, await bucket.get("k")], [2, undefined, 1]);
+});
+
 test("no acknowledged write is lost when a node is killed", async (t) => {
   const client = new Client(urls[1]); // The client has to learn the others, because this is the node to be killed.
   const bucket = client.bucket("killed", { merge: union });
