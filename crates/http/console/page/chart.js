@@ -1,73 +1,40 @@
 // A small graph of the last minutes.
 
-import { html, useEffect, useRef, useState } from "./lib.js";
+import { html } from "./lib.js";
 
-const HEIGHT = 96;
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+/** The pixels above the highest grid line, and from there to the lowest. */
+const [TOP, HEIGHT] = [8, 64];
+
+/** The smallest round number that is at least `most`. @param {number} most */
+function roundUp(most) {
+	const unit = 10 ** Math.floor(Math.log10(most));
+	return unit * ([1, 2, 3, 4, 6, 8].find((factor) => factor * unit >= most) ?? 10);
+}
 
 /** @param {{history: Sample[], fields: (keyof Load)[], title: string}} props */
 export function Chart({ history, fields, title }) {
-	const box = useRef(/** @type {any} */ (null));
-	const [plot, setPlot] = useState(/** @type {import("uplot") | null} */ (null));
-
-	useEffect(() => {
-		const element = box.current;
-		const color = (/** @type {string} */ name) => () => getComputedStyle(element).getPropertyValue(name);
-		const axis = {
-			stroke: color("--muted"),
-			font: `11px ${getComputedStyle(element).fontFamily}`,
-			ticks: { show: false },
-		};
-		/** @type {import("uplot").Options} */
-		const options = {
-			width: element.clientWidth,
-			height: HEIGHT,
-			padding: [8, 12, 0, 0],
-			legend: { show: false },
-			cursor: { show: false },
-			scales: {
-				x: { time: false, range: (_, oldest) => [Math.min(oldest, -60), 0] },
-				y: { range: (_, __, most) => [0, most * 1.1 || 1] },
-			},
-			axes: [
-				{
-					...axis,
-					size: 24,
-					gap: 9,
-					grid: { show: false },
-					incrs: [30, 60, 120],
-					values: (_, ticks) => ticks.map((s) => (s ? `${-s} s` : "now")),
-				},
-				{
-					...axis,
-					size: 36,
-					space: 24,
-					grid: { stroke: color("--line"), width: 1 },
-					values: (_, ticks) => ticks.map(compact.format),
-				},
-			],
-			series: [
-				{},
-				...fields.map((_, i) => ({ stroke: color(i ? "--muted" : "--accent"), width: 1.5, points: { show: false } })),
-			],
-		};
-		const made = import("./vendor/uplot.js").then((/** @type {any} */ library) => {
-			const plot = new library.default(options, [], element);
-			const observer = new ResizeObserver(() => plot.setSize({ width: element.clientWidth, height: HEIGHT }));
-			observer.observe(element);
-			setPlot(plot);
-			return () => [observer.disconnect(), plot.destroy()];
+	const now = history.at(-1)?.time ?? 0;
+	const span = Math.max(now - (history[0]?.time ?? 0), 60);
+	const step = span > 180 ? 120 : span > 90 ? 60 : 30;
+	const ages = [0, step, 2 * step, 3 * step].filter((age) => age <= span);
+	const top = roundUp(Math.max(0, ...history.flatMap((sample) => fields.map((field) => sample[field] ?? 0))) || 1);
+	const x = (/** @type {number} */ age) => 100 - (100 * age) / span;
+	const y = (/** @type {number} */ value) => TOP + HEIGHT * (1 - value / top);
+	/** The line has a gap where there is no figure, or where nothing was polled. @param {keyof Load} field */
+	const line = (field) =>
+		history.map(({ time, [field]: value }, i) => {
+			const before = history[i - 1];
+			const joined = before?.[field] != null && time - before.time <= 5;
+			return value == null ? "" : `${joined ? "L" : "M"}${x(now - time)} ${y(value)}`;
 		});
-		return () => made.then((destroy) => destroy());
-	}, []);
 
-	useEffect(() => {
-		const now = history.at(-1)?.time ?? 0;
-		// Leave a gap where nothing was polled.
-		const line = (/** @type {keyof Load} */ field) =>
-			history.map((sample, i) => (sample.time - (history[i - 1] ?? sample).time > 5 ? null : sample[field]));
-		plot?.setData([history.map(({ time }) => time - now), ...fields.map(line)]);
-	}, [plot, history]);
-
-	return html`<div class="chart" ref=${box} role="img" aria-label="Graph: ${title}" />`;
+	return html`<div class="chart" role="img" aria-label="Graph: ${title}"><svg>
+		${[0, top / 2, top].map(
+			(value) => html`<line x2="100%" y1=${y(value)} y2=${y(value)} />
+				<text class="level" x="-6" y=${y(value)}>${compact.format(value)}</text>`,
+		)}
+		${ages.map((age) => html`<text x="${x(age)}%" y="87">${age ? `${age} s` : "now"}</text>`)}
+		<svg viewBox="0 0 100 96" preserveAspectRatio="none">${fields.map((field) => html`<path d=${line(field).join("")} />`)}</svg>
+	</svg></div>`;
 }

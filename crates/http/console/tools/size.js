@@ -3,8 +3,6 @@
 import { readdirSync, readFileSync, statSync } from "node:fs";
 
 const MAX_BYTES = 150_000;
-/** Loaded when a graph is first drawn. */
-const LAZY = "vendor/uplot.js";
 
 const page = new URL("../page/", import.meta.url);
 const index = readFileSync(new URL("index.html", page), "utf8");
@@ -15,7 +13,7 @@ for (const path of readdirSync(page, { recursive: true, encoding: "utf8" })) {
   if (file.isDirectory()) continue;
   total += file.size;
   if (!/\.(html|css|js|svg)$/.test(path)) problems.push(`The node cannot serve this kind of file: ${path}`);
-  if (path.endsWith(".js") && path !== LAZY && !index.includes(`"console/${path}"`)) {
+  if (path.endsWith(".js") && !index.includes(`"console/${path}"`)) {
     problems.push(`index.html does not preload ${path}`);
   }
 }

@@ -7,8 +7,6 @@ const LIBRARIES = [
   { name: "preact", from: "dist/preact.module.js", to: "preact.js" },
   { name: "preact", from: "hooks/dist/hooks.module.js", to: "hooks.js" },
   { name: "htm", from: "dist/htm.module.js", to: "htm.js" },
-  // uPlot has no minified module, so this is its script with an export.
-  { name: "uplot", from: "dist/uPlot.iife.min.js", to: "uplot.js", append: "export default uPlot;\n" },
 ];
 
 const file = (/** @type {string} */ path) => new URL(`../${path}`, import.meta.url);
@@ -16,7 +14,7 @@ const read = (/** @type {string} */ path) => readFileSync(file(path), "utf8");
 
 const outputs = new Map();
 const licences = new Map();
-for (const { name, from, to, append = "" } of LIBRARIES) {
+for (const { name, from, to } of LIBRARIES) {
   const { version, license } = JSON.parse(read(`node_modules/${name}/package.json`));
   const text = read(`node_modules/${name}/LICENSE`).trim();
   const code = read(`node_modules/${name}/${from}`)
@@ -25,7 +23,7 @@ for (const { name, from, to, append = "" } of LIBRARIES) {
     .trim();
   const copyright = text.match(/Copyright (\(c\) )?\d{4}.*/)?.[0] ?? "";
   const header = `// ${name} ${version}, ${license} licence. ${copyright}\n// @ts-nocheck\n`;
-  outputs.set(`page/vendor/${to}`, `${header}${code}\n${append}`);
+  outputs.set(`page/vendor/${to}`, `${header}${code}\n`);
   licences.set(name, `## ${name} ${version}\n\n\`\`\`text\n${text}\n\`\`\`\n`);
 }
 const introduction = "# Libraries in the console\n\n`npm run vendor` writes this file and `page/vendor/`.\n";
