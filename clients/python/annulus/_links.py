@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Literal
 
@@ -25,7 +25,7 @@ class Verification:
     different: int
     """How many of them differ."""
     keys: list[Key]
-    """Up to 20 of the keys that differ."""
+    """Up to 20 of the keys that differ. In a link for all buckets, each begins with its bucket and a slash."""
     repaired: int = 0
     """How many keys a repair has changed."""
 
@@ -36,7 +36,7 @@ class Link:
 
     name: str
     bucket: str
-    """The bucket of this cluster that follows."""
+    """The bucket of this cluster that follows, or `"*"` for all."""
     source_urls: list[str]
     """Nodes of the other cluster, the source."""
     source_bucket: str
@@ -69,6 +69,12 @@ class Link:
     """The result of the latest verification or repair that has ended."""
     waits_for: str | None = None
     """Why `checking` gets no further."""
+    accounts: bool = False
+    """Whether the link copies accounts."""
+    buckets: int | None = None
+    """How many buckets a link for all buckets follows. `None` for other links."""
+    left_out: list[str] = field(default_factory=list)
+    """The buckets whose keys a link for all buckets does not copy, because they are strong on either side."""
 
 
 class Links(BaseClient):
@@ -83,6 +89,7 @@ class Links(BaseClient):
         *,
         source_bucket: str | None = None,
         standby: bool | None = None,
+        accounts: bool | None = None,
         token: str | None = None,
         authority: File | None = None,
     ) -> Plan[Link]:
@@ -92,8 +99,12 @@ class Links(BaseClient):
         a new link is no standby, and an existing one stays as it is. A source that does not answer is accepted, and the
         link is `"failing"` until it does.
 
-        `token` belongs to an account at the source that may read the bucket. `authority` is the source's authority: a
-        path such as `ca.pem`, or PEM text. An existing link keeps both if you leave them out and keep `source_urls`.
+        The `bucket` `"*"` follows all buckets of the source, also later ones. With `accounts`, such a link also copies
+        accounts. If you leave that out, a new link does not, and an existing one stays as it is.
+
+        `token` belongs to an account at the source that may read the bucket, or to an administrator for all buckets.
+        `authority` is the source's authority: a path such as `ca.pem`, or PEM text. An existing link keeps both if you
+        leave them out and keep `source_urls`.
         """
         urls = source_urls.split(",") if isinstance(source_urls, str) else source_urls
         document = {
@@ -101,6 +112,7 @@ class Links(BaseClient):
             "bucket": bucket,
             "source_bucket": source_bucket,
             "standby": standby,
+            "accounts": accounts,
             "token": None if token is None else token.strip(),
             "authority": None if authority is None else pem_of(authority),
         }
@@ -197,6 +209,9 @@ def link_of(members: Mapping[str, Any]) -> Link:
         checking=members.get("checking"),
         verified=verification_of(members["verified"]) if members.get("verified") else None,
         waits_for=members.get("waits_for"),
+        accounts=members.get("accounts", False),
+        buckets=members.get("buckets"),
+        left_out=members.get("left_out", []),
     )
 
 

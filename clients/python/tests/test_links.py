@@ -280,3 +280,23 @@ def test_verification_finds_a_write_of_the_standby_and_a_repair_drops_it(
     result_of(follower.repair_link("dr", keep="source"))
     assert not wait_for_state(follower, "dr", "following").differs
     assert ours.get_many(["theirs", "drill"]) == {"theirs": 1}
+
+
+def test_one_link_follows_all_buckets() -> None:
+    with node(program()) as theirs, node(program()) as ours, Client(theirs) as source, Client(ours) as follower:
+        source.bucket("early").put("k", 1)
+        source.bucket("locks").declare(consistency="strong")
+        single = follower.put_link("single", "early", theirs)
+        assert (single.accounts, single.buckets, single.left_out) == (False, None, [])
+        follower.delete_link("single")
+
+        new = follower.put_link("dr", "*", theirs, standby=True)
+        assert (new.bucket, new.source_bucket, new.accounts) == ("*", "*", False)
+        source.bucket("late").put("k", 2)
+        wait_until(lambda: (follower.bucket("early").get("k"), follower.bucket("late").get("k")) == (1, 2))
+        wait_until(lambda: (follower.link("dr").buckets or 0) >= 2)
+        wait_until(lambda: follower.link("dr").left_out == ["locks"])
+
+        assert follower.put_link("dr", "*", theirs, accounts=True).accounts
+        assert follower.put_link("dr", "*", theirs).accounts
+        assert not follower.put_link("dr", "*", theirs, accounts=False).accounts

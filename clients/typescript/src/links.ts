@@ -8,7 +8,7 @@ import { type Key, textOrBytes, toBytes, toText } from "./values.js";
 
 /** What an administrator decides about a link. */
 export interface LinkSettings {
-  /** The bucket of this cluster that follows. */
+  /** The bucket of this cluster that follows. `"*"` follows all buckets of the source, also later ones. */
   bucket: string;
   /** The URLs of 1 to 16 nodes of the other cluster, the source. */
   from: string | readonly string[];
@@ -19,7 +19,12 @@ export interface LinkSettings {
    * stays as it is.
    */
   standby?: boolean | undefined;
-  /** The token of an account at the source that may read the bucket. */
+  /**
+   * Whether a link for all buckets also copies accounts. If you leave it out, a new link does not, and an existing one
+   * stays as it is.
+   */
+  accounts?: boolean | undefined;
+  /** The token of an account at the source that may read the bucket, or of an administrator for all buckets. */
   token?: string | undefined;
   /** The authority of the source, such as its `ca.pem`. */
   ca?: Pem | undefined;
@@ -34,7 +39,7 @@ export interface Verification {
   repaired: number;
   /** How many of them differ. */
   different: number;
-  /** Up to 20 of the keys that differ. */
+  /** Up to 20 of the keys that differ. In a link for all buckets, each begins with its bucket and a slash. */
   keys: Key[];
 }
 
@@ -49,7 +54,7 @@ export interface RepairOptions extends CallOptions {
 /** A link, as a node has returned it. No node shows its token or its authority. */
 export interface Link {
   name: string;
-  /** The bucket of this cluster that follows. */
+  /** The bucket of this cluster that follows, or `"*"` for all. */
   bucket: string;
   /** Nodes of the other cluster, the source. */
   from: string[];
@@ -83,6 +88,12 @@ export interface Link {
   waitsFor?: string | undefined;
   /** The result of the latest verification or repair that has ended. */
   verified?: Verification | undefined;
+  /** Whether the link copies accounts. */
+  accounts?: boolean;
+  /** How many buckets a link for all buckets follows. `undefined` for other links. */
+  buckets?: number | undefined;
+  /** The buckets whose keys a link for all buckets does not copy, because they are strong on either side. */
+  leftOut?: string[];
 }
 
 /** A link in JSON. */
@@ -98,6 +109,9 @@ type StoredLink = Pick<Link, "bucket" | "from" | "standby" | "state" | "received
   differs?: boolean;
   checking?: Link["checking"];
   waits_for?: string;
+  accounts?: boolean;
+  buckets?: number;
+  left_out?: string[];
   verified?: Omit<Verification, "at" | "keys"> & { at: string; keys: (string | { base64: string })[] };
 };
 
@@ -118,6 +132,8 @@ const REPORTED: readonly Exclude<keyof Link, keyof LinkSettings>[] = [
   "checking",
   "waitsFor",
   "verified",
+  "buckets",
+  "leftOut",
 ];
 
 /** The links of a cluster. A call about a link that does not exist throws an error with the status 404. */
@@ -133,13 +149,14 @@ export class Links {
    * that does not answer is accepted, and the link is `"failing"` until it does.
    */
   async put(name: string, settings: LinkSettings, options: CallOptions = {}): Promise<Link> {
-    checkNames(settings, ["bucket", "from", "sourceBucket", "standby", "token", "ca"], REPORTED);
-    const { bucket, from, sourceBucket, standby, token, ca } = settings;
+    checkNames(settings, ["bucket", "from", "sourceBucket", "standby", "accounts", "token", "ca"], REPORTED);
+    const { bucket, from, sourceBucket, standby, accounts, token, ca } = settings;
     const document = {
       from: typeof from === "string" ? from.split(",").map((url) => url.trim()) : from,
       bucket,
       source_bucket: sourceBucket,
       standby,
+      accounts,
       token: token?.trim(),
       // Only the certificates. A file such as `admin.pem` also has a key, which must not leave this machine.
       authority: ca === undefined ? undefined : certificates(ca, "ca").join("\n"),
@@ -239,5 +256,8 @@ function linkOf(stored: StoredLink): Link {
     checking,
     waitsFor: stored.waits_for,
     verified: verified && { ...verified, at: new Date(verified.at), keys: verified.keys.map(textOrBytes) },
+    accounts: stored.accounts ?? false,
+    buckets: stored.buckets,
+    leftOut: stored.left_out ?? [],
   };
 }

@@ -264,3 +264,34 @@ test("a verification finds a write of the standby, and a repair drops it", async
   assert.equal((await linkWhere(({ state }) => state === "following")).differs, false);
   assert.deepEqual(await ours.getMany(["theirs", "drill"]), new Map([["theirs", 1]]));
 });
+
+test("one link follows all buckets", async (t) => {
+  const start = async () => {
+    const node = await startNode({ program: annulus });
+    t.after(() => node.stop());
+    return node.url;
+  };
+  const [from, url] = await Promise.all([start(), start()]);
+  const [source, follower] = [new Client(from), new Client(url)];
+  const { links } = follower;
+  await source.bucket("early").put("k", 1);
+  await source.bucket("locks").declare({ consistency: "strong" });
+  const single = await links.put("single", { bucket: "early", from });
+  assert.deepEqual([single.accounts, single.buckets, single.leftOut], [false, undefined, []]);
+  await links.delete("single");
+
+  const made = await links.put("dr", { bucket: "*", from, standby: true });
+  assert.deepEqual([made.bucket, made.sourceBucket, made.accounts], ["*", "*", false]);
+  await source.bucket("late").put("k", 2);
+  const values = () => Promise.all(["early", "late"].map((name) => follower.bucket(name).get("k")));
+  await until(values, ([early, late]) => early === 1 && late === 2);
+  const link = await until(
+    () => links.get("dr"),
+    ({ buckets = 0, leftOut = [] }) => buckets >= 2 && leftOut.length > 0,
+  );
+  assert.deepEqual(link.leftOut, ["locks"]);
+
+  assert.equal((await links.put("dr", { ...link, accounts: true })).accounts, true);
+  assert.equal((await links.put("dr", { bucket: "*", from })).accounts, true);
+  assert.equal((await links.put("dr", { bucket: "*", from, accounts: false })).accounts, false);
+});
