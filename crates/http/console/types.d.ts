@@ -154,6 +154,12 @@ interface Link {
 /** The groups of strong buckets, as one node sees them. */
 type Groups = Record<"all" | "held" | "led" | "catching_up" | "without_leader" | "closed", number>;
 
+/** Where the copies of a bucket live. */
+interface Shape {
+  n?: number;
+  regions?: Record<string, number> | null;
+}
+
 interface Bucket {
   bucket: string;
   consistency?: "strong";
@@ -161,6 +167,8 @@ interface Bucket {
   n: number;
   regions?: Record<string, number>;
   home?: string;
+  /** The change of the ring that is moving the bucket to this `n` and these `regions`. */
+  change?: string;
   r: string | number;
   w: string | number;
   sloppy: boolean;

@@ -36,16 +36,17 @@ export async function request(path, { accept = [], timeout = 60_000, ...init } =
 	const response = await fetch(`v1/${path}`, { ...init, headers, signal, cache: "no-store" });
 	if (response.status < 400 || accept.includes(response.status)) return response;
 	const bucket = path.match(/^(?:kv|explain|buckets)\/([^/?]+)/)?.[1];
-	const right = bucket && `--${init.method === "PUT" ? "write" : "read"} ${bucket}`;
+	const declares = init.method && path.startsWith("buckets/");
+	const right = declares ? "--admin" : bucket && `--${init.method === "PUT" ? "write" : "read"} ${bucket}`;
 	throw new Failure(response, await response.json().catch(() => ({})), right);
 }
 
 /** @param {string} path @param {Options} [options] */
 export const json = async (path, options) => (await request(path, { timeout: 10_000, ...options })).json();
 
-/** @param {string} path @param {object} body */
-export const post = (path, body) =>
-	json(path, { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(body) });
+/** The timeout is long, because a declaration waits for a running change. @param {string} path @param {object} body */
+export const post = (path, body, method = "POST") =>
+	json(path, { method, timeout: 30_000, headers: { "content-type": "application/json" }, body: JSON.stringify(body) });
 
 /** Saves data as a file. The type keeps the browser from running it. @param {BlobPart} data @param {string} name */
 export function save(data, name) {

@@ -1,22 +1,14 @@
 // The view "Data": the buckets, and the keys of one.
 
-import { json, request } from "./api.js";
+import { json } from "./api.js";
+import { BUCKET_NAME, badName, copies, declaration } from "./bucket.js";
 import { fromUrl, label, toBytes, toText, toUrl, utf8 } from "./bytes.js";
 import { plural } from "./format.js";
 import { Key } from "./key.js";
 import { html, useState } from "./lib.js";
 import { useLoad } from "./load.js";
+import { Move } from "./move.js";
 import { card, facts, loaded, note, onSubmit, table } from "./ui.js";
-
-const BUCKET_NAME = /^(?!\.\.?$)[\w.-]{1,64}$/;
-
-/** @param {Bucket} bucket */
-const copies = ({ n, regions }) =>
-	regions
-		? Object.entries(regions)
-				.map((pair) => pair.join(": "))
-				.join(", ")
-		: n;
 
 /** @param {Bucket} bucket */
 const levels = ({ consistency, r, w }) => consistency ?? `${r} / ${w}`;
@@ -54,7 +46,7 @@ function Buckets() {
 const settingsView = (settings) =>
 	facts({
 		Conflicts: settings.conflicts,
-		Copies: copies(settings),
+		Copies: [copies(settings), settings.change && ` once change ${settings.change} has settled`],
 		Home: settings.home,
 		"Read / write": levels(settings),
 		Survives:
@@ -91,10 +83,14 @@ function Keys({ bucket, query }) {
 	);
 }
 
-/** @param {{bucket: string, name: Bytes, query: string}} props */
-function InBucket({ bucket, name, query }) {
-	/** @type {Loaded<Partial<Bucket>>} */
-	const state = useLoad(async () => (await request(`buckets/${bucket}`, { accept: [404] })).json(), []);
+/** @param {{cluster: Cluster, bucket: string, name: Bytes, query: string}} props */
+function InBucket({ cluster, bucket, name, query }) {
+	const [asked, setAsked] = useState(0);
+	const reload = () => setAsked((n) => n + 1);
+	// A move that somebody else begins shows as a new epoch.
+	const state = useLoad(declaration(bucket), [asked, !name.length && cluster.epoch], 2000);
+	const move =
+		cluster.load && state.data && html`<${Move} ...${{ cluster, bucket }} settings=${state.data} reload=${reload} />`;
 	const { conflicts } = state.data ?? {};
 	const settings = () =>
 		conflicts
@@ -110,13 +106,13 @@ function InBucket({ bucket, name, query }) {
 						state,
 						() => html`<${Key} key=${toUrl(name)} bucket=${bucket} name=${toUrl(name)} conflicts=${conflicts} />`,
 					)
-				: [card("Settings", loaded(state, settings)), html`<${Keys} bucket=${bucket} query=${query} />`]
+				: [card("Settings", loaded(state, settings)), move, html`<${Keys} bucket=${bucket} query=${query} />`]
 		}`;
 }
 
-/** @param {{path: string[], query: string}} props */
-export function Data({ path: [bucket, ...key], query }) {
+/** @param {{cluster: Cluster, path: string[], query: string}} props */
+export function Data({ cluster, path: [bucket, ...key], query }) {
 	if (!bucket) return html`<${Buckets} />`;
-	if (!BUCKET_NAME.test(bucket)) return note("The name of a bucket has 1 to 64 characters of a-z A-Z 0-9 . _ -");
-	return html`<${InBucket} key=${bucket} bucket=${bucket} name=${fromUrl(key.join("/"))} query=${query} />`;
+	if (!BUCKET_NAME.test(bucket)) return badName();
+	return html`<${InBucket} key=${bucket} cluster=${cluster} bucket=${bucket} name=${fromUrl(key.join("/"))} query=${query} />`;
 }

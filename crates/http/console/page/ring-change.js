@@ -34,7 +34,7 @@ const names = (nodes) => [
 ];
 
 /** @param {Plan} plan */
-const planView = ({ moves, nodes, estimated_seconds, warnings }) => [
+export const planView = ({ moves, nodes, estimated_seconds, warnings }) => [
 	note("This is the plan. Nothing has changed yet."),
 	facts({
 		Moves: plural(moves.copies, "copy", "copies"),
@@ -92,12 +92,20 @@ function Planner({ cluster, ring }) {
 		</form>${failure(error)}${dialog}`;
 }
 
+/** @param {Change} change */
+export const isRunning = ({ state, waiting_for }) => ["copying", "joint"].includes(state) || waiting_for.length > 0;
+
+/** @param {Change} change */
+export const outcome = ({ id, state }) => `Change ${id} ${state === "settled" ? "has settled" : "was cancelled"}`;
+
 /** @param {{change: Change}} props */
-function Progress({ change: { id, state, copies, copies_moved, bytes, bytes_moved, waiting_for } }) {
+export function Progress({ change: { id, state, copies, copies_moved, bytes, bytes_moved, waiting_for } }) {
 	const [asking, setAsking] = useState(false);
 	const cancel = () => json(`cluster/changes/${id}`, { method: "DELETE" });
 	const phase = state === "joint" ? "switching to the new owners" : state === "cancelled" ? "being cancelled" : state;
-	const moved = `${count(copies_moved)} of ${count(copies)} copies moved, ${size(bytes_moved)} of ${size(bytes)}`;
+	const moved = copies
+		? `${count(copies_moved)} of ${count(copies)} copies moved, ${size(bytes_moved)} of ${size(bytes)}`
+		: "No copies to move so far";
 	return card(
 		`Change ${id} is ${phase}`,
 		html`<progress max=${copies || 1} value=${copies_moved} aria-label="Copies moved" />
@@ -119,8 +127,7 @@ export function Changes(props) {
 	/** @type {Loaded<{changes: Change[]}>} */
 	const { data, error } = useLoad(() => json("cluster/changes"), [], 1000);
 	const last = data?.changes[0];
-	const running = last && (["copying", "joint"].includes(last.state) || last.waiting_for.length > 0);
-	const outcome = last && !running && `Change ${last.id} ${last.state === "settled" ? "has settled" : "was cancelled"}`;
+	const running = last && isRunning(last);
 	return html`${error?.status ? failure(error) : null}${running && html`<${Progress} key=${last.id} change=${last} />`}
-		${card(html`Change the ring <small>${outcome}</small>`, html`<${Planner} ...${props} />`)}`;
+		${card(html`Change the ring <small>${last && !running && outcome(last)}</small>`, html`<${Planner} ...${props} />`)}`;
 }

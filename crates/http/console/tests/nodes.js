@@ -38,7 +38,7 @@ export class Nodes {
   #running = new Map();
   #dir = mkdtempSync(join(tmpdir(), "annulus-console-"));
 
-  /** @param {{base: number, size: number, secure?: boolean}} options */
+  /** @param {{base: number, size: number, secure?: boolean, regions?: string[]}} options `regions` has that of each node. */
   constructor(options) {
     this.options = options;
     this.founders = Array.from({ length: options.size }, (_, i) => i + 1);
@@ -63,7 +63,7 @@ export class Nodes {
 
   /** @param {number} i */
   start(i) {
-    const { base, size, secure } = this.options;
+    const { base, size, secure, regions } = this.options;
     const peer = (/** @type {number} */ i) => `127.0.0.1:${base + 50 + i}`;
     const options = {
       name: `n${i}`,
@@ -76,6 +76,7 @@ export class Nodes {
       replicas: Math.min(size, 3),
       "max-value-bytes": "8MiB",
       ...(i <= size && { "bootstrap-expect": size }),
+      ...(regions && { region: regions[i - 1] }),
       ...(secure && { certificate: `n${i}.pem` }),
     };
     const flags = Object.entries(options).map(([name, value]) => `--${name}=${value}`);
