@@ -53,7 +53,7 @@ from ._options import (
 from ._progress import Progress
 from ._strong import ABSENT, condition_headers, context_of, declarable, idempotency_headers, revision_of
 from ._tracing import Trace
-from ._values import META, Entry, Key, Merge, Version, Written, encode, time_text
+from ._values import META, Entry, Key, Merge, Written, encode, time_text
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -438,9 +438,7 @@ class BaseBucket:
                 for key, result in zip(keys, reply.results, strict=True):
                     status = result["status"]
                     if "context" in result or status in (200, 204) or (status == 404 and "etag" in result):
-                        found = [result] if status == 200 else result.get("siblings", [])
-                        versions = [Version.from_json(version) for version in found]
-                        entries[key] = Entry(self._full(key), versions, result.get("context", ""), None, self._merge)
+                        entries[key] = Entry.from_result(self._full(key), result, self._merge)
                         errors.pop(key, None)
                         progress.advance()  # It takes long to go through millions of results.
                         continue
@@ -716,6 +714,14 @@ class Values(BaseBucket):
         if errors:
             raise BatchError("get", self.name, len(entries), errors)
         return values
+
+    @method
+    def read_many(self, keys: Iterable[K], **options: Unpack[ReadOptions]) -> Plan[dict[K, Entry]]:
+        """As `get_many`, but returns what `read` does, also for keys without a value.
+
+        Only the entries of a strong bucket have an `etag`.
+        """
+        return self._batch("get", {key: {} for key in keys}, options)
 
     @method
     def put_many(self, values: Mapping[K, Any], **options: Unpack[PutOptions]) -> Plan[None]:

@@ -92,7 +92,7 @@ class SiblingsError(AnnulusError):
 
 
 class BatchError(AnnulusError):
-    """Some keys of a `get_many`, `put_many` or `delete_many` failed. The other keys succeeded."""
+    """Some keys of a `get_many`, `read_many`, `put_many` or `delete_many` failed. The other keys succeeded."""
 
     def __init__(self, operation: str, bucket: str, keys: int, errors: Mapping[Any, AnnulusError]) -> None:
         super().__init__(operation, bucket, keys, errors)

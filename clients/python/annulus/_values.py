@@ -13,7 +13,7 @@ from typing import Any
 
 from ._errors import SiblingsError
 from ._http import Response
-from ._strong import context_of, revision_of
+from ._strong import ABSENT, context_of, revision_of
 from ._warnings import warn
 
 Key = str | bytes
@@ -162,6 +162,15 @@ class Entry:
         region = headers.get("annulus-region")
         entry = (name, versions, context_of(response), headers.get("etag"), merge, read_at, region)
         return cls(*entry, revision=revision_of(response), is_stale="annulus-stale" in headers)
+
+    @classmethod
+    def from_result(cls, name: str, result: Mapping[str, Any], merge: Merge | None) -> Entry:
+        """From a result line of a batch. Strong buckets send no context, so the revision takes its place."""
+        found = [result] if result["status"] == 200 else result.get("siblings", [])
+        versions = [Version.from_json(version) for version in found]
+        revision = result.get("revision")
+        context = result.get("context", str(revision or ABSENT))
+        return cls(name, versions, context, result.get("etag"), merge, region=result.get("region"), revision=revision)
 
 
 @dataclass(frozen=True)

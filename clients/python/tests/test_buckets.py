@@ -314,3 +314,15 @@ def test_errors_and_reprs_have_no_tokens() -> None:
     with client_of().session("secret\n") as session, pytest.raises(ValueError, match="annulus-session") as caught:
         session.bucket("b").get("k")
     assert "secret" not in str(caught.value) + repr(session._session)
+
+
+def test_answers_of_a_region_that_is_behind_are_accepted() -> None:
+    def behind(members: dict[str, Any]) -> Handler:
+        return lambda _: respond(200, {**members, "region": "eu", "behind": 12})
+
+    result = behind({"status": 200, "context": "c", "content_type": "text/plain", "value": "YQ=="})
+    entry = bucket_of(result).read_many(["k"])["k"]
+    assert (entry.value, entry.region) == ("a", "eu")
+    changes = bucket_of().changes("t1", timeout=0)
+    changes._pool = Script([behind({"token": "t2"})])  # A feed does not use the pool of its client.
+    assert (list(changes), changes.token) == ([], "t2")

@@ -234,6 +234,15 @@ def test_bucket_with_regions_says_which_one_has_answered(client: Client) -> None
     assert (entry.value, entry.region) == (1, "default")
     assert client.bucket("anywhere").read("k").region is None
 
+    entries = bucket.read_many(["k", "missing"])
+    found = {key: (entry.value, entry.region) for key, entry in entries.items()}
+    assert found == {"k": (1, "default"), "missing": (None, "default")}
+    assert client.bucket("anywhere").read_many(["k"])["k"].region is None
+    bucket.put("k", 2, context=entries["k"].context)
+    bucket.put_many({"other": 3})
+    assert bucket.get_many(bucket.keys()) == {"k": 2, "other": 3}
+    assert {change.key for change in bucket.changes(0, timeout=0)} == {"k", "other"}
+
 
 def test_bucket_with_keys_moves(cluster: LocalCluster) -> None:
     # One node, because the others hear of a declaration a moment later.

@@ -54,6 +54,9 @@ def test_other_calls_work_in_a_strong_bucket(client: Client) -> None:
     bucket = strong(client, "ordinary")
     bucket.put_many({"a": 1, "b": 2})
     assert bucket.get_many(["a", "b", "c"]) == {"a": 1, "b": 2}
+    for key, entry in bucket.read_many(["a", "c"]).items():
+        single = bucket.read(key)
+        assert (entry.context, entry.etag, entry.revision) == (single.context, single.etag, single.revision)
     assert (bucket.touch("a", ttl="1h"), bucket.touch("c", ttl="1h")) == (True, False)
     expires = bucket.read("a").expires
     bucket.update("a", lambda n: n + 1)

@@ -376,8 +376,11 @@ abstract class Keys {
             const facts = {
               name,
               versions: found.map(decodeVersion<T>),
-              context: result.context ?? "",
-              etag: undefined,
+              // Strong buckets send no context, so the revision takes its place.
+              context: result.context ?? String(result.revision ?? ABSENT),
+              etag: result.etag,
+              region: result.region,
+              ...(result.revision && { revision: result.revision }),
             };
             entries.set(key, entryOf(facts, merge));
             errors.delete(key);
@@ -620,7 +623,7 @@ export class Bucket<T> extends Keys {
 
   /** Returns the values of those keys that have one. Not part of a session. `timeout` limits each request. */
   async getMany<K extends Key>(keys: Iterable<K>, options: ReadOptions = {}): Promise<Map<K, T>> {
-    const entries = await this.batch("get", new Map(Array.from(keys, (key) => [key, {}])), options, this.#merge);
+    const entries = await this.readMany(keys, options);
     const values = new Map<K, T>();
     const errors = new Map<K, AnnulusError>();
     for (const [key, entry] of entries) {
@@ -633,6 +636,14 @@ export class Bucket<T> extends Keys {
     }
     if (errors.size > 0) throw new BatchError("get", entries.size, errors);
     return values;
+  }
+
+  /**
+   * As `getMany`, but returns what `read` does, also for keys without a value. Only the entries of a strong bucket have
+   * an `etag`.
+   */
+  async readMany<K extends Key>(keys: Iterable<K>, options: ReadOptions = {}): Promise<Map<K, Entry<T>>> {
+    return this.batch("get", new Map(Array.from(keys, (key) => [key, {}])), options, this.#merge);
   }
 
   /**
@@ -662,7 +673,14 @@ export class Bucket<T> extends Keys {
 type Line<K> = [key: K, line: string];
 
 type BatchResult = Failure &
-  StoredVersion & { status: number; context?: string; etag?: string; siblings?: StoredVersion[] };
+  StoredVersion & {
+    status: number;
+    context?: string;
+    etag?: string;
+    revision?: number;
+    region?: string;
+    siblings?: StoredVersion[];
+  };
 
 /** That a key has no value is a success, too. Strong buckets give no context. */
 function isDone({ status, context, etag }: BatchResult): boolean {

@@ -112,7 +112,7 @@ export class SiblingsError extends AnnulusError {
   }
 }
 
-/** Some keys of a `getMany`, `putMany` or `deleteMany` failed. The other keys succeeded. */
+/** Some keys of a `getMany`, `readMany`, `putMany` or `deleteMany` failed. The other keys succeeded. */
 export class BatchError extends AnnulusError {
   constructor(
     operation: string,

@@ -35,7 +35,7 @@ export interface Entry<T> {
   context: string;
   /** Changes with each change of the key. Pass it to `put` or `delete` as `ifMatch`. */
   etag: string | undefined;
-  /** The region whose copies have answered a `read`. `undefined` if the bucket has no `regions`. */
+  /** The region whose copies have answered a `read` or `readMany`. `undefined` if the bucket has no `regions`. */
   region?: string | undefined;
   /** When the last of the versions expires. `undefined` if one of them never does. */
   readonly expires?: Date | undefined;

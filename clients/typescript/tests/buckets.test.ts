@@ -284,3 +284,13 @@ test("durations are milliseconds or text", async (t) => {
     await assert.rejects(bucketOf().get("k", { timeout }), /invalid duration/);
   }
 });
+
+test("answers of a region that is behind are accepted", async () => {
+  const behind = (members: object) => () => Response.json({ ...members, region: "eu", behind: 12 });
+  const result = behind({ status: 200, context: "c", content_type: "text/plain", value: "YQ==" });
+  const entry = (await bucketOf(result).readMany(["k"])).get("k");
+  assert.deepEqual([entry?.value, entry?.region], ["a", "eu"]);
+  const token = behind({ token: "t2" });
+  const changes = bucketOf(token, token, token).changes({ since: "t1", timeout: 0 });
+  assert.deepEqual([(await changes.next()).done, changes.token], [true, "t2"]);
+});

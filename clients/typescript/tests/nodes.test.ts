@@ -189,6 +189,16 @@ test("a bucket with regions says which one has answered", async () => {
   const entry = await bucket.read("k", { r: "local_quorum" });
   assert.deepEqual([entry.value, entry.region], [1, "default"]);
   assert.equal((await client.bucket("anywhere").read("k")).region, undefined);
+
+  const entries = await bucket.readMany(["k", "missing"]);
+  const found = Object.fromEntries(Array.from(entries, ([key, { value, region }]) => [key, [value, region]]));
+  assert.deepEqual(found, { k: [1, "default"], missing: [undefined, "default"] });
+  assert.equal((await client.bucket("anywhere").readMany(["k"])).get("k")?.region, undefined);
+  await bucket.put("k", 2, { context: entries.get("k")?.context });
+  await bucket.putMany([["other", 3]]);
+  assert.deepEqual(Object.fromEntries(await bucket.getMany(await collect(bucket.keys()))), { k: 2, other: 3 });
+  const changes = await collect(bucket.changes({ since: "beginning", timeout: 0 }));
+  assert.deepEqual(new Set(changes.map(({ key }) => key)), new Set(["k", "other"]));
 });
 
 test("a bucket with keys moves", { timeout: 120_000 }, async () => {

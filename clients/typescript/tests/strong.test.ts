@@ -39,6 +39,10 @@ test("the other calls work in a strong bucket", async () => {
   const bucket = await strong("ordinary");
   await bucket.putMany(Object.entries({ a: 1, b: 2 }));
   assert.deepEqual(Object.fromEntries(await bucket.getMany(["a", "b", "c"])), { a: 1, b: 2 });
+  for (const [key, { context, etag, revision }] of await bucket.readMany(["a", "c"])) {
+    const single = await bucket.read(key);
+    assert.deepEqual([context, etag, revision], [single.context, single.etag, single.revision]);
+  }
   assert.deepEqual([await bucket.touch("a", { ttl: "1h" }), await bucket.touch("c", { ttl: "1h" })], [true, false]);
   const { expires } = await bucket.read("a");
   await bucket.update("a", add);
