@@ -245,7 +245,7 @@ def test_bucket_with_regions_says_which_one_has_answered(client: Client) -> None
 
 
 def test_bucket_with_keys_moves(cluster: LocalCluster) -> None:
-    # One node, because the others hear of a declaration a moment later.
+    # One node, because the others may see the end of a move at another time.
     with Client(cluster.urls[0], discover=False) as client:
         bucket = client.bucket("moving")
 

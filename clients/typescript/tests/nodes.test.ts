@@ -202,7 +202,7 @@ test("a bucket with regions says which one has answered", async () => {
 });
 
 test("a bucket with keys moves", { timeout: 120_000 }, async () => {
-  // One node, because the others hear of a declaration a moment later.
+  // One node, because the others may see the end of a move at another time.
   const near = new Client(urls[0], { discover: false });
   const bucket = near.bucket<number>("moving");
   const shown = async () => {
