@@ -75,6 +75,7 @@ interface Ring {
   epoch: number;
   partitions: number;
   n: number;
+  members?: string[];
   pin?: string[];
   owners: string[][];
 }
@@ -126,8 +127,13 @@ interface Consumer {
 /** Makes a bucket of this cluster follow a bucket of another cluster, the source. */
 interface Link {
   link: string;
+  /** `*` if the link follows all buckets. */
   bucket: string;
   source_bucket: string;
+  /** For `*`: whether it copies accounts, how many buckets it follows, and those whose keys it does not copy. */
+  accounts?: boolean;
+  buckets?: number;
+  left_out?: string[];
   from: string[];
   standby: boolean;
   state: "copying" | "following" | "failing";

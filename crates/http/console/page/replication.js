@@ -3,12 +3,13 @@
 import { json } from "./api.js";
 import { label, toBytes } from "./bytes.js";
 import { byName } from "./cluster.js";
-import { count, date, duration, millis, size } from "./format.js";
+import { count, date, duration, millis, plural, size } from "./format.js";
 import { html, useState } from "./lib.js";
 import { useAction, useLoad } from "./load.js";
 import { button, Confirm, card, facts, failure, loaded, needsMonitor, note, prose, status, table } from "./ui.js";
 
 const MATRIX_SIDE = 10;
+const MAX_LEFT_OUT = 50;
 
 /** The lag of each pair. A large cluster shows the nodes with the largest lags. @param {Member[]} nodes */
 function matrix(nodes) {
@@ -91,49 +92,69 @@ const groupFacts = ({ all, held, led, catching_up, without_leader, closed }) =>
 /** @type {Record<Link["state"], Tone>} */
 const TONES = { copying: "note", following: "good", failing: "critical" };
 
+/** The buckets whose keys a link does not copy, and what follows from that. @param {string[]} buckets @param {string} text */
+const leftOut = (buckets, text) =>
+	buckets.length > 0 &&
+	html`<div class="box critical">
+		<h2>${status("critical", `${plural(buckets.length, "strong bucket is", "strong buckets are")} left out`)}</h2>
+		<p class="row">${buckets.slice(0, MAX_LEFT_OUT).map((bucket) => html`<a href="#/data/${bucket}">${bucket}</a>`)}
+			${buckets.length > MAX_LEFT_OUT && `and ${count(buckets.length - MAX_LEFT_OUT)} more`}</p>
+		<p>${prose(text)}</p>
+	</div>`;
+
 /** @param {{link: Link}} props */
 function LinkView({ link }) {
-	const { link: name, bucket, state, standby, error, warning, differs, checking, verified } = link;
+	const { link: name, bucket, state, standby, error, warning, differs, checking, verified, left_out = [] } = link;
+	const all = bucket === "*";
+	const partial = left_out.length > 0;
 	const [asking, ask] = useState("");
 	const close = () => ask("");
 	const start = (/** @type {string} */ op) => () => json(`links/${name}?op=${op}`, { method: "POST" });
 	const verify = useAction();
+	const scope = partial ? ", without the buckets that are left out" : all ? " in all buckets" : "";
 	// The dialogs repeat these, because they say what would be lost.
 	const progress = {
 		State: status(TONES[state], state),
 		Behind: link.current_at ? duration(link.behind_seconds) : "no full copy yet",
-		Differs: differs && "differs from its source",
+		Differs: differs && `${all ? "a bucket " : ""}differs from its source`,
 		Checking: checking,
 		Verified:
-			verified && `${date(verified.at)}: ${count(verified.different)} of ${count(verified.compared)} keys differ`,
+			verified &&
+			`${date(verified.at)}: ${count(verified.different)} of ${count(verified.compared)} keys differ${scope}`,
 		"Keys that differ": verified?.keys.map((key) => label(toBytes(key))).join(", "),
 	};
 	const settings = {
-		Bucket: bucket,
-		Standby: standby ? "yes, refuses writes" : "no",
-		"Source bucket": link.source_bucket,
+		Bucket: !all && bucket,
+		Buckets: all && `all: ${count(link.buckets)} followed${partial ? `, ${count(left_out.length)} left out` : ""}`,
+		Accounts: all && (link.accounts ? "copied" : "not copied"),
+		Standby: standby ? `yes, refuses writes${all ? " to all buckets" : ""}` : "no",
+		"Source bucket": !all && link.source_bucket,
 		Source: link.from.join(", "),
 	};
 	return html`<article class="box" aria-label=${name}>
 		<div class="row title"><h2>${name}</h2><div class="row">
-			${differs != null && !checking && button("Verify", () => verify.run(start("verify")))}
+			${differs != null && !checking && button(all ? "Verify all buckets" : "Verify", () => verify.run(start("verify")))}
 			${(differs || !!verified?.different) && button("Repair…", () => ask("repair"))}
 			${standby && button("Promote…", () => ask("promote"))}</div></div>
 		${failure(verify.error)}
+		${leftOut(left_out, "A link does not copy the keys of strong buckets. Keep a backup of these keys.")}
 		${facts({ ...progress, ...settings })}
 		${error && html`<p class="box critical">${prose(error)}</p>`}
 		${warning && html`<p class="box warning">${prose(warning)}</p>`}
 		${
 			asking === "promote" &&
 			html`<${Confirm} title="Promote ${name}" verb="Promote the standby" action=${start("promote")} close=${close}>
-				<p>Bucket <b>${bucket}</b> will take writes from clients. The link goes on following, and the source is not stopped.</p>
-				${facts(progress)}${note(prose(`For a planned switch without loss, use \`annulus link switch ${name}\`.`))}<//>`
+				<p>${all ? html`<b>All buckets</b> of this cluster` : html`Bucket <b>${bucket}</b>`} will take writes from clients. The link goes on following, and the source is not stopped.</p>
+				${leftOut(left_out, "This cluster lacks the keys of the source's strong buckets. Restore them from a backup.")}
+				${all && !link.accounts && note("The link does not copy accounts, so programs need tokens of this cluster, if it has certificates.")}
+				${facts(progress)}${note(prose(`For a planned switch without loss, use \`annulus link switch ${name}\`.${partial ? " It refuses while buckets are left out." : ""}`))}<//>`
 		}
 		${
 			asking === "repair" &&
 			html`<${Confirm} title="Repair ${name}" verb="Drop the data" action=${start("repair&keep=source")} close=${close}>
-				<p>This permanently drops all data of bucket <b>${bucket}</b> that its source lacks, also what the source has lost.</p>
-				${facts(progress)}${note(prose(`To keep it, use \`annulus link repair ${name} --keep both\`.`))}<//>`
+				<p>This permanently drops all data ${all ? html`in <b>all buckets</b> of this cluster` : html`of bucket <b>${bucket}</b>`} that its source lacks, also what the source has lost.</p>
+				${leftOut(left_out, "A repair neither compares nor changes strong buckets.")}
+				${facts(progress)}${note(prose(`To keep the data, use \`annulus link repair ${name} --keep both\`.`))}<//>`
 		}
 	</article>`;
 }

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
-import { go, keep, launch, press, see, visit } from "./browser.js";
+import { go, keep, launch, PHONE, press, see, visit } from "./browser.js";
 import { eventually, Nodes } from "./nodes.js";
 
 const source = new Nodes({ base: 21310, size: 1 });
@@ -104,4 +104,64 @@ test("a standby with a write of its own is verified and repaired", () =>
     await press(page, "Drop the data");
     await see(link, "following");
     assert.deepEqual((await (await nodes.send("GET", "kv/orders")).json()).keys, ["theirs"]);
+  }));
+
+test("a link for all buckets names those that it leaves out, and its actions apply to all others", () =>
+  visit(browser, nodes.url(), { refusals: /409.*v1\/kv\/pairs|400.*op=repair/ }, async (page) => {
+    const link = page.getByRole("article", { name: "everything" });
+    const dialog = page.getByRole("dialog");
+    const keys = async (/** @type {string} */ bucket) => (await (await nodes.send("GET", `kv/${bucket}`)).json()).keys;
+    await nodes.send("DELETE", "links/dr");
+    await source.send("PUT", "buckets/pairs", "{}");
+    await source.siblings("pairs/eve", ["bread", "milk"]);
+    for (const cluster of [source, nodes]) await cluster.send("PUT", "buckets/bank", '{"consistency":"strong"}');
+    await source.send("PUT", "kv/bank/theirs", "1");
+    await nodes.send("PUT", "kv/bank/ours", "2");
+    await nodes.send("PUT", "kv/local/drill", "milk");
+    await nodes.send("PUT", "links/everything", JSON.stringify({ from: [source.url()], bucket: "*", standby: true }));
+    await go(page, "Replication");
+    await see(link, "1 strong bucket is left out");
+    await link.getByRole("link", { name: "bank" }).waitFor();
+    await see(link, /^all: [1-9] followed, 1 left out$/);
+    await see(link, "not copied");
+    await see(link, "yes, refuses writes to all buckets");
+    assert.doesNotMatch(await link.innerText(), /\*|Source bucket/);
+
+    await press(page, "Verify all buckets");
+    await see(link, /[1-9] of \d+ keys differ, without the buckets that are left out/);
+    await see(link, "local/drill");
+    await keep(page, "link-all");
+    await press(page, "Repair…");
+    await see(dialog, "drops all data in all buckets of this cluster that its source lacks");
+    await see(dialog, "neither compares nor changes strong buckets");
+    await keep(page, "link-all-repair");
+    await press(page, "Drop the data");
+    await see(dialog.getByRole("alert"), "the source has no bucket");
+    for (const bucket of ["local", "spare"]) await source.send("PUT", `buckets/${bucket}`, "{}");
+    // The link needs a moment to learn of these buckets.
+    await eventually(async () => {
+      const [response] = await Promise.all([page.waitForResponse(/op=repair/), press(page, "Drop the data")]);
+      return response.ok();
+    });
+    await see(link, /: 0 of \d+ keys differ/);
+    assert.deepEqual([await keys("local"), await keys("bank")], [[], ["ours"]]);
+
+    await page.goto(`${nodes.url()}/#/data/pairs/eve`);
+    await press(page, "Keep this one");
+    await press(page, "Replace the siblings");
+    await see(dialog.getByRole("alert"), /standby/);
+    await press(page, "Go back");
+
+    await go(page, "Replication");
+    await page.setViewportSize(PHONE.viewport);
+    await press(page, "Promote…");
+    await see(dialog, "All buckets of this cluster will take writes");
+    await see(dialog, "Restore them from a backup");
+    await keep(page, "link-all-promote");
+    await press(page, "Promote the standby");
+    await dialog.waitFor({ state: "detached" });
+    await nodes.send("PUT", "kv/local/again", "tea");
+
+    await nodes.send("PUT", "links/everything", JSON.stringify({ from: [source.url()], bucket: "*", accounts: true }));
+    await see(link, /^copied$/);
   }));
