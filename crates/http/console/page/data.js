@@ -106,7 +106,14 @@ function InBucket({ cluster, bucket, name, query }) {
 						state,
 						() => html`<${Key} key=${toUrl(name)} bucket=${bucket} name=${toUrl(name)} conflicts=${conflicts} />`,
 					)
-				: [card("Settings", loaded(state, settings)), move, html`<${Keys} bucket=${bucket} query=${query} />`]
+				: [
+						card(
+							html`Settings <small><a href="#/ring?bucket=${bucket}">Show its ring</a></small>`,
+							loaded(state, settings),
+						),
+						move,
+						html`<${Keys} bucket=${bucket} query=${query} />`,
+					]
 		}`;
 }
 

@@ -1,16 +1,22 @@
 // The view "Ring": who holds what.
 
 import { json } from "./api.js";
+import { BUCKET_NAME, badName, copies, declaration } from "./bucket.js";
 import { byName, health } from "./cluster.js";
 import { count, percent, plural } from "./format.js";
-import { html, useMemo } from "./lib.js";
+import { html, useMemo, useState } from "./lib.js";
 import { useLoad } from "./load.js";
 import { Changes } from "./ring-change.js";
 import { Partitions, shareRing } from "./ring-picture.js";
-import { card, loaded, needsMonitor, note, status, table } from "./ui.js";
+import { card, loaded, needsMonitor, note, onSubmit, status, table } from "./ui.js";
 
-/** @param {{cluster: Cluster, ring: Ring, selected: string}} props */
-function Holdings({ cluster, ring, selected }) {
+/** @param {string} node @param {string} bucket */
+const address = (node, bucket) => `#/ring${node && `/${node}`}${bucket && `?bucket=${encodeURIComponent(bucket)}`}`;
+
+/** @typedef {{cluster: Cluster, ring: Ring, selected: string, bucket: string}} Props */
+
+/** With `regional`, the owners of a partition are in no particular order. @param {Props & {regional?: boolean}} props */
+function Holdings({ cluster, ring, selected, bucket, regional }) {
 	const totals = useMemo(() => {
 		const totals = new Map();
 		for (const owners of ring.owners) {
@@ -33,7 +39,7 @@ function Holdings({ cluster, ring, selected }) {
 	const total = shares.reduce((sum, share) => sum + share.copies, 0);
 	/** @param {Share} share */
 	const link = ({ node: { name } }) =>
-		html`<a href="#/ring${name === selected ? "" : `/${name}`}" aria-current=${name === selected}>${name}</a>`;
+		html`<a href=${address(name === selected ? "" : name, bucket)} aria-current=${name === selected}>${name}</a>`;
 
 	return html`<div class="grid ring">
 			${card("Shares", shareRing(shares, total, selected))}
@@ -41,9 +47,10 @@ function Holdings({ cluster, ring, selected }) {
 		</div>
 		${card(
 			html`Nodes <small>Select one to see its partitions</small>`,
-			shares.some(({ node }) => node.region !== shares[0]?.node.region) &&
+			!bucket &&
+				shares.some(({ node }) => node.region !== shares[0]?.node.region) &&
 				note("This is the ring of buckets without regions. Other buckets place their copies in each region."),
-			ring.pin?.length ? note(`Buckets without regions are pinned to ${ring.pin.join(", ")}.`) : null,
+			!regional && ring.pin?.length ? note(`Buckets without regions are pinned to ${ring.pin.join(", ")}.`) : null,
 			table(
 				shares,
 				["Node", link],
@@ -54,23 +61,100 @@ function Holdings({ cluster, ring, selected }) {
 				["Voter", ({ node }) => (node.votes ? "yes" : "no"), "wide"],
 				["Capacity", ({ node }) => node.capacity, "number wide"],
 				["Partitions", (share) => count(share.copies), "number"],
-				["Coordinates", (share) => count(share.coordinates), "number wide"],
+				["Coordinates", (share) => count(regional ? null : share.coordinates), "number wide"],
 				["Recovering", ({ node }) => count(node.report?.partitions_recovering), "number wide"],
 				["Share", (share) => percent(share.copies / total), "number"],
 			),
 		)}`;
 }
 
-/** @param {{cluster: Cluster, path: string[]}} props */
-export function RingView({ cluster, path: [selected = ""] }) {
+/** The ring of a bucket that has these settings. @param {Props & {settings: Partial<Bucket>}} props */
+function Placed({ settings, ...props }) {
+	const { cluster, ring, bucket } = props;
+	const { n = ring.n, regions, change } = settings;
+	const members = cluster.nodes.filter((node) => ring.members?.includes(node.name));
+	const rows = Object.entries(regions ?? {}).map(([region, n]) => ({
+		region,
+		n,
+		nodes: members.filter((node) => node.region === region),
+	}));
+	// The API does not show the rings of regions. Their owners are certain only if each node there has every partition.
+	const known = rows.every(({ n, nodes }) => nodes.length > 0 && nodes.length <= n);
+	const all = rows.flatMap(({ nodes }) => nodes.map((node) => node.name));
+	const own = useMemo(
+		() => ({ ...ring, owners: ring.owners.map((owners) => (regions ? all : owners.slice(0, n))) }),
+		[ring, n, !regions, all.join()],
+	);
+	const shape = regions ? `copies in ${copies(settings)}` : plural(n, "copy", "copies");
+	const verb = change ? "is moving to" : settings.n ? "has" : "is not declared, so it has";
+	return html`<p class=${change && "box warning"}>Bucket <a href="#/data/${bucket}">${bucket}</a> ${verb} ${shape}.
+			${change && ` This is where they will be once change ${change} has settled.`}</p>
+		${
+			known
+				? html`<${Holdings} ...${props} ring=${own} regional=${!!regions} />`
+				: card(
+						"Copies in each region",
+						note(
+							"The node does not tell which nodes of a region have which partitions. The page of a key shows its owners.",
+						),
+						table(
+							rows,
+							["Region", (row) => html`<b>${row.region}</b>`],
+							["Copies", (row) => row.n, "number"],
+							["Share", (row) => percent(row.n / n), "number"],
+							["Spread over", (row) => html`<div class="row">${row.nodes.map(nodeState)}</div>`, "wrap"],
+						),
+					)
+		}`;
+}
+
+/** @param {Member} node */
+function nodeState(node) {
+	const [tone, state] = health(node);
+	return status(tone, tone === "good" ? node.name : `${node.name}: ${state}`);
+}
+
+/** @param {Props} props */
+function OfBucket(props) {
+	const state = useLoad(declaration(props.bucket), [props.cluster.epoch], 2000);
+	return loaded(state, (settings) => html`<${Placed} ...${props} settings=${settings} />`);
+}
+
+/** @param {{selected: string, bucket: string}} props */
+function Chooser({ selected, bucket }) {
+	const [text, setText] = useState(bucket);
+	// A list of buckets asks other nodes too, so it waits until somebody wants to choose.
+	const [wanted, setWanted] = useState(false);
+	/** @type {Loaded<{buckets: Bucket[]}>} */
+	const { data } = useLoad(async () => (wanted ? json("buckets") : undefined), [wanted]);
+	const names = data?.buckets.map((row) => row.bucket).filter((name) => name.includes(text)) ?? [];
+	return html`<form class="row fields" onSubmit=${onSubmit(() => location.assign(address(selected, text.trim())))}>
+		<label>Bucket<input type="search" list="buckets" placeholder="Any with the defaults" value=${text}
+			onFocus=${() => setWanted(true)} onInput=${(/** @type {any} */ event) => setText(event.target.value)} /></label>
+		<datalist id="buckets">${names.slice(0, 100).map((name) => html`<option value=${name} />`)}</datalist>
+		<button>Show its ring</button>
+	</form>`;
+}
+
+/** @param {{cluster: Cluster, path: string[], query: string}} props */
+export function RingView({ cluster, path: [selected = ""], query }) {
+	const bucket = new URLSearchParams(query).get("bucket") ?? "";
 	// The ring can have megabytes, so it is fetched once for each epoch. The interval only repeats a failed request.
 	/** @type {Loaded<Ring>} */
 	const state = useLoad(async (ring) => ring ?? json("ring"), [cluster.epoch], 2000);
 	const ring = state.data;
 	return html`<div class="row title">
 			<h1>Ring</h1>
-			${ring && note(`${count(ring.partitions)} partitions · ${plural(ring.n, "copy", "copies")} of each · epoch ${ring.epoch}`)}
+			${ring && note(`${count(ring.partitions)} partitions · ${bucket ? "" : `${plural(ring.n, "copy", "copies")} of each · `}epoch ${ring.epoch}`)}
 		</div>
 		${cluster.load ? ring && html`<${Changes} cluster=${cluster} ring=${ring} />` : needsMonitor("changes of the ring")}
-		${loaded(state, (ring) => html`<${Holdings} ...${{ cluster, ring, selected }} />`)}`;
+		<${Chooser} key="choose ${bucket}" ...${{ selected, bucket }} />
+		${
+			bucket && !BUCKET_NAME.test(bucket)
+				? badName()
+				: loaded(
+						state,
+						(ring) => html`<${bucket ? OfBucket : Holdings} key=${bucket} ...${{ cluster, ring, selected, bucket }} />`,
+					)
+		}`;
 }

@@ -1,0 +1,86 @@
+// The rings of single buckets, compared with where the nodes say that keys live.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { keep, launch, PHONE, press, see, visit } from "./browser.js";
+import { eventually, Nodes } from "./nodes.js";
+
+/** @typedef {import("./browser.js").Page} Page */
+
+const nodes = new Nodes({ base: 21420, size: 4, regions: ["eu", "eu", "eu", "us"] });
+const browser = await launch();
+const refusals = /404.*v1\/buckets\//;
+const get = async (/** @type {string} */ path) => (await nodes.send("GET", path)).json();
+
+/** @param {Page} page @param {string} bucket */
+async function choose(page, bucket) {
+  await page.getByLabel("Bucket").fill(bucket);
+  await press(page, "Show its ring");
+}
+
+/** How many partitions each node has in the table. @param {Page} page */
+const shown = async (page) => (await page.locator("tbody td:nth-child(7)").allInnerTexts()).map(Number);
+
+/** The same, from locating keys until each partition has had one. @param {string} bucket */
+async function located(bucket) {
+  const partitions = new Map();
+  for (let i = 0; partitions.size < 128; i++) {
+    const { partition, owners } = await get(`ring/${bucket}/k${i}`);
+    partitions.set(partition, owners);
+  }
+  const owners = [...partitions.values()].flat();
+  return nodes.founders.map((i) => owners.filter((name) => name === `n${i}`).length);
+}
+
+before(async () => {
+  await nodes.up();
+  await nodes.send("PUT", "kv/single/k", "bread");
+  const buckets = { single: { n: 1 }, full: { regions: { eu: 3 } }, spread: { regions: { eu: 2, us: 1 } } };
+  for (const [name, shape] of Object.entries(buckets)) {
+    await eventually(() => nodes.send("PATCH", `buckets/${name}`, JSON.stringify(shape)));
+    await eventually(async () => !(await get(`buckets/${name}`)).change);
+  }
+});
+after(() => Promise.all([browser.close(), nodes.down()]));
+
+test("the ring of a bucket has the owners of its keys", () =>
+  visit(browser, `${nodes.url()}/#/data/single`, { refusals }, async (page) => {
+    await page.getByRole("link", { name: "Show its ring" }).click();
+    await see(page, "Bucket single has 1 copy.");
+    assert.deepEqual(await shown(page), await located("single"));
+    await page.getByRole("link", { name: "n2" }).click();
+    await see(page, "Partitions of n2");
+    await see(page, "128 copies");
+    await keep(page, "ring-bucket");
+
+    await page.getByLabel("Bucket").fill("ful");
+    await page.locator("datalist option[value=full]").waitFor({ state: "attached" });
+    await choose(page, "full");
+    await see(page, "Bucket full has copies in eu: 3.");
+    assert.deepEqual(await shown(page), await located("full"));
+    await keep(page, "ring-bucket-region");
+
+    await choose(page, "other");
+    await see(page, "is not declared, so it has 3 copies");
+    assert.deepEqual(await shown(page), await located("other"));
+    await choose(page, "<b>/..");
+    await see(page, "The name of a bucket has");
+    await choose(page, "");
+    await see(page, "This is the ring of buckets without regions");
+  }));
+
+test("the page does not guess the owners in a region, and says when a bucket moves", () =>
+  visit(browser, `${nodes.url()}/#/ring?bucket=spread`, { ...PHONE, refusals }, async (page) => {
+    await see(page, "does not tell which nodes");
+    assert.equal(await page.locator("canvas").count(), 0);
+    const lost = (await located("single"))[3];
+    await nodes.kill(4);
+    await see(page, "n4: Down");
+    await keep(page, "ring-bucket-phone");
+
+    await choose(page, "single");
+    await see(page, `${lost} without a majority`);
+    await nodes.send("PATCH", "buckets/single", '{"n":2}');
+    await see(page, /is moving to 2 copies.\s+This is where they will be/);
+    await keep(page, "ring-bucket-moving");
+  }));
