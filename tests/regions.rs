@@ -124,6 +124,11 @@ fn the_guide_adds_a_region_to_a_cluster_with_data_and_load() {
     stop.store(true, Ordering::Relaxed);
     let written = load.join().unwrap();
 
+    let of_carts = cluster.get(3, "/v1/ring?bucket=carts").json();
+    assert_eq!(
+        (of_carts["n"].as_u64(), of_carts["owners"][0].as_array().map(Vec::len)),
+        (Some(6), Some(6))
+    );
     let ring = cluster.get(3, "/v1/ring").json();
     assert_eq!((&ring["pin"], &ring["owners"]), (&json!(["eu"]), &owners));
     assert!(format(&cluster).starts_with("format 6"));

@@ -101,7 +101,7 @@ pub struct Ring {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schemars(skip_serializing_if = "Vec::is_empty"))]
     pub pin: Vec<String>,
-    /// The owners of each partition in these buckets, in the order of the preference list.
+    /// The owners of each partition in these buckets, or in the one that was asked for, in the order of the preference list.
     pub owners: Vec<Vec<String>>,
 }
 

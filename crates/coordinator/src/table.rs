@@ -66,6 +66,8 @@ pub enum Request {
     Cluster,
     /// `GET /v1/ring`.
     Ring,
+    /// `GET /v1/ring?bucket=`.
+    RingOf(Bucket),
     /// `GET /v1/ring/{bucket}/{key}`.
     Locate(Bucket, Key),
     /// `GET /v1/replication`.
@@ -192,7 +194,7 @@ impl Request {
             Request::Locate(bucket, key) | Request::ExplainKey(bucket, key) => {
                 question(Needs::Key(May::Read, bucket, key))
             }
-            Request::GetBucket(bucket) => question(Needs::Bucket(bucket)),
+            Request::GetBucket(bucket) | Request::RingOf(bucket) => question(Needs::Bucket(bucket)),
             Request::DeclareBucket(..) | Request::PatchBucket(..) => audited("declare bucket"),
             Request::DropBucket(_) => audited("drop bucket"),
             Request::PutConsumer(..) => write("put consumer", Needs::Consumer),

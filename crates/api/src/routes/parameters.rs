@@ -179,6 +179,12 @@ pub(super) const HEARTBEAT: Parameter = query(
     "Only for streams: a token follows after this time without an event, from 1s to 60s. Default: 10s",
     TEXT,
 );
+pub(super) const RING_OF: Parameter = query(
+    "bucket",
+    "Show the owners of this bucket, instead of those of undeclared buckets",
+    TEXT,
+)
+.known_as("ringOf");
 pub(super) const ACCESS_TAG: Parameter = query(
     "access_tag",
     "That of an earlier answer. If it still applies, `access` is `null`",

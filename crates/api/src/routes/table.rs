@@ -268,6 +268,7 @@ resources! {
     }
     Ring Admin "/v1/ring" {
         get("ring", "Show the owners of all partitions")
+            .takes(&[RING_OF])
             .answers(&[status(200, "The ring", &[json!(Ring)])]),
     }
     Location Admin "/v1/ring/{bucket}/{key}" {

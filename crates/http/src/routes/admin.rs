@@ -7,6 +7,7 @@ use annulus_api::{
     routes::{Resource, Verb},
 };
 use annulus_coordinator::{Answer, LinkRequest, Request};
+use annulus_ring::Bucket;
 use http::{StatusCode, request::Parts};
 
 use super::{accounts, backup, buckets, certificates, consumers, inspect, links, regions, ring_changes, unexpected};
@@ -33,7 +34,6 @@ pub(crate) async fn handle<S: Service>(
         (Resource::Consumers, _) => Request::ListConsumers,
         (Resource::Links, _) => Request::Links(Box::new(LinkRequest::List)),
         (Resource::Cluster, _) => Request::Cluster,
-        (Resource::Ring, _) => Request::Ring,
         (Resource::Location, Named::Key(bucket, key)) => Request::Locate(bucket, key),
         (Resource::RingChanges, _) if verb == Verb::Get => Request::RingChanges,
         (Resource::RingChange, Named::Id(id)) if verb == Verb::Get => Request::RingChange(id),
@@ -47,6 +47,7 @@ pub(crate) async fn handle<S: Service>(
         (Resource::Bucket, Named::Bucket(bucket)) => return buckets::one(connection, bucket, verb, head, body).await,
         (Resource::Consumer, Named::Consumer(name)) => return consumers::one(connection, name, verb, head, body).await,
         (Resource::Link, Named::Link(name)) => return links::one(connection, name, verb, head, body).await,
+        (Resource::Ring, _) => return ring(connection, head).await,
         (Resource::Backup, _) => return backup::whole(connection, verb, head, body).await,
         (Resource::Accounts, _) => return accounts::all(connection, head).await,
         (Resource::Account, Named::Account(name)) => return accounts::one(connection, name, verb, head, body).await,
@@ -60,6 +61,18 @@ pub(crate) async fn handle<S: Service>(
         _ => return Err(unexpected()),
     };
     parameters::none(head.uri.query())?;
+    respond(StatusCode::OK, connection.ask(request).await?)
+}
+
+/// `GET /v1/ring`.
+async fn ring<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
+    let request = match parameters::parse(head.uri.query(), ["bucket"])? {
+        [None] => Request::Ring,
+        [Some(name)] => {
+            let bucket = Bucket::parse(&parameters::text("bucket", &name)?);
+            Request::RingOf(bucket.map_err(|error| parameters::invalid("bucket", &error.to_string()))?)
+        }
+    };
     respond(StatusCode::OK, connection.ask(request).await?)
 }
 

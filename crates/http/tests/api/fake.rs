@@ -195,7 +195,7 @@ impl Fake {
             Request::ExplainKey(..) | Request::Overview | Request::Recording => unreachable!("real nodes test these"),
             Request::ListConsumers => self.consumers.list(),
             Request::Cluster => Ok(Answer::Cluster(cluster())),
-            Request::Ring => {
+            Request::Ring | Request::RingOf(_) => {
                 let owners = vec![vec!["n1".to_owned(), "n2".to_owned()]; 2];
                 Ok(Answer::Ring(api::Ring {
                     epoch: 1,

@@ -5,7 +5,7 @@ use annulus_api as api;
 use annulus_coordinator::{Answer, Recording, Reply};
 use annulus_membership::Liveness;
 use annulus_ring::Group;
-use annulus_ring::{Bucket, Key, NodeId, Topology};
+use annulus_ring::{Bucket, Key, NodeId, Placement, Topology};
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
@@ -71,7 +71,7 @@ pub(crate) fn recording_view(cluster: &Cluster, outbox: &Outbox) -> Recording {
     )
 }
 
-pub(crate) fn ring_view(topology: &Topology) -> api::Ring {
+pub(crate) fn ring_view(topology: &Topology, placement: Placement) -> api::Ring {
     let ring = topology.ring();
     let name = |node: &NodeId| {
         ring.member(*node)
@@ -79,7 +79,7 @@ pub(crate) fn ring_view(topology: &Topology) -> api::Ring {
             .unwrap_or_default()
     };
     let owners = |index| {
-        ring.preference_list(ring.partitions().id(ring.usual_placement(), index))
+        ring.preference_list(ring.partitions().id(placement, index))
             .owners
             .iter()
             .map(name)
@@ -88,7 +88,7 @@ pub(crate) fn ring_view(topology: &Topology) -> api::Ring {
     api::Ring {
         epoch: topology.epoch(),
         partitions: ring.partitions().count() as usize,
-        n: ring.replicas().into(),
+        n: ring.copies_of(placement).into(),
         members: ring.members().iter().map(|member| member.name.to_string()).collect(),
         pin: ring.pin().regions().map(str::to_owned).collect(),
         owners: (0..ring.partitions().count()).map(owners).collect(),

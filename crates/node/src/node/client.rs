@@ -107,7 +107,14 @@ impl Node {
             Request::Ring => control
                 .cluster
                 .formed()
-                .map(|formed| Answer::Ring(ring_view(&formed.topology))),
+                .map(|formed| Answer::Ring(ring_view(&formed.topology, control.cluster.usual_placement()))),
+            Request::RingOf(bucket) => {
+                let placement = control.catalog.bucket_config(control.cluster, &bucket).placement;
+                control
+                    .cluster
+                    .formed()
+                    .map(|formed| Answer::Ring(ring_view(&formed.topology, placement)))
+            }
             Request::Locate(bucket, key) => locate(
                 control.cluster,
                 control.catalog,
