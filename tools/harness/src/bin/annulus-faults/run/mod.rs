@@ -464,7 +464,7 @@ fn promises(kinds: &[&Nemesis]) -> Promises {
     if meets("clock") {
         promises = promises.with_skew_us(u64::MAX);
     }
-    if meets("ring") {
+    if meets("ring") || meets("move") {
         promises = promises.with_owners_since_us(u64::MAX);
     }
     promises

@@ -6,6 +6,7 @@
 mod clock;
 mod disk_full;
 mod garble;
+mod moves;
 mod partition;
 mod reset;
 mod ring;
@@ -90,7 +91,7 @@ impl Needs {
     }
 }
 
-pub(crate) static ALL: [&Nemesis; 11] = [
+pub(crate) static ALL: [&Nemesis; 12] = [
     &signals::KILL,
     &signals::RESTART,
     &signals::PAUSE,
@@ -102,6 +103,7 @@ pub(crate) static ALL: [&Nemesis; 11] = [
     &clock::NEMESIS,
     &wipe::NEMESIS,
     &ring::NEMESIS,
+    &moves::NEMESIS,
 ];
 
 pub(crate) fn find(name: &str) -> Option<&'static Nemesis> {

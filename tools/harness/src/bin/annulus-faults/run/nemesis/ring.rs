@@ -53,16 +53,20 @@ fn draw(rng: &mut StdRng, nodes: usize) -> Box<dyn Fault> {
     })
 }
 
-impl ChangeRing {
-    /// Sends requests to the cluster, and waits for the replies.
-    fn ask<T>(&self, world: &World, requests: impl AsyncFnOnce(Client) -> Result<T, ClientError>) -> Result<T, Error> {
-        let mut urls = world.cluster.urls();
-        urls.rotate_left(self.asked);
-        let client = Client::builder().deadline(REQUEST_TIMEOUT).build(urls)?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok(runtime.block_on(requests(client))?)
-    }
+/// Sends requests to the cluster, first to this node, and waits for the replies.
+pub(super) fn ask<T>(
+    world: &World,
+    first: usize,
+    requests: impl AsyncFnOnce(Client) -> Result<T, ClientError>,
+) -> Result<T, Error> {
+    let mut urls = world.cluster.urls();
+    urls.rotate_left(first);
+    let client = Client::builder().deadline(REQUEST_TIMEOUT).build(urls)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    Ok(runtime.block_on(requests(client))?)
+}
 
+impl ChangeRing {
     /// The change that fits the present ring.
     async fn change(&self, client: &Client, nodes: usize) -> Result<RingChange, ClientError> {
         let ring = client.ring().await?;
@@ -105,7 +109,7 @@ impl Fault for ChangeRing {
     /// Fails if the cluster refuses the change. That is normal, for example while another one is in progress.
     fn strike(&mut self, world: &mut World) -> Result<(), Error> {
         let nodes = world.cluster.len();
-        let plan = self.ask(world, async |client| {
+        let plan = ask(world, self.asked, async |client| {
             let change = self.change(&client, nodes).await?;
             client.change_ring(&change).await
         })?;
@@ -116,7 +120,7 @@ impl Fault for ChangeRing {
     fn heal(&mut self, world: &mut World) -> Result<(), Error> {
         if let Some(id) = self.begun.take_if(|_| self.cancels) {
             // If this fails, the change has settled or goes on.
-            let _ = self.ask(world, async |client| client.cancel_ring_change(&id).await);
+            let _ = ask(world, self.asked, async |client| client.cancel_ring_change(&id).await);
         }
         Ok(())
     }
