@@ -80,7 +80,15 @@ impl Facts {
     fn look_at_key(&mut self, world: &World, topology: &Topology, mut address: Address) {
         address.relocate(topology.ring().layout());
         let owners = topology.preference_list(address.partition).owners;
-        let copies: Vec<Option<(Object, bool)>> = owners.iter().map(|owner| copy_of(world, *owner, &address)).collect();
+        // A node that was declared lost and is a member again begins to recover as soon as it learns that.
+        let is_in_step = |owner: NodeId| {
+            let own = world
+                .index(owner)
+                .and_then(|at| world.processes[at].node.as_ref()?.topology());
+            own.is_some_and(|own| Some(own.epoch()) >= topology.member_since(owner))
+        };
+        let copy = |owner: &NodeId| copy_of(world, *owner, &address).filter(|_| is_in_step(*owner));
+        let copies: Vec<Option<(Object, bool)>> = owners.iter().map(copy).collect();
         let fates = self.versions.entry(name_of(&address)).or_default();
         // Each owner drops an expired version by itself, at its own time.
         let versions = copies.iter().flatten().flat_map(|(object, _)| object.versions());
