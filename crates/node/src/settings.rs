@@ -83,12 +83,14 @@ pub struct Settings {
     pub catch_up_bytes_per_second: u64,
     /// How many bytes of records to delete at once when partitions have moved to other nodes. Requests wait until that is done.
     pub discard_bytes: usize,
+    /// Shortest pause after that.
+    pub discard_pause: Duration,
     /// How much one step reads to prepare a split, while clients send requests.
     pub split_bytes: usize,
     /// Whether a declared bucket moves even if it is empty. Only the simulator sets this, so that it knows under which number keys are stored.
     pub always_moves: bool,
-    /// Shortest pause after that.
-    pub discard_pause: Duration,
+    /// A new strong bucket without regions gets groups of its own while fewer placements have groups. Only then can it move.
+    pub own_groups: usize,
     /// Interval between heartbeats.
     pub heartbeat: Duration,
     /// From how many peers a node wants heartbeats even while it is idle. The simulator lowers it, so that nodes of small clusters are quiet.
@@ -139,6 +141,7 @@ impl Settings {
             discard_bytes: 4 << 10,
             split_bytes: 32 << 10,
             always_moves: false,
+            own_groups: 8,
             discard_pause: Duration::from_millis(2),
             heartbeat: Duration::from_millis(500),
             watches: 4,

@@ -237,6 +237,11 @@ impl World {
             // Partitions should come back while their former records are still being deleted.
             settings.discard_bytes = 1;
             (settings.split_bytes, settings.always_moves) = (1, !world.movable.is_empty());
+            settings.own_groups = if plan.gives_own_groups() {
+                settings.own_groups
+            } else {
+                0
+            };
             settings.discard_pause = Duration::from_millis(200);
             if let Some(strong) = &plan.strong {
                 settings.strong_groups = strong.groups;

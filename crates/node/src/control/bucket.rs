@@ -371,6 +371,9 @@ fn why_keys_prevent(control: &Control<'_>, check: &EmptyCheck) -> &'static str {
         .declaring
         .as_ref()
         .is_some_and(|declaring| declaring.way == Way::Moves);
+    let mut placements = control.catalog.placements(control.cluster);
+    let shares_placement =
+        placements.any(|(other, used)| *other != check.record.bucket && used.eventual() == present.eventual());
     match &check.record.config {
         None => "only an empty bucket can be deleted; delete its keys first",
         Some(config) if config.placement.is_strong() != present.is_strong() => {
@@ -382,14 +385,14 @@ fn why_keys_prevent(control: &Control<'_>, check: &EmptyCheck) -> &'static str {
              declaration without `conflicts` means `siblings`; PATCH and `annulus bucket set` change only what they name"
         }
         Some(_) if present.is_strong() && !present.is_definable() => {
-            "a strong bucket without `regions` shares its groups with others, so `n` and `regions` can change only while it is empty; declare another \
+            "this strong bucket shares its groups with others, because too many had their own when it was declared, so `n` and `regions` can change only while it is empty; declare another \
              bucket, and copy the keys with `annulus bucket copy`"
         }
         Some(_) if !control.cluster.all_nodes_know_moves() => {
             "a bucket that has keys gets another `n`, or gets or gives up `regions`, only when all nodes run this version; upgrade the others first; \
              a declaration without `n` means the cluster's number"
         }
-        Some(config) if config.placement.is_strong() && config.placement.is_definable() => {
+        Some(_) if present.is_strong() && shares_placement => {
             "it is strong, and shares its placement with other buckets; move all of them with one request to /v1/cluster/changes"
         }
         Some(_) if control.cluster.is_regional(present) => {

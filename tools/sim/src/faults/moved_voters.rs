@@ -1,7 +1,8 @@
 //! An operator moves most voters of some groups at once. The ordinary changes of the ring move only one voter of each.
 
 use annulus_api as api;
-use annulus_coordinator::Request;
+use annulus_coordinator::{BucketPatch, Patch, Request};
+use annulus_ring::Bucket;
 
 use super::{Dice, Fault};
 use crate::queue::{Nanos, SECOND};
@@ -16,7 +17,7 @@ impl Fault for MovedVoters {
     }
 
     fn about(&self) -> &'static str {
-        "two nodes leave the ring together and return, or a strong bucket moves to other regions; the change may be cancelled"
+        "two nodes leave the ring together and return, or a strong bucket gets other regions or another number of copies; the change may be cancelled"
     }
 
     fn spares_processes(&self) -> bool {
@@ -37,6 +38,18 @@ impl Fault for MovedVoters {
         }
         let (asked, nodes) = (dice.node(world), dice.shuffled(world));
         let (mut spec, regions) = (api::RingChange::default(), world.region_names(asked));
+        let settings = &world.processes[asked].settings;
+        if settings.own_groups > 0 && dice.chance(40) {
+            let patch = BucketPatch {
+                n: Patch::Set(1 + dice.below(settings.replicas.into()) as u8),
+                regions: Patch::Reset,
+                home: Patch::Reset,
+                ..BucketPatch::default()
+            };
+            let bucket = Bucket::parse(VALUES).expect("it is a valid name");
+            world.operate(asked, Request::PatchBucket(bucket, Box::new(patch)));
+            return;
+        }
         if !regions.is_empty() && dice.chance(70) {
             let first = dice.index(regions.len());
             let chosen = regions.iter().cycle().skip(first).take(1 + dice.index(regions.len()));

@@ -39,6 +39,11 @@ impl Plan {
         self.faults.iter().any(|fault| faults::ALL[fault.fault].name() == name)
     }
 
+    /// Whether strong buckets without regions get groups of their own. Otherwise they share them, as in a cluster that has many.
+    pub(crate) fn gives_own_groups(&self) -> bool {
+        self.strong.as_ref().is_some_and(|strong| strong.own_groups)
+    }
+
     /// The buckets that an operator may move: all that clients use, if the plan has such a fault.
     pub(crate) fn movable(&self) -> Vec<Bucket> {
         let is_used = |workload: &usize| self.calls.iter().any(|call| call.workload == *workload);

@@ -31,6 +31,9 @@ pub(crate) struct PlannedStrong {
     pub(crate) declared_at: Option<Nanos>,
     /// Whether the operator accepts losses while the faults go on. Otherwise closed groups wait for their end.
     pub(crate) accepts_early: bool,
+    /// See [`Plan::gives_own_groups`].
+    #[serde(default)]
+    pub(crate) own_groups: bool,
     /// Readers of the change feed.
     pub(crate) readers: usize,
     /// Ordered by time.
@@ -112,6 +115,7 @@ impl Plan {
             declared_at: rng.random_bool(0.2).then(|| rng.random_range(0..self.length / 2)),
             accepts_early: rng.random_bool(0.5),
             readers: scope.readers.unwrap_or(rng.random_range(0..=2)),
+            own_groups: self.seed % 2 == 1,
             calls,
         });
         // Some checks need runs without such faults.

@@ -1,6 +1,6 @@
 //! Gives a declared bucket its placement, and changes the ring first if that is needed.
 //!
-//! An empty bucket takes the *short way*: its declaration names another placement. One with regions gets a placement of its own as long as there
+//! An empty bucket takes the *short way*: its declaration names another placement. One that has regions or is strong gets a placement of its own as long as there
 //! are numbers left. A bucket that may have keys keeps the number of its placement, and [moves](super::moving).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -169,6 +169,7 @@ fn needs_of_shape(
         && (is_alone || !is_strong)
         && (is_redefinition || (cluster.all_nodes_know_moves() && check_voters(cluster).is_ok()));
     let must_move = is_redefinition
+        || is_strong
         || placement.branch() > 0
         || declaring.way == Way::Moves
         || (cluster.settings().always_moves && catalog.buckets().config(&bucket).is_some())
@@ -197,9 +198,55 @@ fn needs_of_short_way(
         Shape::InRegions(regions) => {
             needs_of_regions(control, bucket, spec, regions).map(|(placement, needs)| (Some(placement), needs))
         }
-        Shape::Anywhere(_) if spec.consistency == Some(Consistency::Strong) => Ok((None, Needs::Nothing)),
+        Shape::Anywhere(copies) if spec.consistency == Some(Consistency::Strong) => {
+            needs_of_own_groups(control, bucket, *copies)
+        }
         Shape::Anywhere(copies) => Ok((None, needs_of_return(control, bucket, *copies)?)),
     }
+}
+
+/// A strong bucket cannot be split off, so it can move later only if it gets a placement of its own now. Without one, it shares that of its `n`.
+fn needs_of_own_groups(
+    control: &Control<'_>,
+    bucket: &Bucket,
+    copies: u8,
+) -> Result<(Option<Placement>, Needs), Failure> {
+    let (cluster, shape) = (&*control.cluster, Shape::Anywhere(copies));
+    let topology = &cluster.formed()?.topology;
+    let ring = topology.final_ring();
+    let used: BTreeSet<Placement> = control
+        .catalog
+        .placements(cluster)
+        .map(|(_, used)| used.eventual())
+        .collect();
+    let is_free = |placement: &Placement| {
+        !used.contains(placement) && ring.layout().placement_of(bucket, *placement) == *placement
+    };
+    let free = || Placement::all_definable().filter(is_free);
+    let fits = |placement: &Placement| {
+        [topology.ring(), ring]
+            .iter()
+            .all(|ring| ring.shape_of(*placement).as_ref() == Some(&shape))
+    };
+    if let Some(fitting) = free().find(fits) {
+        return Ok((Some(fitting), Needs::Nothing));
+    }
+    let has_room =
+        topology.placements().filter(|placement| placement.is_strong()).count() < cluster.settings().own_groups;
+    let Some(new) = free()
+        .find(|placement| ring.shape_of(*placement).is_none())
+        .filter(|_| has_room)
+    else {
+        return Ok((None, Needs::Nothing));
+    };
+    cluster.check_all_know_groups()?;
+    check_can_place(cluster, control.catalog, bucket, new)?;
+    let next = topology.ring().with_shapes(BTreeMap::from([(new, shape)]));
+    let next = topology.define(next.map_err(|error| invalid(error.to_string()))?);
+    Ok((
+        Some(new),
+        next.map_or(Needs::EndOfChange, |next| Needs::Topology(Box::new(next))),
+    ))
 }
 
 fn needs_of_removal(control: &Control<'_>, bucket: &Bucket) -> Result<Needs, Failure> {

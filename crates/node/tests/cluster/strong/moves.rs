@@ -206,3 +206,53 @@ fn full_node_is_relieved_or_replaced() {
         world.assert_all(id("n2"), "1");
     }
 }
+
+fn declare_other(world: &mut World, spec: BucketSpec) -> Result<Answer, Failure> {
+    let other = annulus_ring::Bucket::parse("other").unwrap();
+    world.ask(id("n2"), Request::DeclareBucket(other, spec))
+}
+
+#[test]
+fn a_bucket_without_regions_gets_other_copies_and_regions_and_leaves_the_others_alone() {
+    let mut world = World::strong(4);
+    world.write(id("n1"), put(&key("kept"), "1")).unwrap();
+    declare_other(&mut world, spec()).unwrap();
+    world.advance(4 * SECOND);
+    let in_regions = Regions::new([("default", 4)], None).ok();
+    for (n, regions, copies) in [(Some(1), None, 1), (None, in_regions, 4), (Some(2), None, 2)] {
+        let gives_up_regions = regions.is_none();
+        let moved = BucketSpec {
+            n,
+            regions,
+            gives_up_regions,
+            ..spec()
+        };
+        let Ok(Answer::Bucket(view)) = world.ask(id("n1"), Request::DeclareBucket(bucket(), moved)) else {
+            panic!("the bucket does not move to {copies} copies")
+        };
+        assert!(view.change.is_some());
+        serve_until(&mut world, id("n1"), "settled");
+        assert_eq!(world.location(id("n1"), &key("kept")).owners.len(), copies);
+    }
+    assert_eq!(world.read(id("n3"), &key("kept")), Ok(Some("1".into())));
+    assert!(
+        matches!(declare_other(&mut world, spec()), Ok(Answer::Bucket(view)) if view.n == 3 && view.change.is_none())
+    );
+}
+
+#[test]
+fn a_bucket_that_shares_its_groups_says_why_it_does_not_move() {
+    let mut world = World::with(3, |settings| {
+        (settings.strong_groups, settings.own_groups) = (GROUPS, 1)
+    });
+    declare_other(&mut world, spec()).unwrap();
+    world.advance(4 * SECOND);
+    world.ask(id("n1"), Request::DeclareBucket(bucket(), spec())).unwrap();
+    world.advance(4 * SECOND);
+    world.write(id("n1"), put(&key("kept"), "1")).unwrap();
+    let fewer = BucketSpec { n: Some(2), ..spec() };
+    let refused = world
+        .ask(id("n1"), Request::DeclareBucket(bucket(), fewer))
+        .unwrap_err();
+    assert!(refused.to_string().contains("shares its groups"), "{refused}");
+}
