@@ -18,7 +18,9 @@ pub(super) fn declared_shape(cluster: &Cluster, spec: &BucketSpec) -> Result<Sha
             let copies = regions.copies();
             (
                 "regions",
-                format!("they have {copies} copies together, and `n` is {n}; leave `n` out"),
+                format!(
+                    "they have {copies} copies together, and `n` is {n}; leave `n` out, or give up the regions (`--reset regions`)"
+                ),
             )
         }
         (Some(regions), ..) => return Ok(Shape::InRegions(regions.clone())),

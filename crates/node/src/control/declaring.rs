@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::{Answer, BucketConfig, BucketPatch, BucketSpec, Failure, Outcome, Reply};
+use annulus_coordinator::{Answer, BucketConfig, BucketPatch, BucketSpec, Failure, Level, Outcome, Reply};
 use annulus_protocol::BucketRecord;
 use annulus_ring::{Bucket, NodeId};
 
@@ -63,6 +63,8 @@ pub(crate) struct Declaring {
     /// What the request last tried to store.
     edit: Option<Edit>,
     rounds: u8,
+    /// Whether the bucket had regions when a patch was first applied.
+    had_regions: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,17 +117,18 @@ impl Declaring {
             way: Way::Short,
             edit: None,
             rounds: 0,
+            had_regions: None,
         }
     }
 
     /// The whole declaration that the client wants, given what this node knows now. `None` if it wants none.
-    pub(super) fn spec(&self, cluster: &Cluster, catalog: &Catalog) -> Result<Option<BucketSpec>, Failure> {
+    pub(super) fn spec(&mut self, cluster: &Cluster, catalog: &Catalog) -> Result<Option<BucketSpec>, Failure> {
         let patch = match &self.asked {
             Asked::Whole(spec) => return Ok(Some(spec.clone())),
             Asked::Removal => return Ok(None),
             Asked::Patch(patch) => patch,
         };
-        let present = bucket_view(
+        let mut present = bucket_view(
             cluster,
             self.bucket.clone(),
             catalog.bucket_config(cluster, &self.bucket),
@@ -133,6 +136,13 @@ impl Declaring {
         );
         if present.n == 0 {
             return Err(cluster.no_owners(present.config.placement));
+        }
+        // The patch may have given the bucket its regions already. A level that was the default before that still follows them.
+        if !*self.had_regions.get_or_insert(present.regions.is_some()) && present.regions.is_some() {
+            let levels = [&mut present.config.r, &mut present.config.w].into_iter();
+            levels
+                .filter(|level| **level == Level::Quorum)
+                .for_each(|level| *level = Level::LocalQuorum);
         }
         patch.applied_to(&present).map(Some)
     }

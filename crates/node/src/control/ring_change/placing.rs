@@ -4,6 +4,7 @@
 //! are numbers left. A bucket that may have keys keeps the number of its placement, and [moves](super::moving).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use annulus_coordinator::{BucketSpec, Consistency, Failure};
 use annulus_ring::{Bucket, Member, NodeId, Placement, Regions, Ring, Shape, Topology};
@@ -18,6 +19,9 @@ use crate::control::ring_change::founding::{is_unused, plan_founding, plan_reuse
 use crate::control::ring_change::moving::{Move, Planned, is_alone, plan_moves};
 use crate::control::ring_change::plan::{describe_plan, moves};
 use crate::control::ring_change::{RingChanges, Wish, busy, check_voters};
+
+/// A declaration that waits for the end of a change looks once a second. It gives up so long before its deadline, or its client would do so first.
+const ANSWER_BEFORE: Duration = Duration::from_millis(1500);
 
 const GROUPS_ARE_CLOSED: &str =
     "the groups that the bucket would get are closed; they open when all nodes are up, and none knows a bucket in them";
@@ -68,12 +72,17 @@ impl RingChanges {
                 None => drop_bucket(control, declaring),
             };
         }
+        let margin = if matches!(needs, Needs::EndOfChange) {
+            ANSWER_BEFORE
+        } else {
+            Duration::ZERO
+        };
         let failure = match needs {
             Needs::Topology(topology) if self.is_free() => match check_voters(control.cluster) {
                 Ok(()) => return self.propose(control, Wish::Place(Box::new(declaring)), &topology),
                 Err(failure) => failure,
             },
-            _ if control.cluster.now() < declaring.deadline => {
+            _ if control.cluster.now() + margin < declaring.deadline => {
                 declaring.is_held_up = matches!(needs, Needs::Turn);
                 return self.placing.push(declaring);
             }
@@ -161,6 +170,13 @@ fn needs_of_shape(
     // A program's old declaration must not undo a move by what it leaves out.
     let has_regions = present.is_none_or(|present| present.regions().is_some());
     let is_named = spec.regions.is_some() || spec.gives_up_regions || (spec.n.is_some() && !has_regions);
+    if is_same_kind && !is_named && placement.branch() > 0 {
+        let detail = format!(
+            "bucket {bucket} was moved, and this declaration would undo that by what it leaves out; name `n` or `regions`, and `\"regions\":{{}}` to give \
+             regions up; PATCH and `annulus bucket set` change only what they name"
+        );
+        return Err(Failure::RingConflict { detail });
+    }
     let is_alone = is_alone(catalog, ring.layout(), placement, &BTreeSet::from([bucket.clone()]));
     // Nodes of protocol 10 know this kind of move too.
     let is_redefinition = is_alone && has_regions && spec.regions.is_some();

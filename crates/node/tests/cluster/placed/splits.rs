@@ -287,3 +287,63 @@ fn readers_of_feeds_go_on_through_every_move() {
         }
     }
 }
+
+fn patch_carts(world: &mut World, patch: BucketPatch) -> BucketView {
+    match world.ask(id("n1"), Request::PatchBucket(carts(), Box::new(patch))) {
+        Ok(Answer::Bucket(view)) => view,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn default_levels_become_local_when_a_patch_moves_a_bucket_to_regions() {
+    let mut world = with_keys(World::formed(3));
+    patch_carts(
+        &mut world,
+        BucketPatch {
+            ttl: Patch::Set(3600 * SECOND),
+            ..BucketPatch::default()
+        },
+    );
+    let regions = Patch::Set([("default".to_owned(), 2)].into());
+    let config = patch_carts(
+        &mut world,
+        BucketPatch {
+            regions,
+            ..BucketPatch::default()
+        },
+    )
+    .config;
+    assert_eq!((config.r, config.w), (Level::LocalQuorum, Level::LocalQuorum));
+}
+
+#[test]
+fn a_bucket_can_be_patched_after_a_cancelled_move_has_left_it_too_high_a_level() {
+    let mut world = with_keys(World::formed(3));
+    patch_carts(
+        &mut world,
+        BucketPatch {
+            n: Patch::Set(2),
+            ..BucketPatch::default()
+        },
+    );
+    settle(&mut world);
+    let more = BucketPatch {
+        n: Patch::Set(3),
+        w: Patch::Set("3".parse().unwrap()),
+        ..BucketPatch::default()
+    };
+    let change = patch_carts(&mut world, more).change.unwrap();
+    world
+        .ask(id("n1"), Request::CancelRingChange(change.to_string()))
+        .unwrap();
+    settle(&mut world);
+    let view = patch_carts(
+        &mut world,
+        BucketPatch {
+            max_siblings: Patch::Set(5),
+            ..BucketPatch::default()
+        },
+    );
+    assert_eq!((view.n, view.config.w), (2, Level::All));
+}
