@@ -181,3 +181,26 @@ fn only_a_link_for_all_buckets_copies_accounts_and_it_keeps_their_names() {
         );
     }
 }
+
+#[test]
+fn a_copy_of_a_declaration_never_replaces_its_original() {
+    let [a, b, c] = [(); 3].map(|()| Cluster::start(1));
+    a.command("bucket declare s --conflicts lww --ttl 1h");
+    b.command("bucket set s --n 1");
+    for (follower, source) in [(&b, &a), (&c, &b), (&a, &c)] {
+        follower.follow("ring", "*", source, json!({}));
+    }
+    eventually("the settings to go round", || c.declaration("s")["ttl"] == "1h");
+    // The first change is still on its way round when the second one is made.
+    a.command("bucket set s --ttl 2h");
+    eventually("the first change", || b.declaration("s")["ttl"] == "2h");
+    a.command("bucket set s --ttl 3h");
+    eventually("the second change", || {
+        assert_eq!(a.declaration("s")["ttl"], "3h");
+        c.declaration("s")["ttl"] == "3h"
+    });
+    assert_eq!(
+        json!([a.declaration("s")["conflicts"], b.declaration("s")["n"]]),
+        json!(["lww", 1])
+    );
+}

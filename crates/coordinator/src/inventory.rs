@@ -112,8 +112,8 @@ pub enum Agreed {
 pub struct ListedBucket {
     /// Its name.
     pub bucket: Bucket,
-    /// The version of its declaration, or of the removal of that. 0 if it has never had one.
-    pub version: u64,
+    /// When an operator last changed its `settings` or deleted it, in any cluster, as `millis << 16 | logical`. 0 if that has never happened.
+    pub authored: u64,
     /// Its declaration.
     pub settings: Option<SharedSettings>,
     /// Whether it is declared or has keys.
@@ -265,7 +265,7 @@ impl Inventory {
 impl ListedBucket {
     fn encode(&self, out: &mut Vec<u8>) {
         put_bucket(out, &self.bucket);
-        put_varint(out, self.version);
+        put_varint(out, self.authored);
         put_if(out, self.settings, |out, settings| {
             let flags = [
                 settings.is_strong,
@@ -304,7 +304,7 @@ impl ListedBucket {
         };
         Ok(ListedBucket {
             bucket: bucket(reader)?,
-            version: reader.varint("version")?,
+            authored: reader.varint("version")?,
             settings: optional(reader, settings)?,
             exists: flag(reader)?,
         })

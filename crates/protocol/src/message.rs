@@ -186,6 +186,8 @@ pub struct BucketRecord {
     /// The version of the last declaration that has changed the bucket's placement. 0 if the cluster had no strong buckets then. So a node that has missed
     /// this change cannot undo it by a later declaration, which would hide all keys.
     pub placed: u64,
+    /// When an operator last changed the settings that links copy, in any cluster. 0 if they have always been the defaults. `None` means `version`.
+    pub authored: Option<u64>,
 }
 
 /// The first protocol version in which a hold names the [`Rank`] of its declaration, and does not end by time.

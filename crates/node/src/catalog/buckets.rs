@@ -22,6 +22,8 @@ const MAX_NAMES: usize = 65_536;
 const ERAS: &str = "eras";
 /// So is [`BucketRecord::placed`].
 const PLACED: &str = "placed";
+/// And [`BucketRecord::authored`], with the version that it belongs to.
+const AUTHORED: &str = "authored";
 
 /// The configuration of buckets that are not declared.
 pub(crate) fn default_config(placement: Placement) -> BucketConfig {
@@ -72,7 +74,13 @@ impl Record for BucketRecord {
     fn store(table: &Table<Self>) -> Vec<Named> {
         let eras = encoded_all(table.iter(), encode_eras);
         let placed = encoded_all(table.iter().filter(|record| record.placed > 0), encode_placed);
-        vec![(Self::STORED_AS, table.encoded()), (ERAS, eras), (PLACED, placed)]
+        let authored = encoded_all(table.iter(), encode_authored);
+        vec![
+            (Self::STORED_AS, table.encoded()),
+            (ERAS, eras),
+            (PLACED, placed),
+            (AUTHORED, authored),
+        ]
     }
 
     fn load(get: Lookup<'_>) -> Result<Vec<Self>, OpenError> {
@@ -81,10 +89,12 @@ impl Record for BucketRecord {
             eras.entry(bucket).or_default().push(era);
         }
         let placed: BTreeMap<Bucket, u64> = read_all(get, PLACED, decode_placed)?.into_iter().collect();
+        let authored: BTreeMap<(Bucket, u64), u64> = read_all(get, AUTHORED, decode_authored)?.into_iter().collect();
         let mut records = read_all(get, Self::STORED_AS, Self::DECODE)?;
         for record in &mut records {
             record.eras = eras.remove(&record.bucket).unwrap_or_default();
             record.placed = placed.get(&record.bucket).copied().unwrap_or_default();
+            record.authored = authored.get(&(record.bucket.clone(), record.version)).copied();
         }
         Ok(records)
     }
@@ -135,6 +145,19 @@ fn decode_placed(reader: &mut Reader) -> Result<(Bucket, u64), DecodeError> {
     Ok((decode_bucket(reader)?, reader.varint("version")?))
 }
 
+fn encode_authored(record: &BucketRecord, out: &mut Vec<u8>) {
+    if let Some(authored) = record.authored {
+        put_bytes(out, record.bucket.as_str().as_bytes());
+        put_varint(out, record.version);
+        put_varint(out, authored);
+    }
+}
+
+fn decode_authored(reader: &mut Reader) -> Result<((Bucket, u64), u64), DecodeError> {
+    let declaration = (decode_bucket(reader)?, reader.varint("version")?);
+    Ok((declaration, reader.varint("version")?))
+}
+
 pub(super) fn decode_bucket(reader: &mut Reader) -> Result<Bucket, DecodeError> {
     Bucket::parse(&reader.string("bucket")?).map_err(|_| reader.malformed("bucket"))
 }
@@ -175,6 +198,13 @@ impl Catalog {
     /// The version of a bucket's declaration. 0 if this node knows none.
     pub(crate) fn declared_version(&self, bucket: &Bucket) -> u64 {
         self.buckets().get(bucket).map_or(0, |record| record.version)
+    }
+
+    /// See [`BucketRecord::authored`].
+    pub(crate) fn authored(&self, bucket: &Bucket) -> u64 {
+        self.buckets()
+            .get(bucket)
+            .map_or(0, |record| record.authored.unwrap_or(record.version))
     }
 
     /// The placement with the fewest copies that a bucket has.

@@ -7,6 +7,7 @@ use annulus_api::Survives;
 
 use annulus_coordinator::{
     Answer, BucketConfig, BucketSpec, BucketView, Failure, Level, ListRequest, Mode, Options, Outcome, Reply,
+    SharedSettings,
 };
 use annulus_protocol::BucketRecord;
 use annulus_ring::{Bucket, Group, NodeId, Placement, Regions, Shape};
@@ -88,7 +89,16 @@ pub(super) fn declare_bucket(
         None
     };
     declaring.note_config(control.cluster, control.catalog, &config);
-    start_declare(control, requester, bucket, Some(config), check, Some(declaring));
+    let keeps_shared = SharedSettings::from(&config) == SharedSettings::from(&current);
+    let kept = keeps_shared.then(|| control.catalog.authored(&bucket));
+    let authored = declaring.copied.map(|copied| copied.authored).or(kept);
+    start_declare(
+        control,
+        requester,
+        (bucket, Some(config), authored),
+        check,
+        Some(declaring),
+    );
 }
 
 /// Removes a bucket's declaration, or only checks that it could be removed if [`Declaring::is_trial`].
@@ -100,8 +110,9 @@ pub(super) fn drop_bucket(control: &mut Control<'_>, declaring: Declaring) {
         };
         return control.reply(requester, Err(failure));
     }
+    let authored = declaring.copied.map(|copied| copied.authored);
     let trial = declaring.is_trial().then_some(declaring);
-    start_declare(control, requester, bucket, None, Some(Level::All), trial);
+    start_declare(control, requester, (bucket, None, authored), Some(Level::All), trial);
 }
 
 /// Declares or drops a bucket. If the bucket must be empty for this, a listing checks that first. `check` says how many owners of
@@ -112,8 +123,7 @@ pub(super) fn drop_bucket(control: &mut Control<'_>, declaring: Declaring) {
 fn start_declare(
     control: &mut Control<'_>,
     requester: Requester,
-    bucket: Bucket,
-    config: Option<BucketConfig>,
+    (bucket, config, authored): (Bucket, Option<BucketConfig>, Option<u64>),
     check: Option<Level>,
     declaring: Option<Declaring>,
 ) {
@@ -151,6 +161,7 @@ fn start_declare(
         version,
         by: control.cluster.me(),
         config,
+        authored,
     };
     let Some(owners) = check else {
         return match declaring {

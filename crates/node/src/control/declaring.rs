@@ -48,6 +48,14 @@ pub(crate) enum Way {
     Moves,
 }
 
+/// The [`BucketRecord::authored`] of a declaration that a link copies, and of the one that it replaces. A copy must never look later than its
+/// original, or it would undo a later change on its way back.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Copied {
+    pub(crate) authored: u64,
+    pub(crate) replaced: u64,
+}
+
 /// A request to declare a bucket.
 #[derive(Debug)]
 pub(crate) struct Declaring {
@@ -58,6 +66,8 @@ pub(crate) struct Declaring {
     /// Whether it waits for another declaration of its bucket.
     pub(crate) is_held_up: bool,
     pub(crate) way: Way,
+    /// If a link copies another cluster's declaration.
+    pub(crate) copied: Option<Copied>,
     asked: Asked,
     step: Step,
     /// What the request last tried to store.
@@ -115,6 +125,7 @@ impl Declaring {
             asked,
             is_held_up: false,
             way: Way::Short,
+            copied: None,
             edit: None,
             rounds: 0,
             had_regions: None,
@@ -123,6 +134,14 @@ impl Declaring {
 
     /// The whole declaration that the client wants, given what this node knows now. `None` if it wants none.
     pub(super) fn spec(&mut self, cluster: &Cluster, catalog: &Catalog) -> Result<Option<BucketSpec>, Failure> {
+        let own = catalog.authored(&self.bucket);
+        if self
+            .copied
+            .is_some_and(|copied| own != copied.replaced && own != copied.authored)
+        {
+            let reason = "it was declared here meanwhile".to_owned();
+            return Err(Failure::NotReady { reason });
+        }
         let patch = match &self.asked {
             Asked::Whole(spec) => return Ok(Some(spec.clone())),
             Asked::Removal => return Ok(None),
@@ -209,6 +228,7 @@ fn learn(control: &mut Control<'_>, declaring: Declaring) {
         config: None,
         eras: Vec::new(),
         placed: 0,
+        authored: None,
     };
     let known = control
         .catalog

@@ -159,6 +159,7 @@ fn renew(control: &mut Control<'_>, bucket: Bucket, beaten: Rank) {
     let base = control.catalog.declared_version(&bucket);
     let version = control.store.version_after(control.cluster, beaten.version.max(base));
     let placed = known.as_ref().map_or(0, |known| known.placed);
+    let authored = Some(control.catalog.authored(&bucket));
     let (config, eras) = known.map(|known| (known.config, known.eras)).unwrap_or_default();
     let record = BucketRecord {
         bucket,
@@ -166,6 +167,7 @@ fn renew(control: &mut Control<'_>, bucket: Bucket, beaten: Rank) {
         by: control.cluster.me(),
         config,
         eras,
+        authored,
         placed: if beaten.placed > placed { version } else { placed },
     };
     let nobody = Requester::Declaration(0);

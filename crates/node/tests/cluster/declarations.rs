@@ -276,6 +276,7 @@ fn records(name: &str, count: usize, config: Option<&BucketConfig>) -> Message {
         config: config.cloned(),
         eras: Vec::new(),
         placed: 0,
+        authored: None,
     };
     Message::Buckets((0..count).map(record).collect())
 }

@@ -157,6 +157,7 @@ fn after_the_highest_version_that_nodes_accept_there_is_a_next_one() {
             config: None,
             eras: Vec::new(),
             placed: 0,
+            authored: None,
         };
         let (from, message) = (id("n3"), Message::Buckets(vec![record]));
         world.watch.sent.clear();

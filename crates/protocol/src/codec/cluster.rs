@@ -123,14 +123,15 @@ wire_struct!(BucketRecord {
     by,
     config,
     eras since 11,
-    placed since 11
+    placed since 11,
+    authored since 11
 });
 wire_struct!(Rank { placed, version, by });
 wire_struct!(Era { policy, until_ms });
 wire_struct!(Vouching { is_safe, vouched });
 
 impl BucketRecord {
-    /// Appends the declaration without `eras` and `placed`. Nodes of all versions store and hash this encoding.
+    /// Appends the declaration without the fields of later protocols. Nodes of all versions store and hash this encoding.
     pub fn encode(&self, out: &mut Vec<u8>) {
         self.put(out, WITHOUT_ERAS);
     }

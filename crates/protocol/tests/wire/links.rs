@@ -182,7 +182,7 @@ fn inventories_match_the_golden_files() {
     };
     let listed = ListedBucket {
         bucket: carts(),
-        version: 9,
+        authored: 9,
         settings: Some(settings),
         exists: true,
     };

@@ -96,6 +96,7 @@ fn record() -> BucketRecord {
         by: NodeId(7),
         config: Some(config),
         placed: 7,
+        authored: Some(6),
         eras: vec![annulus_causality::Era {
             policy: ConflictPolicy::Siblings,
             until_ms: 9,

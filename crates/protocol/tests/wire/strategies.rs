@@ -244,6 +244,7 @@ pub(crate) fn record() -> impl Strategy<Value = BucketRecord> {
         config,
         eras: Vec::new(),
         placed: 0,
+        authored: None,
     })
 }
 

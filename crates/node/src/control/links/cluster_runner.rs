@@ -240,7 +240,7 @@ impl ClusterRunner {
         self.lacks_consumers |= inventory.lacks_consumers;
         hear_standby_link(&mut self.progress.standby_link, &self.link, &inventory.links);
         self.declarations
-            .follow(Rule::of(control.catalog, &self.link, &inventory.links));
+            .set_rule(Rule::of(control.catalog, &self.link, &inventory.links));
         if let Some(listing) = inventory.listing {
             self.agreed = Some(listing.agreed);
             if listing.agreed == Agreed::TooFew {

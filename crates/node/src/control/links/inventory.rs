@@ -184,7 +184,7 @@ pub(crate) fn with_listing(
 ) -> Box<Inventory> {
     let listed = |bucket: &Bucket, exists| ListedBucket {
         bucket: bucket.clone(),
-        version: catalog.declared_version(bucket),
+        authored: catalog.authored(bucket),
         settings: catalog.buckets().config(bucket).map(SharedSettings::from),
         exists,
     };

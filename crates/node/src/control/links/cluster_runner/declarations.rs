@@ -9,7 +9,7 @@ use annulus_ring::Bucket;
 
 use crate::catalog::{Catalog, ClusterLink, default_config};
 use crate::control::Control;
-use crate::control::declaring::{Asked, Declaring};
+use crate::control::declaring::{Asked, Copied, Declaring};
 use crate::control::links::Tools;
 use crate::requester::Requester;
 
@@ -31,8 +31,8 @@ pub(super) enum Rule {
 
 impl Rule {
     pub(super) fn of(catalog: &Catalog, link: &ClusterLink, theirs: &[SourceLink]) -> Rule {
-        let is_own_standby = theirs.iter().any(|back| back.is_standby && back.leads_back);
-        match (link.role == LinkRole::Standby, is_own_standby) {
+        let is_source_our_standby = theirs.iter().any(|back| back.is_standby && back.leads_back);
+        match (link.role == LinkRole::Standby, is_source_our_standby) {
             (false, true) => Rule::Never,
             (true, false) if catalog.links().for_all().len() == 1 => Rule::Always,
             _ => Rule::IfLater,
@@ -56,7 +56,7 @@ pub(super) struct Declarations {
 }
 
 impl Declarations {
-    pub(super) fn follow(&mut self, rule: Rule) {
+    pub(super) fn set_rule(&mut self, rule: Rule) {
         if std::mem::replace(&mut self.rule, rule) != rule {
             self.compared = None;
         }
@@ -145,7 +145,11 @@ impl Declarations {
                 continue;
             };
             let number = tools.next_number();
-            let declaring = Declaring::new(tools.control.cluster, Requester::Link(number), bucket.clone(), asked);
+            let mut declaring = Declaring::new(tools.control.cluster, Requester::Link(number), bucket.clone(), asked);
+            declaring.copied = self.theirs.get(&bucket).map(|listed| Copied {
+                authored: listed.authored,
+                replaced: tools.control.catalog.authored(&bucket),
+            });
             tools.control.resumed.push_back(declaring);
             self.running.insert(number, bucket);
         }
@@ -180,7 +184,9 @@ impl Declarations {
     fn needed(&self, control: &Control<'_>, bucket: &Bucket) -> Option<Asked> {
         let listed = self.theirs.get(bucket)?;
         let own = control.catalog.buckets().config(bucket).map(SharedSettings::from);
-        let is_later = listed.version > control.catalog.declared_version(bucket);
+        let authored = control.catalog.authored(bucket);
+        // A declaration of the defaults changes no setting.
+        let is_later = listed.authored > authored || (listed.authored == authored && own.is_none());
         if own == listed.settings || self.rule == Rule::Never || (self.rule == Rule::IfLater && !is_later) {
             return None;
         }
