@@ -204,3 +204,24 @@ fn a_copy_of_a_declaration_never_replaces_its_original() {
         json!(["lww", 1])
     );
 }
+
+#[test]
+fn a_bucket_that_is_emptied_gets_its_new_type_at_the_standby_too() {
+    let (source, standby) = (Cluster::start(1), Cluster::start(1));
+    let keys = ["b/old", "b/both"];
+    keys.iter().for_each(|key| source.write(key, "v"));
+    standby.follow_all(&source);
+    standby.signal(0, "STOP");
+    keys.iter().for_each(|key| source.remove(&format!("/v1/kv/{key}")));
+    source.declare("b", "counter");
+    assert_eq!(
+        source
+            .request(0, "POST", "/v1/kv/b/both?op=increment&by=5", &[], b"")
+            .status,
+        204
+    );
+    standby.signal(0, "CONT");
+    standby.await_value("b/both", Some("5"));
+    standby.await_value("b/old", None);
+    standby.command("link verify dr");
+}

@@ -285,6 +285,15 @@ impl Export {
         &self.echoed
     }
 
+    /// Only what it says about versions that are gone.
+    #[must_use]
+    pub fn without_values(self) -> Export {
+        Export {
+            replaced: self.replaced,
+            ..Export::default()
+        }
+    }
+
     /// The origins of all births that it names.
     pub fn origins(&self) -> impl Iterator<Item = Origin> {
         let live = self.versions.iter().map(|(birth, _)| birth.origin);

@@ -170,6 +170,8 @@ pub struct LinkChecks {
     pub hindrance: Option<String>,
     /// The token that the link had when its source was restored. It keeps a link in the other direction stopped, until the differences are resolved.
     pub lost_token: Option<String>,
+    /// Whether the link has left out values, because its bucket has had another type than at the source. It must then copy all keys again.
+    pub lacks_values: bool,
 }
 
 /// The events that make a check necessary.

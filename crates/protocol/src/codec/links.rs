@@ -127,7 +127,8 @@ wire_struct!(LinkChecks {
     order,
     verified,
     hindrance,
-    lost_token
+    lost_token,
+    lacks_values
 });
 wire_struct!(KnownSource {
     origin,

@@ -104,6 +104,7 @@ fn progress() -> LinkProgress {
             }),
             hindrance: None,
             lost_token: None,
+            lacks_values: false,
         },
         source: KnownSource {
             origin: Some(Origin(1)),

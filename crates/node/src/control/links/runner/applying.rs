@@ -92,6 +92,17 @@ impl Runner {
             Errand::Compare => {}
         }
         self.progress.source.lacks_bucket &= !page.keys.iter().any(|(_, export)| has_value(export));
+        let conflicts = tools
+            .control
+            .catalog
+            .bucket_config(tools.control.cluster, &self.link.bucket)
+            .conflicts;
+        if conflicts != followed.conflicts {
+            for (_, export) in page.keys.iter_mut().filter(|(_, export)| has_value(export)) {
+                *export = std::mem::take(export).without_values();
+                (self.progress.checks.lacks_values, self.progress.is_copying) = (true, true);
+            }
+        }
         let is_partial = facts.is_some_and(|facts| !facts.is_unanimous);
         let reach = facts.map(|facts| facts.reach.clone()).unwrap_or_default();
         let has_changes = errand == Errand::Follow && matches!(self.progress.position, LinkPosition::Following(_));
@@ -105,11 +116,7 @@ impl Runner {
             .saturating_add(waited_ms)
             .min(tools.control.cluster.wall_millis());
         let applying = Applying {
-            conflicts: tools
-                .control
-                .catalog
-                .bucket_config(tools.control.cluster, &self.link.bucket)
-                .conflicts,
+            conflicts,
             caution,
             expires: sent.monotonic + HEARTBEAT + tools.control.cluster.settings().link_delete_lifetime / 2,
             compared: compared(&question, &page),
@@ -284,7 +291,7 @@ impl Runner {
             // The source waits for this.
             self.confirmed = None;
         }
-        let is_whole = self.check.as_ref().is_none_or(|check| !check.has_skipped);
+        let is_whole = self.check.as_ref().is_none_or(|check| !check.has_skipped) && !self.progress.checks.lacks_values;
         let Some(at) = page.current_at_ms.filter(|_| is_whole) else {
             return;
         };

@@ -1,6 +1,6 @@
 //! Decides whether the answer of a source may be applied.
 
-use annulus_coordinator::{Followed, FollowedPage, LinkTask, NoPage};
+use annulus_coordinator::{Followed, LinkTask, NoPage};
 use annulus_protocol::{LinkPosition, LinkProgress};
 
 use crate::catalog::Catalog;
@@ -25,13 +25,21 @@ impl Runner {
             self.progress.source_cluster.as_deref(),
             &followed.cluster,
         )
-        .and_then(|()| misfit(control, &self.progress, followed).map_or(Ok(()), Err));
+        .and_then(|()| misfit(control, &self.progress, errand, followed).map_or(Ok(()), Err));
         if let Err(reason) = fits.and_then(|()| self.check_still_linked(control.catalog, followed)) {
             return Verdict::Refuse(reason);
         }
         if self.progress.source_cluster.replace(followed.cluster.clone()).is_none()
             && self.inherit(control.catalog, &followed.cluster)
         {
+            return Verdict::AskAgain;
+        }
+        let conflicts = control
+            .catalog
+            .bucket_config(control.cluster, &self.link.bucket)
+            .conflicts;
+        if conflicts == followed.conflicts && std::mem::take(&mut self.progress.checks.lacks_values) {
+            (self.progress.position, self.check) = (LinkPosition::Beginning, None);
             return Verdict::AskAgain;
         }
         let has_lost_place = followed.page.is_err() && errand == Errand::Follow;
@@ -128,19 +136,21 @@ fn readers_of<'a>(
     })
 }
 
-fn misfit(control: &Control<'_>, progress: &LinkProgress, followed: &Followed) -> Option<String> {
+fn misfit(control: &Control<'_>, progress: &LinkProgress, errand: Errand, followed: &Followed) -> Option<String> {
     let cluster = &*control.cluster;
     let LinkProgress {
         bucket, source_bucket, ..
     } = progress;
-    let (theirs, ours) = (
-        followed.conflicts.as_str(),
-        control.catalog.bucket_config(cluster, bucket).conflicts.as_str(),
-    );
-    // A bucket gets another type only when it is empty, and a part must bring the last deletes before its own bucket can follow.
-    let has_values = |page: &FollowedPage| page.keys.iter().any(|(_, export)| has_value(export));
-    let only_deletes = progress.is_part && !followed.page.as_ref().is_ok_and(has_values);
-    Some(if theirs != ours && !only_deletes {
+    let conflicts = control.catalog.bucket_config(cluster, bucket).conflicts;
+    let (theirs, ours) = (followed.conflicts.as_str(), conflicts.as_str());
+    let has_values = followed
+        .page
+        .as_ref()
+        .is_ok_and(|page| page.keys.iter().any(|(_, export)| has_value(export)));
+    let is_other_type = followed.conflicts.is_typed() || conflicts.is_typed();
+    // A bucket gets another type only when it is empty. So a part must bring the last deletes before its own bucket can follow.
+    let takes_deletes = progress.is_part && (!has_values || (is_other_type && errand == Errand::Follow));
+    Some(if theirs != ours && !takes_deletes {
         format!(
             "bucket {source_bucket} has `conflicts` {theirs} there, but bucket {bucket} has {ours} here; declare the same `conflicts` for both"
         )
