@@ -163,9 +163,10 @@ fn reason(error: &Error) -> String {
                 (None, status @ (502..=504)) => format!("a proxy answers {status}; check the nodes behind it"),
                 (None, status) => format!("it answers {status}; {NO_ANNULUS}"),
                 (Some(_), 404) if problem.kind.ends_with("no-such-route") => {
-                    "it has no route for such links, so it runs an earlier version of annulus, or the URL has a wrong path; upgrade that cluster".to_owned()
+                    "it has no route for such links, so it runs an earlier version of annulus or is a backup, or the URL has a wrong path; upgrade that cluster".to_owned()
                 }
                 (Some(_), 401) => format!("it refuses the link's credentials ({detail}); add the link again with a valid token"),
+                (Some(_), 403) => format!("it answers 403: {detail}; add the link again with the token of an account that has this right"),
                 (Some(_), status) => format!("it answers {status}: {detail}"),
             }
         }

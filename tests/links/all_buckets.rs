@@ -225,3 +225,55 @@ fn a_bucket_that_is_emptied_gets_its_new_type_at_the_standby_too() {
     standby.await_value("b/old", None);
     standby.command("link verify dr");
 }
+
+#[test]
+fn a_bucket_begins_anew_only_when_the_standby_has_its_last_deletes() {
+    let (source, standby) = (Cluster::start(3), Cluster::start(1));
+    source.command("bucket declare few --n 2");
+    ["few/k", "locks/k"].iter().for_each(|key| source.write(key, "v"));
+    standby.follow_all(&source);
+    standby.signal(0, "STOP");
+    ["few/k", "locks/k"]
+        .iter()
+        .for_each(|key| source.remove(&format!("/v1/kv/{key}?w=all")));
+    let refused = source.request(0, "DELETE", "/v1/buckets/few", &[], b"");
+    assert!(
+        refused.text().contains("may not have got its last deletes"),
+        "{}",
+        refused.text()
+    );
+    standby.signal(0, "CONT");
+    eventually("the deletion", || {
+        source.request(0, "DELETE", "/v1/buckets/few", &[], b"").status == 204
+    });
+    eventually("the declaration", || {
+        source
+            .put(0, "/v1/buckets/locks", br#"{"consistency":"strong"}"#)
+            .status
+            == 200
+    });
+    source.write("locks/k", "held");
+    source.write("few/new", "v");
+    standby.await_value("few/new", Some("v"));
+    eventually("the standby's declaration", || {
+        standby.declaration("locks")["consistency"] == "strong"
+    });
+    standby.await_following("dr");
+    assert_eq!(
+        ["few/k", "locks/k"].map(|key| standby.get(0, &format!("/v1/kv/{key}")).status),
+        [404; 2]
+    );
+}
+
+#[test]
+fn a_link_that_is_added_again_brings_the_deletes_of_a_bucket_that_has_vanished() {
+    let (source, follower) = (Cluster::start(1), Cluster::start(1));
+    source.write("b/k", "v");
+    follower.follow("l", "*", &source, json!({}));
+    follower.await_value("b/k", Some("v"));
+    follower.await_following("l");
+    follower.remove("/v1/links/l");
+    source.remove("/v1/kv/b/k");
+    follower.follow("l", "*", &source, json!({}));
+    follower.await_value("b/k", None);
+}

@@ -39,11 +39,22 @@ pub enum InventoryWish {
         since: Mark,
         /// Whether it copies accounts.
         accounts: bool,
-        /// In these buckets, everything before the token has been applied. The source stores that in a consumer for each.
-        confirmed: Vec<(Bucket, String)>,
+        /// The source stores these in a consumer for each bucket.
+        confirmed: Vec<(Bucket, Confirmed)>,
     },
     /// It was removed, so its consumers must go.
     Leave,
+}
+
+/// How far a link has come in one bucket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Confirmed {
+    /// It is about to copy the bucket.
+    Nothing,
+    /// Everything before this token has been applied.
+    Before(String),
+    /// It no longer follows the bucket.
+    Left,
 }
 
 /// The state of a source, as far as a link knows it.
@@ -166,9 +177,9 @@ impl InventoryRequest {
         {
             since.encode(out);
             put_u8(out, u8::from(*accounts));
-            put_all(out, confirmed.iter(), |out, (bucket, token)| {
+            put_all(out, confirmed.iter(), |out, (bucket, confirmed)| {
                 put_bucket(out, bucket);
-                put_bytes(out, token.as_bytes());
+                confirmed.encode(out);
             });
         }
         body
@@ -185,11 +196,33 @@ impl InventoryRequest {
             InventoryWish::News {
                 since: Mark::decode(reader)?,
                 accounts: flag(reader)?,
-                confirmed: all(reader, |reader| Ok((bucket(reader)?, reader.string("token")?)))?,
+                confirmed: all(reader, |reader| Ok((bucket(reader)?, Confirmed::decode(reader)?)))?,
             }
         };
         reader.finish("request")?;
         Ok(InventoryRequest { receiver, link, wish })
+    }
+}
+
+impl Confirmed {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Confirmed::Nothing => put_u8(out, 0),
+            Confirmed::Before(token) => {
+                put_u8(out, 1);
+                put_bytes(out, token.as_bytes());
+            }
+            Confirmed::Left => put_u8(out, 2),
+        }
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Confirmed, DecodeError> {
+        match reader.u8("position")? {
+            0 => Ok(Confirmed::Nothing),
+            1 => reader.string("token").map(Confirmed::Before),
+            2 => Ok(Confirmed::Left),
+            _ => Err(reader.malformed("position")),
+        }
     }
 }
 

@@ -53,7 +53,7 @@ pub use follow::{
     SourceRequest,
 };
 pub use inventory::{
-    Agreed, Inventory, InventoryRequest, InventoryWish, ListedBucket, Listing, LogEnd, Mark, SharedSettings,
+    Agreed, Confirmed, Inventory, InventoryRequest, InventoryWish, ListedBucket, Listing, LogEnd, Mark, SharedSettings,
 };
 pub use link::{
     Covers, LINK_CONSUMER_PREFIX, Link, LinkCounts, LinkName, LinkOrder, LinkRequest, LinkRole, LinkSpec, LinkState,

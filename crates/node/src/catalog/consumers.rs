@@ -33,7 +33,11 @@ impl Record for ConsumerRecord {
 
     /// Some programs create and delete consumers all the time, each with a new name. A link removes those of all its parts at once.
     fn max_removed(&self) -> usize {
-        if is_part_consumer(&self.name) { MAX_PARTS } else { 1024 }
+        if is_part_consumer(self.name.as_str()) {
+            MAX_PARTS
+        } else {
+            1024
+        }
     }
 }
 
@@ -41,7 +45,7 @@ impl Table<ConsumerRecord> {
     /// How many consumers are parts of other clusters' links for all buckets.
     pub(crate) fn parts(&self) -> usize {
         self.iter()
-            .filter(|record| !record.is_removed() && is_part_consumer(&record.name))
+            .filter(|record| !record.is_removed() && is_part_consumer(record.name.as_str()))
             .count()
     }
 

@@ -18,7 +18,7 @@ pub(crate) const QUIET_CHECKPOINT: Duration = Duration::from_secs(60);
 pub(crate) const MAX_PARTS: usize = 8192;
 /// Number of removed links for one bucket whose progress is remembered.
 const MAX_WITNESSES: usize = 64;
-/// All parts are stored together. So that waits this long for each part.
+/// The reports of all parts are stored together. The more there are, the less often that happens.
 const DELAY_PER_PART: Duration = Duration::from_millis(10);
 
 // The progress of links for one bucket is stored twice, like the links.

@@ -14,7 +14,7 @@ use crate::catalog::link_reports::{LinkReports, is_of_live_link};
 use crate::catalog::{Catalog, Kind, Record, Table};
 use crate::stored::{Decode, Lookup, Named, OpenError, encoded_all, read_all};
 
-// Links are stored twice. The name without a number has only what protocol 10 knows, so that a node can go back to that version. This one is
+// Links are stored twice. The name without a number has only what protocol 10 knows, so that a node can go back to that version. `LINKS_11` is
 // loaded first, because the first of two records with the same version counts.
 const LINKS_11: &str = "links-11";
 
@@ -199,7 +199,7 @@ impl KnownLinks {
         Some((record, record.link.as_ref()?))
     }
 
-    /// The links of all buckets, parts too.
+    /// Every link for one bucket, and every part.
     pub(crate) fn of_buckets(&self) -> impl Iterator<Item = &BucketLink> {
         self.by_bucket.values().flatten()
     }

@@ -35,8 +35,9 @@ impl Catalog {
     }
 
     /// With another placement, the bucket is another origin. It could not tell a follower any more that the keys of the former one were deleted.
+    /// Links for all buckets cannot leave one out, so the change [waits](crate::data::store::Store::unread_by_part) for them instead.
     pub(crate) fn check_origin_may_change(&self, bucket: &Bucket) -> Result<(), Failure> {
-        let Some((follower, _)) = self.followers(bucket).next() else {
+        let Some((follower, _)) = self.followers(bucket).find(|(name, _)| !is_part_consumer(name)) else {
             return Ok(());
         };
         let detail = format!(
@@ -61,6 +62,15 @@ fn origin_of(cluster: ClusterId, bucket: &Bucket, placement: Placement) -> Origi
 /// The origins that a link's source may be. The link does not know its placement.
 pub(crate) fn source_origins(progress: &LinkProgress) -> impl Iterator<Item = Origin> {
     origins_in(progress.source_cluster.as_deref(), &progress.source_bucket)
+}
+
+/// Whether this is the origin of a strong bucket in the cluster with this ID.
+pub(crate) fn is_strong_origin(cluster: &str, bucket: &Bucket, origin: Origin) -> bool {
+    let mut strong = (0..=u8::MAX)
+        .filter_map(Placement::numbered)
+        .filter(|placement| placement.is_strong());
+    ClusterId::parse(cluster)
+        .is_ok_and(|cluster| strong.any(|placement| origin_of(cluster, bucket, placement) == origin))
 }
 
 /// The origins that a bucket of the cluster with this ID may be.
@@ -91,8 +101,8 @@ pub(crate) fn part_consumer_name(cluster: &str, bucket: &Bucket, link: &LinkName
 }
 
 /// Whether [`part_consumer_name`] has made this name.
-pub(crate) fn is_part_consumer(name: &ConsumerName) -> bool {
-    let rest = name.as_str().strip_prefix(LINK_CONSUMER_PREFIX);
+pub(crate) fn is_part_consumer(name: &str) -> bool {
+    let rest = name.strip_prefix(LINK_CONSUMER_PREFIX);
     rest.and_then(|rest| rest.splitn(3, '-').nth(2))
         .is_some_and(|rest| rest.starts_with(PART_MARK))
 }
@@ -119,7 +129,8 @@ mod tests {
         assert_ne!(name(&"a".repeat(64)), name(&("a".repeat(63) + "b")));
         let long = LinkName::parse(&"a".repeat(64)).unwrap();
         assert!(
-            is_part_consumer(&part_consumer_name("0123456789abcdef", &bucket, &long)) && !is_part_consumer(&name("dr"))
+            is_part_consumer(part_consumer_name("0123456789abcdef", &bucket, &long).as_str())
+                && !is_part_consumer(name("dr").as_str())
         );
     }
 }

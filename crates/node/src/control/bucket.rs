@@ -25,6 +25,8 @@ use crate::task::{Task, timed_out};
 
 /// Pause before owners are asked again whether a bucket is empty.
 const RETRY: Duration = Duration::from_millis(100);
+/// A declaration that waits for a follower gives up so long before its deadline, or its client would do so first.
+const ANSWER_BEFORE: Duration = Duration::from_millis(500);
 
 /// Checks that a bucket is empty, before its record is stored.
 #[derive(Debug)]
@@ -216,13 +218,26 @@ pub(super) fn on_checked(control: &mut Control<'_>, id: TaskId, reply: Reply) {
         return;
     };
     let (record, retry_at) = (&task.work.record, control.cluster.now() + RETRY);
+    let follower = control
+        .catalog
+        .followers(&record.bucket)
+        .next()
+        .map_or(String::new(), |(name, _)| name.to_owned());
     let failure = match reply {
         Ok(Answer::Page(page)) if page.keys.is_empty() && page.next.is_none() => return on_empty(control, task),
         Ok(_) => Failure::BucketHoldsKeys {
             bucket: record.bucket.as_str().into(),
             detail: why_keys_prevent(control, &task.work).into(),
         },
-        // After a restart, owners soon count in strict listings again.
+        Err(_) if task.work.is_held && !follower.is_empty() && task.deadline <= retry_at + ANSWER_BEFORE => {
+            let reason = format!(
+                "another cluster follows bucket {}, and may not have got its last deletes yet; try again; if that cluster is gone for good, delete \
+                 consumer {follower}",
+                record.bucket
+            );
+            Failure::NotReady { reason }
+        }
+        // After a restart, owners soon count in strict listings again. Followers soon confirm the last deletes.
         Err(_) if control.cluster.members_if_all_reachable().is_some() && retry_at < task.deadline => {
             return control.tasks.keep_until(retry_at, task);
         }

@@ -65,7 +65,7 @@ pub(crate) fn check_consumer_rights(
     let counted = catalog
         .consumers()
         .iter()
-        .filter(|record| !is_part_consumer(&record.name));
+        .filter(|record| !is_part_consumer(record.name.as_str()));
     let all = counted.filter_map(|record| record.consumer.as_ref());
     let usable = all.filter(|consumer| rights.need_consumer(consumer).is_ok());
     if known.is_none() && usable.count() >= MAX_CONSUMERS_OF_ACCOUNT {

@@ -6,7 +6,7 @@ use annulus_causality::{
     Actor, CausalContext, ConflictPolicy, Dot, Export, Keep, Object, Origin, Reach, Reader, Timestamp, Version,
 };
 use annulus_coordinator::{
-    Agreed, Asked, Covers, Durability, FollowRequest, Followed, FollowedPage, Follower, HeldKeys, Inventory,
+    Agreed, Asked, Confirmed, Covers, Durability, FollowRequest, Followed, FollowedPage, Follower, HeldKeys, Inventory,
     InventoryRequest, InventoryWish, Link, LinkCounts, LinkName, LinkOrder, LinkRole, LinkTask, ListedBucket, Listing,
     LogEnd, Losses, Mark, Mode, NoPage, SharedSettings, SourceCredentials, SourceFacts, SourceLink, Verified,
 };
@@ -170,7 +170,13 @@ fn inventories_match_the_golden_files() {
         wish: InventoryWish::News {
             since: mark.clone(),
             accounts: true,
-            confirmed: vec![(carts(), "token".to_owned())],
+            confirmed: [
+                Confirmed::Nothing,
+                Confirmed::Before("token".to_owned()),
+                Confirmed::Left,
+            ]
+            .map(|how| (carts(), how))
+            .into(),
         },
     };
     let settings = SharedSettings {

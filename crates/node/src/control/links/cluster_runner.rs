@@ -13,15 +13,14 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_coordinator::{
-    Agreed, Answer, Inventory, InventoryRequest, InventoryWish, LinkRole, LinkTask, Mark, Reply, SourceAnswer,
-    SourceRequest,
+    Agreed, Answer, Inventory, InventoryRequest, InventoryWish, LinkTask, Mark, Reply, SourceAnswer, SourceRequest,
 };
 use annulus_protocol::ClusterProgress;
 use annulus_ring::Bucket;
 
 use self::accounts::copy_accounts;
 use self::declarations::{Declarations, Rule};
-use self::parts::{Access, Parts};
+use self::parts::{KnownSource, Parts};
 use crate::catalog::{Catalog, ClusterLink};
 use crate::cluster::Cluster;
 use crate::control::Control;
@@ -72,7 +71,7 @@ enum Step {
     Asking { number: u64, sent: Now },
 }
 
-/// A standby must equal its source, so the buckets that only this cluster has get parts too. It takes no writes, so one listing is enough.
+/// The buckets that this cluster has get parts too. The source may have emptied one while there was no link, and then does not list it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OwnBuckets {
     Unknown,
@@ -100,11 +99,7 @@ impl ClusterRunner {
             agreed: None,
             knows_buckets: false,
             circumstances: (0, catalog.links().records().fingerprint()),
-            own_buckets: if link.role == LinkRole::Standby {
-                OwnBuckets::Unknown
-            } else {
-                OwnBuckets::Known
-            },
+            own_buckets: OwnBuckets::Unknown,
             arriving: BTreeSet::new(),
             declarations: Declarations::default(),
             parts: Parts::new(cluster.now()),
@@ -188,7 +183,7 @@ impl ClusterRunner {
                 .buckets
                 .into_iter()
                 .filter(|view| !view.config.placement.is_strong());
-            let unlinked = eventual.filter(|view| catalog.links().of_bucket(&view.bucket).next().is_none());
+            let unlinked = eventual.filter(|view| catalog.links().of_bucket(&view.bucket).all(|link| link.is_part()));
             self.arriving.extend(unlinked.map(|view| view.bucket));
             if listed.is_complete {
                 self.own_buckets = OwnBuckets::Known;
@@ -201,7 +196,9 @@ impl ClusterRunner {
             SourceAnswer::Inventory(inventory) => self.check(tools.control.cluster, &inventory).map(|()| inventory),
             _ => Err("it has sent no buckets".to_owned()),
         });
-        self.parts.on_confirmed(inventory.is_ok());
+        if self.parts.on_confirmed(inventory.is_ok(), tools.control.cluster.now()) {
+            self.lacks_consumers = inventory.as_ref().is_ok_and(|inventory| inventory.lacks_consumers);
+        }
         let taken = inventory.and_then(|inventory| self.on_inventory(tools, sent, *inventory));
         let now = tools.control.cluster.now();
         let Err(reason) = taken else {
@@ -237,7 +234,6 @@ impl ClusterRunner {
             self.account_warning = copy_accounts(control, &self.link.name, accounts)?;
         }
         (self.mark, self.progress.source_cluster) = (inventory.mark, Some(inventory.cluster));
-        self.lacks_consumers |= inventory.lacks_consumers;
         hear_standby_link(&mut self.progress.standby_link, &self.link, &inventory.links);
         self.declarations
             .set_rule(Rule::of(control.catalog, &self.link, &inventory.links));
@@ -263,6 +259,8 @@ impl ClusterRunner {
         self.parts
             .on_inventory(control.cluster, changed.as_deref(), sent.wall_millis, self.agreed);
         self.declarations.compare(control);
+        let is_strong = |bucket: &Bucket| self.declarations.is_strong_on_either_side(control.catalog, bucket);
+        self.parts.leave_out(is_strong, control.cluster.now());
         self.add_parts(tools);
         if self.own_buckets == OwnBuckets::Unknown {
             self.list_own_buckets(tools);
@@ -289,12 +287,16 @@ impl ClusterRunner {
         if !self.is_answering {
             return;
         }
-        let access = Access {
+        let source = KnownSource {
             address: self.address,
             standby_link: self.progress.standby_link,
         };
-        self.parts
-            .give_turns(tools, access, |bucket| self.declarations.is_strong_at_source(bucket));
+        self.parts.give_turns(tools, source);
+        if let Step::Paused { until } = &mut self.step
+            && self.parts.awaits_confirmation()
+        {
+            *until = tools.control.cluster.now();
+        }
         if (self.progress.is_copying || self.task().is_some()) && self.parts.take_lull() {
             self.report(&mut tools.control);
         }

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_coordinator::{
-    Agreed, Answer, BucketView, Consumer, Failure, Inventory, InventoryRequest, InventoryWish, LinkName, LinkState,
-    ListedBucket, Listing, LogEnd, Mark, Part, SharedSettings,
+    Agreed, Answer, BucketView, Confirmed, Consumer, Failure, Inventory, InventoryRequest, InventoryWish, LinkName,
+    LinkState, ListedBucket, Listing, LogEnd, Mark, Part, SharedSettings,
 };
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{AccessRecord, ConsumerRecord, Message};
@@ -27,7 +27,7 @@ use crate::task::Task;
 /// A member that has not answered after this time counts as away.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// The most consumers of all links for all buckets together.
-const MAX_CONSUMERS: usize = 2 * MAX_PARTS;
+const MAX_PART_CONSUMERS: usize = 2 * MAX_PARTS;
 
 /// Where a node's log ends, and which buckets have changed in it. `None` if any may have.
 type Changes = (LogEnd, Option<Vec<Bucket>>);
@@ -236,34 +236,42 @@ fn store_consumers(
     control: &mut Control<'_>,
     receiver: &str,
     link: &LinkName,
-    confirmed: Vec<(Bucket, String)>,
+    confirmed: Vec<(Bucket, Confirmed)>,
 ) -> bool {
     if confirmed.is_empty() {
         return true;
     }
-    let mut count = control.catalog.consumers().parts();
-    let mut records = Vec::new();
-    for (bucket, token) in confirmed {
+    let mut room = MAX_PART_CONSUMERS.saturating_sub(control.catalog.consumers().parts());
+    let (mut records, mut has_room) = (Vec::new(), true);
+    for (bucket, confirmed) in confirmed {
         let name = part_consumer_name(receiver, &bucket, link);
         let known = control.catalog.consumers().get(&name);
         let is_new = known.is_none_or(Record::is_removed);
-        count += usize::from(is_new);
-        if (!is_new || count <= MAX_CONSUMERS) && control.cluster.open_feed_token(&bucket, &token).is_ok() {
-            records.push(ConsumerRecord {
-                version: control.store.next_version(control.cluster, known),
-                by: control.cluster.me(),
-                name,
-                consumer: Some(Consumer {
-                    bucket,
-                    prefix: Default::default(),
-                    part: Part::WHOLE,
-                    token: Some(token),
-                }),
-            });
+        let token = match confirmed {
+            Confirmed::Nothing if is_new => Some(None),
+            Confirmed::Before(token) if control.cluster.open_feed_token(&bucket, &token).is_ok() => Some(Some(token)),
+            Confirmed::Left if !is_new => None,
+            _ => continue,
+        };
+        if is_new && room == 0 {
+            has_room = false;
+            continue;
         }
+        room -= usize::from(is_new);
+        records.push(ConsumerRecord {
+            version: control.store.next_version(control.cluster, known),
+            by: control.cluster.me(),
+            name,
+            consumer: token.map(|token| Consumer {
+                bucket,
+                prefix: Default::default(),
+                part: Part::WHOLE,
+                token,
+            }),
+        });
     }
     spread(control, records);
-    count <= MAX_CONSUMERS
+    has_room
 }
 
 fn remove_consumers(control: &mut Control<'_>, receiver: &str, link: &LinkName) {

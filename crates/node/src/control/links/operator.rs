@@ -89,11 +89,13 @@ fn put_link(control: &mut Control<'_>, name: LinkName, spec: LinkSpec) -> Result
             } else {
                 "bucket"
             };
-            let detail = format!(
-                "link {name} makes bucket {} follow bucket {}; remove it first, or choose another name",
-                known.covers.bucket(),
-                known.covers.source_bucket()
-            );
+            let follows = match &known.covers {
+                Covers::Bucket { bucket, source_bucket } => {
+                    format!("makes bucket {bucket} follow bucket {source_bucket}")
+                }
+                Covers::Cluster => "follows all buckets".to_owned(),
+            };
+            let detail = format!("link {name} {follows}; remove it first, or choose another name");
             return Err(Failure::Invalid { parameter, detail });
         }
         Some((_, known)) => {
@@ -135,7 +137,7 @@ fn promote_link(control: &mut Control<'_>, name: LinkName) -> Result<LinkRecord,
 fn order_link(control: &mut Control<'_>, name: LinkName, task: LinkTask) -> Result<LinkRecord, Failure> {
     let (link, links) = (existing_link(control.catalog, &name)?.1, control.catalog.links());
     let parts = links.of_buckets().filter(|part| part.name == name);
-    // Of the buckets of a cluster, some are empty on both sides.
+    // A link for all buckets also has parts for buckets that are empty on both sides. These lose nothing.
     let is_at_risk = |progress: &&LinkProgress| {
         progress.source.lacks_bucket && (!progress.is_part || progress.checks.difference.is_some())
     };

@@ -123,7 +123,7 @@ fn needs_of(
         return Ok((None, Needs::Turn));
     }
     let is_strong = spec.consistency == Some(Consistency::Strong);
-    if is_strong && control.catalog.links().of_bucket(bucket).next().is_some() {
+    if is_strong && control.catalog.links().of_bucket(bucket).any(|link| !link.is_part()) {
         return Err(Failure::StrongFollower {
             bucket: bucket.as_str().to_owned(),
         });

@@ -124,7 +124,7 @@ impl Requests {
         cx: &mut Context<'_>,
         requester: Requester,
         request: ListRequest,
-        refused: BTreeSet<NodeId>,
+        mut refused: BTreeSet<NodeId>,
     ) -> Result<(), Failure> {
         let cluster = cx.cluster;
         if !matches!(requester, Requester::Declaration(_)) {
@@ -142,6 +142,9 @@ impl Requests {
         let first = cluster.formed()?.topology.ring().partitions().id(config.placement, 0);
         check_levels(cluster, &request.bucket, &config, &request.options)?;
         let options = resolve_options(cluster, &config, &request.options, first, cluster.me())?;
+        if cx.store.unread_by_part(cluster, cx.catalog, &request.bucket) {
+            refused.insert(cluster.me());
+        }
         let coverage = coverage(cluster, cx.store, config.placement, &options, &refused)?;
         let id = self.begin_task(cx.outbox, requester, "list");
         let mut work = ListWork {
@@ -272,7 +275,7 @@ pub(crate) fn on_peer_list(cx: &mut Context<'_>, from: NodeId, page: &PeerList) 
         Err(Refusal::Expired)
     } else if cx.cluster.check_epoch(page.epoch).is_err() {
         Err(Refusal::OldEpoch)
-    } else if !may_list(cx.cluster, cx.store, mode) {
+    } else if !may_list(cx.cluster, cx.store, mode) || cx.store.unread_by_part(cx.cluster, cx.catalog, &page.bucket) {
         Err(Refusal::Recovering)
     } else {
         local_part(cx, page).map_err(|_| Refusal::Damaged)

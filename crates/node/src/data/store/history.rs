@@ -9,6 +9,7 @@ use annulus_ring::Bucket;
 use annulus_storage::LogPosition;
 
 use crate::catalog::Catalog;
+use crate::catalog::origins::is_part_consumer;
 use crate::cluster::Cluster;
 use crate::data::store::Store;
 
@@ -86,6 +87,20 @@ impl Store {
         let after = after.filter(|after| after.incarnation == incarnation);
         let changed = after.and_then(|after| self.replica.buckets_changed_after(after.batch));
         (LogEnd { incarnation, batch }, changed)
+    }
+
+    /// Whether a bucket is about to get another placement, although a link for all buckets may not have read its last change on this node. It
+    /// could never learn of that delete afterwards.
+    pub(crate) fn unread_by_part(&self, cluster: &Cluster, catalog: &Catalog, bucket: &Bucket) -> bool {
+        let has_read = |consumer| {
+            let batch = self.batch_read_by(cluster, consumer);
+            let changed = batch.and_then(|batch| self.replica.buckets_changed_after(batch.saturating_sub(1)));
+            changed.is_some_and(|changed| !changed.contains(bucket))
+        };
+        catalog.is_held(bucket)
+            && catalog
+                .followers(bucket)
+                .any(|(name, consumer)| is_part_consumer(name) && !has_read(consumer))
     }
 
     /// Where a consumer could continue in this node's log.

@@ -16,7 +16,9 @@ use crate::requester::Requester;
 /// Declarations in progress. They share syncs.
 const MAX_RUNNING: usize = 8;
 /// The pause after a declaration has failed.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY: Duration = Duration::from_secs(1);
+/// Failures are reported after so many attempts. At first, the deletes that have emptied the bucket may be on their way.
+const TOLERATED: u32 = 4;
 
 /// When a declaration of the source replaces the one here. Clusters that follow each other must not undo each other's changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,8 +53,15 @@ pub(super) struct Declarations {
     waiting: BTreeSet<Bucket>,
     /// By the numbers of their requests.
     running: BTreeMap<u64, Bucket>,
-    /// When to try again, and why the last attempt has failed.
-    failed: BTreeMap<Bucket, (Instant, String)>,
+    failed: BTreeMap<Bucket, Failed>,
+}
+
+#[derive(Debug)]
+struct Failed {
+    attempts: u32,
+    /// When to try again.
+    retry_at: Instant,
+    why: String,
 }
 
 impl Declarations {
@@ -70,25 +79,28 @@ impl Declarations {
         self.compared = None;
     }
 
-    pub(super) fn strong_at_source(&self) -> impl Iterator<Item = &Bucket> {
-        self.theirs
+    /// The buckets of the source whose keys this cluster lacks because they are strong on either side, in order.
+    pub(super) fn left_out(&self, catalog: &Catalog) -> Vec<Bucket> {
+        // A standby of this cluster has nothing that this one lacks.
+        let existing = self
+            .theirs
             .values()
-            .filter(|listed| is_strong(listed))
-            .map(|listed| &listed.bucket)
+            .filter(|listed| listed.exists && self.rule != Rule::Never);
+        let buckets = existing.map(|listed| &listed.bucket);
+        buckets
+            .filter(|bucket| self.is_strong_on_either_side(catalog, bucket))
+            .cloned()
+            .collect()
     }
 
-    pub(super) fn is_strong_at_source(&self, bucket: &Bucket) -> bool {
-        self.theirs.get(bucket).is_some_and(is_strong)
+    /// Whether the source had deleted the bucket at the last listing.
+    pub(super) fn is_deleted(&self, bucket: &Bucket) -> bool {
+        self.theirs.get(bucket).is_some_and(|listed| !listed.exists)
     }
 
     pub(super) fn is_strong_on_either_side(&self, catalog: &Catalog, bucket: &Bucket) -> bool {
         let own = catalog.buckets().config(bucket);
-        self.is_strong_at_source(bucket) || own.is_some_and(|config| config.placement.is_strong())
-    }
-
-    /// Whether the source has only copies of this cluster's buckets.
-    pub(super) fn is_source_a_copy(&self) -> bool {
-        self.rule == Rule::Never
+        self.theirs.get(bucket).is_some_and(is_strong) || own.is_some_and(|config| config.placement.is_strong())
     }
 
     /// Whether the first attempt to declare the bucket has not ended.
@@ -104,17 +116,19 @@ impl Declarations {
             .all(|bucket| self.failed.contains_key(bucket))
     }
 
-    /// Why some bucket has other settings than at the source. A strong bucket is left out anyway, and a deleted one has no keys.
+    /// Whether all buckets have the settings that they should have.
+    pub(super) fn are_done(&self) -> bool {
+        self.waiting.is_empty() && self.running.is_empty()
+    }
+
+    /// Why some bucket does not get them.
     pub(super) fn error(&self) -> Option<String> {
-        let matters = |bucket: &Bucket| {
-            self.theirs
-                .get(bucket)
-                .is_some_and(|listed| listed.exists && !is_strong(listed))
-        };
-        let (bucket, (_, why)) = self.failed.iter().find(|(bucket, _)| matters(bucket))?;
-        Some(format!(
-            "bucket {bucket} cannot get the settings that it has at the source: {why}"
-        ))
+        let (bucket, Failed { why, .. }) = self.failed.iter().find(|(_, failed)| failed.attempts >= TOLERATED)?;
+        Some(if self.is_deleted(bucket) {
+            format!("bucket {bucket} was deleted at the source, but cannot be deleted here: {why}")
+        } else {
+            format!("bucket {bucket} cannot get the settings that it has at the source: {why}")
+        })
     }
 
     /// Finds the buckets that need a declaration.
@@ -134,8 +148,9 @@ impl Declarations {
     pub(super) fn advance(&mut self, tools: &mut Tools<'_>) {
         let now = tools.control.cluster.now();
         while self.running.len() < MAX_RUNNING {
-            let is_due =
-                |bucket: &&Bucket| !self.is_running(bucket) && self.failed.get(bucket).is_none_or(|(at, _)| *at <= now);
+            let is_due = |bucket: &&Bucket| {
+                !self.is_running(bucket) && self.failed.get(bucket).is_none_or(|failed| failed.retry_at <= now)
+            };
             let Some(bucket) = self.waiting.iter().find(is_due).cloned() else {
                 break;
             };
@@ -166,10 +181,16 @@ impl Declarations {
         match reply {
             Ok(_) => _ = self.failed.remove(&bucket),
             Err(failure) => {
-                self.failed.insert(
-                    bucket.clone(),
-                    (tools.control.cluster.now() + RETRY, failure.to_string()),
-                );
+                let failed = Failed {
+                    attempts: self
+                        .failed
+                        .get(&bucket)
+                        .map_or(0, |failed| failed.attempts)
+                        .saturating_add(1),
+                    retry_at: tools.control.cluster.now() + RETRY,
+                    why: failure.to_string(),
+                };
+                self.failed.insert(bucket.clone(), failed);
                 self.waiting.insert(bucket);
             }
         }

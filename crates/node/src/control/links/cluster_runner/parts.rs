@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::Agreed;
+use annulus_coordinator::{Agreed, Confirmed};
 use annulus_protocol::ClusterProgress;
 use annulus_ring::Bucket;
 
@@ -33,13 +33,13 @@ const SWEEP: Duration = Duration::from_secs(20);
 /// The time between two turns of a sweep.
 const SWEEP_STEP: Duration = Duration::from_millis(50);
 /// The source stores all its consumers whenever it hears of some, so it hears only this often.
-const CONFIRM: Duration = Duration::from_secs(2);
+const CONFIRM: Duration = Duration::from_secs(1);
 /// The tokens of one request have about so many bytes at most.
 const CONFIRMED_BYTES: usize = 512 << 10;
 
 /// What the whole link knows of its source. See [`Turn`].
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Access {
+pub(super) struct KnownSource {
     pub(super) address: usize,
     pub(super) standby_link: StandbyLink,
 }
@@ -51,10 +51,16 @@ pub(super) struct Part {
     due: Option<Instant>,
     /// When it was last woken, unless it has caught up since.
     woken: Option<Instant>,
-    /// When it was woken from its rest, it had all that the source had at this time, in milliseconds since the Unix epoch.
+    /// Whether its bucket is strong on either side. It then gets no turns.
+    pub(super) is_left_out: bool,
+    /// Whether the source has its consumer. Until then, the source could empty the bucket and declare it anew, so the part copies nothing.
+    is_registered: bool,
+    /// The source's time at the end of its last rest, in milliseconds since the Unix epoch. It has all that the source had then.
     rested_until_ms: Option<u64>,
-    /// How many keys it has received, and when the last one came.
-    received: (u64, Option<Instant>),
+    /// How many keys it has received.
+    received: u64,
+    /// When the last one came.
+    received_at: Option<Instant>,
 }
 
 impl Part {
@@ -63,7 +69,7 @@ impl Part {
     }
 
     pub(super) fn is_changing(&self, now: Instant) -> bool {
-        self.received.1.is_some_and(|at| now < at + CHANGING)
+        self.received_at.is_some_and(|at| now < at + CHANGING)
     }
 }
 
@@ -181,7 +187,10 @@ impl Parts {
             due: None,
             woken: Some(control.cluster.now()),
             rested_until_ms: whole.current_at_ms,
-            received: (runner.progress().counts.received, None),
+            received: runner.progress().counts.received,
+            received_at: None,
+            is_left_out: false,
+            is_registered: runner.progress().position.token().is_some(),
             runner,
         };
         self.all.insert(bucket.clone(), part);
@@ -226,8 +235,8 @@ impl Parts {
             <= now
         {
             (self.swept_at, self.has_changed_since_sweep) = (now, false);
-            let resting: Vec<Bucket> = self.all.keys().cloned().collect();
-            for (place, bucket) in (0..).zip(&resting) {
+            let all: Vec<Bucket> = self.all.keys().cloned().collect();
+            for (place, bucket) in (0..).zip(&all) {
                 self.enqueue(bucket, now + SWEEP_STEP * place);
             }
         }
@@ -256,6 +265,27 @@ impl Parts {
         }
     }
 
+    /// Says which buckets are strong on either side. The source keeps no consumers for them.
+    pub(super) fn leave_out(&mut self, is_strong: impl Fn(&Bucket) -> bool, now: Instant) {
+        let changed = self
+            .all
+            .iter_mut()
+            .filter(|(bucket, part)| part.is_left_out != is_strong(bucket));
+        let changed: Vec<Bucket> = changed
+            .map(|(bucket, part)| {
+                (part.is_left_out, part.is_registered) = (!part.is_left_out, false);
+                bucket.clone()
+            })
+            .collect();
+        changed.iter().for_each(|bucket| self.wake(bucket, now));
+        self.unconfirmed.extend(changed);
+    }
+
+    /// Whether some part waits for the next request to the source.
+    pub(super) fn awaits_confirmation(&self) -> bool {
+        self.confirmed_at.is_none() && !self.unconfirmed.is_empty()
+    }
+
     /// When the next turn could begin.
     pub(super) fn next_turn(&self) -> Option<Instant> {
         self.queue
@@ -264,8 +294,8 @@ impl Parts {
             .filter(|_| self.busy.len() < MAX_BUSY)
     }
 
-    /// Begins the turns that are due. Parts that `is_left_out` get none.
-    pub(super) fn give_turns(&mut self, tools: &mut Tools<'_>, access: Access, is_left_out: impl Fn(&Bucket) -> bool) {
+    /// Begins the turns that are due.
+    pub(super) fn give_turns(&mut self, tools: &mut Tools<'_>, source: KnownSource) {
         let now = tools.control.cluster.now();
         while self.next_turn().is_some_and(|at| at <= now)
             && let Some((_, bucket)) = self.queue.pop_first()
@@ -274,15 +304,20 @@ impl Parts {
                 continue;
             };
             part.due = None;
-            if is_left_out(&bucket) {
+            if part.is_left_out {
+                continue;
+            }
+            if !part.is_registered {
+                self.unconfirmed.insert(bucket);
+                self.confirmed_at = None;
                 continue;
             }
             let may_wait = self.busy.len() < MAX_WAITING && part.is_changing(now);
             let due = self.queue.iter().take(MAX_BUSY).filter(|(at, _)| *at <= now).count();
             let turn = Turn {
                 sharers: (1 + self.busy.len() + due).min(MAX_BUSY),
-                address: access.address,
-                standby_link: access.standby_link,
+                address: source.address,
+                standby_link: source.standby_link,
                 longest_wait: if may_wait { HEARTBEAT } else { Duration::ZERO },
             };
             part.runner.take_turn(tools, turn);
@@ -334,14 +369,14 @@ impl Parts {
             self.unconfirmed.insert(bucket.clone());
         }
         let (received, idle_since) = (part.runner.progress().counts.received, part.runner.idle_since());
-        if part.received.0 != received {
-            part.received = (received, Some(now));
+        if part.received != received {
+            (part.received, part.received_at) = (received, Some(now));
         }
         part.woken.take_if(|woken| idle_since >= Some(*woken));
         let crowd = PAUSE_PER_PART * self.queue.len() as u32;
         let next = if ready_at > now {
             ready_at + crowd
-        } else if idle_since.is_none() && part.runner.has_reached_present() && part.received.1 != Some(now) {
+        } else if idle_since.is_none() && part.runner.has_reached_present() && part.received_at != Some(now) {
             now + SHORT_WAIT + crowd
         } else if !part.rests() || (part.is_changing(now) && self.busy.len() < MAX_WAITING) {
             now
@@ -370,7 +405,7 @@ impl Parts {
     }
 
     /// The positions that the next request tells the source.
-    pub(super) fn confirmations(&mut self, now: Instant) -> Vec<(Bucket, String)> {
+    pub(super) fn confirmations(&mut self, now: Instant) -> Vec<(Bucket, Confirmed)> {
         let (mut confirmed, mut bytes) = (Vec::new(), 0);
         if self.confirmed_at.is_some_and(|at| now < at + CONFIRM) {
             return confirmed;
@@ -378,20 +413,34 @@ impl Parts {
         while bytes < CONFIRMED_BYTES
             && let Some(bucket) = self.unconfirmed.pop_first()
         {
-            if let Some(token) = self.all[&bucket].runner.progress().position.token() {
-                bytes += bucket.as_str().len() + token.len();
-                confirmed.push((bucket.clone(), token.to_owned()));
-                self.confirming.push(bucket);
-                self.confirmed_at = Some(now);
-            }
+            let part = &self.all[&bucket];
+            let token = part.runner.progress().position.token();
+            bytes += bucket.as_str().len() + token.map_or(0, str::len);
+            let position = match token {
+                _ if part.is_left_out => Confirmed::Left,
+                Some(token) => Confirmed::Before(token.to_owned()),
+                None => Confirmed::Nothing,
+            };
+            confirmed.push((bucket.clone(), position));
+            self.confirming.push(bucket);
+            self.confirmed_at = Some(now);
         }
         confirmed
     }
 
-    /// That request has ended.
-    pub(super) fn on_confirmed(&mut self, has_succeeded: bool) {
+    /// That request has ended. Returns whether it has told the source anything.
+    pub(super) fn on_confirmed(&mut self, has_succeeded: bool, now: Instant) -> bool {
         let confirming = std::mem::take(&mut self.confirming);
-        self.unconfirmed
-            .extend(confirming.into_iter().filter(|_| !has_succeeded));
+        for bucket in &confirming {
+            match self.all.get_mut(bucket) {
+                _ if !has_succeeded => _ = self.unconfirmed.insert(bucket.clone()),
+                Some(part) if !part.is_registered && !part.is_left_out => {
+                    part.is_registered = true;
+                    self.enqueue(bucket, now);
+                }
+                _ => {}
+            }
+        }
+        has_succeeded && !confirming.is_empty()
     }
 }

@@ -7,7 +7,7 @@ use annulus_ring::{Bucket, Key, MAX_KEY_BYTES};
 
 use super::parts::Part;
 use super::{ClusterRunner, OwnBuckets};
-use crate::catalog::{Catalog, MAX_PARTS};
+use crate::catalog::MAX_PARTS;
 use crate::control::Control;
 use crate::control::links::HEARTBEAT;
 use crate::control::links::runner::Runner;
@@ -80,16 +80,14 @@ impl ClusterRunner {
 
     /// The parts that get turns.
     fn followed(&self) -> impl Iterator<Item = &Part> {
-        self.parts
-            .iter()
-            .filter(|part| !self.declarations.is_strong_at_source(part.runner.bucket()))
+        self.parts.iter().filter(|part| !part.is_left_out)
     }
 
     fn runners(&self) -> impl Iterator<Item = &Runner> {
         self.followed().map(|part| &part.runner)
     }
 
-    /// What the first part says that says anything, with its bucket.
+    /// The first text that some part has, after the name of its bucket.
     fn first<T: std::fmt::Display>(&self, says: impl Fn(&Runner) -> Option<T>) -> Option<String> {
         self.runners()
             .find_map(|runner| Some(format!("bucket {}: {}", runner.bucket(), says(runner)?)))
@@ -98,7 +96,7 @@ impl ClusterRunner {
     fn sum_up(&mut self, control: &Control<'_>) {
         let (cluster, catalog) = (&*control.cluster, &*control.catalog);
         if self.knows_buckets {
-            self.progress.left_out = self.left_out(catalog);
+            self.progress.left_out = self.declarations.left_out(catalog);
         }
         let is_left_out = |bucket| self.declarations.is_strong_on_either_side(catalog, bucket);
         let has_all_parts =
@@ -136,28 +134,17 @@ impl ClusterRunner {
         let differs = self
             .runners()
             .any(|runner| runner.progress().checks.difference.is_some());
-        let (buckets, warning) = (self.followed().count() as u64, self.warning(control));
+        let buckets = self
+            .runners()
+            .filter(|runner| !self.declarations.is_deleted(runner.bucket()))
+            .count() as u64;
+        let warning = self.warning(control);
         let progress = &mut self.progress;
         (progress.error, progress.warning, progress.differs) = (error, warning, differs);
-        progress.is_copying = is_copying || (!has_all_parts && is_unsure);
+        progress.is_copying = is_copying || !self.declarations.are_done() || (!has_all_parts && is_unsure);
         progress.current_at_ms = progress.current_at_ms.max(current_at_ms);
         (progress.lag_ms, progress.counts, progress.buckets) = (lag_ms, counts, buckets);
         self.advance_order(has_all_parts);
-    }
-
-    /// The buckets of the source that are strong there or here, in order.
-    fn left_out(&self, catalog: &Catalog) -> Vec<Bucket> {
-        if self.declarations.is_source_a_copy() {
-            return Vec::new();
-        }
-        let arriving = self
-            .arriving
-            .iter()
-            .filter(|bucket| self.declarations.is_strong_on_either_side(catalog, bucket));
-        let mut all: Vec<Bucket> = self.declarations.strong_at_source().chain(arriving).cloned().collect();
-        all.sort();
-        all.dedup();
-        all
     }
 
     fn warning(&self, control: &Control<'_>) -> Option<String> {
@@ -204,8 +191,11 @@ impl ClusterRunner {
             self.first(|runner| waits_for(runner.progress(), runner.task()?).cloned()),
         ];
         self.progress.waits_for = hindrances.into_iter().flatten().next();
+        // A repair may be what lets a declaration succeed.
+        let are_declared =
+            self.declarations.are_done() || (task != LinkTask::Drain && self.declarations.error().is_some());
         let are_parts_done = self.runners().all(|runner| runner.task().is_none()) || planted(Mutant::PartsNotAwaited);
-        if has_all_parts && are_parts_done && self.declarations.is_at_rest() && self.progress.waits_for.is_none() {
+        if has_all_parts && are_parts_done && are_declared && self.progress.waits_for.is_none() {
             self.progress.order = order.version;
             if task != LinkTask::Drain {
                 self.progress.verified = self.verified();

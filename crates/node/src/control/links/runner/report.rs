@@ -51,8 +51,8 @@ impl Runner {
             let is_quiet = received == received_then && self.progress.unconfirmed.is_none();
             at + if is_quiet { QUIET_CHECKPOINT } else { CONFIRM } <= now
         });
-        if is_due && self.link.is_part() {
-            (self.turns.owes_confirmation, self.confirmed) = (true, Some((now, received)));
+        if self.link.is_part() {
+            self.turns.owes_confirmation = true;
         } else if let (true, None, Some(token), Ok(formed)) = (
             is_due,
             self.confirming,

@@ -4,6 +4,7 @@ use annulus_coordinator::{Followed, LinkTask, NoPage};
 use annulus_protocol::{LinkPosition, LinkProgress};
 
 use crate::catalog::Catalog;
+use crate::catalog::origins::is_strong_origin;
 use crate::control::Control;
 use crate::control::links::runner::applying::has_value;
 use crate::control::links::runner::{Errand, Runner};
@@ -150,21 +151,32 @@ fn misfit(control: &Control<'_>, progress: &LinkProgress, errand: Errand, follow
     let is_other_type = followed.conflicts.is_typed() || conflicts.is_typed();
     // A bucket gets another type only when it is empty. So a part must bring the last deletes before its own bucket can follow.
     let takes_deletes = progress.is_part && (!has_values || (is_other_type && errand == Errand::Follow));
-    Some(if theirs != ours && !takes_deletes {
-        format!(
-            "bucket {source_bucket} has `conflicts` {theirs} there, but bucket {bucket} has {ours} here; declare the same `conflicts` for both"
-        )
-    } else if followed
-        .witnessed
+    let new_origin = followed
+        .facts
         .as_ref()
-        // If both were restored, one of them must be repaired first.
-        .filter(|_| progress.checks.lost_token.is_none())
-        .and_then(|token| cluster.open_feed_token(bucket, token).ok())
-        .is_some_and(|position| control.store.is_position_ahead_of_log(cluster, &position))
-    {
-        "this cluster was restored from an old backup: the source has writes that it has lost; nothing is merged, because that would delete \
+        .map(|facts| facts.origin)
+        .filter(|origin| progress.source.origin != Some(*origin));
+    Some(
+        if progress.is_part
+            && new_origin.is_some_and(|origin| is_strong_origin(&followed.cluster, source_bucket, origin))
+        {
+            "the bucket has just become strong there".to_owned()
+        } else if theirs != ours && !takes_deletes {
+            format!(
+                "bucket {source_bucket} has `conflicts` {theirs} there, but bucket {bucket} has {ours} here; declare the same `conflicts` for both"
+            )
+        } else if followed
+            .witnessed
+            .as_ref()
+            // If both were restored, one of them must be repaired first.
+            .filter(|_| progress.checks.lost_token.is_none())
+            .and_then(|token| cluster.open_feed_token(bucket, token).ok())
+            .is_some_and(|position| control.store.is_position_ahead_of_log(cluster, &position))
+        {
+            "this cluster was restored from an old backup: the source has writes that it has lost; nothing is merged, because that would delete \
          keys; run `annulus link verify` and, if keys differ, `annulus link repair` at the source, for its link from this bucket".to_owned()
-    } else {
-        return None;
-    })
+        } else {
+            return None;
+        },
+    )
 }
