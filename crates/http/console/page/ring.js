@@ -15,7 +15,7 @@ const address = (node, bucket) => `#/ring${node && `/${node}`}${bucket && `?buck
 
 /** @typedef {{cluster: Cluster, ring: Ring, selected: string, bucket: string}} Props */
 
-/** With `regional`, the owners of a partition are in no particular order. @param {Props & {regional?: boolean}} props */
+/** With `regional`, the bucket may have regions, so a first owner need not coordinate. @param {Props & {regional?: boolean}} props */
 function Holdings({ cluster, ring, selected, bucket, regional }) {
 	const totals = useMemo(() => {
 		const totals = new Map();
@@ -70,48 +70,15 @@ function Holdings({ cluster, ring, selected, bucket, regional }) {
 
 /** The ring of a bucket that has these settings. @param {Props & {settings: Partial<Bucket>}} props */
 function Placed({ settings, ...props }) {
-	const { cluster, ring, bucket } = props;
-	const { n = ring.n, regions, change } = settings;
-	const members = cluster.nodes.filter((node) => ring.members?.includes(node.name));
-	const rows = Object.entries(regions ?? {}).map(([region, n]) => ({
-		region,
-		n,
-		nodes: members.filter((node) => node.region === region),
-	}));
-	// The API does not show the rings of regions. Their owners are certain only if each node there has every partition.
-	const known = rows.every(({ n, nodes }) => nodes.length > 0 && nodes.length <= n);
-	const all = rows.flatMap(({ nodes }) => nodes.map((node) => node.name));
-	const own = useMemo(
-		() => ({ ...ring, owners: ring.owners.map((owners) => (regions ? all : owners.slice(0, n))) }),
-		[ring, n, !regions, all.join()],
-	);
+	const { cluster, bucket } = props;
+	const { n = props.ring.n, regions, change } = settings;
 	const shape = regions ? `copies in ${copies(settings)}` : plural(n, "copy", "copies");
+	/** @type {Loaded<Ring>} */
+	const state = useLoad(async (ring) => ring ?? json(`ring?bucket=${bucket}`), [cluster.epoch], 2000);
 	const verb = change ? "is moving to" : settings.n ? "has" : "is not declared, so it has";
 	return html`<p class=${change && "box warning"}>Bucket <a href="#/data/${bucket}">${bucket}</a> ${verb} ${shape}.
-			${change && ` This is where they will be once change ${change} has settled.`}</p>
-		${
-			known
-				? html`<${Holdings} ...${props} ring=${own} regional=${!!regions} />`
-				: card(
-						"Copies in each region",
-						note(
-							"The node does not tell which nodes of a region have which partitions. The page of a key shows its owners.",
-						),
-						table(
-							rows,
-							["Region", (row) => html`<b>${row.region}</b>`],
-							["Copies", (row) => row.n, "number"],
-							["Share", (row) => percent(row.n / n), "number"],
-							["Spread over", (row) => html`<div class="row">${row.nodes.map(nodeState)}</div>`, "wrap"],
-						),
-					)
-		}`;
-}
-
-/** @param {Member} node */
-function nodeState(node) {
-	const [tone, state] = health(node);
-	return status(tone, tone === "good" ? node.name : `${node.name}: ${state}`);
+			${change && ` These are the owners that answer reads now. Change ${change} has not settled yet.`}</p>
+		${loaded(state, (ring) => html`<${Holdings} ...${props} ring=${ring} regional=${!!(regions || change)} />`)}`;
 }
 
 /** @param {Props} props */

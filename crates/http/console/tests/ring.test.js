@@ -21,7 +21,13 @@ async function choose(page, bucket) {
 /** How many partitions each node has in the table. @param {Page} page */
 const shown = async (page) => (await page.locator("tbody td:nth-child(7)").allInnerTexts()).map(Number);
 
-/** The same, from locating keys until each partition has had one. @param {string} bucket */
+/** Waits for these numbers, because the ring loads after the settings. @param {Page} page @param {number[]} expected */
+async function shows(page, expected) {
+  await eventually(async () => (await shown(page)).join() === expected.join()).catch(() => {});
+  assert.deepEqual(await shown(page), expected);
+}
+
+/** The same numbers, from locating keys until each partition has had one. @param {string} bucket */
 async function located(bucket) {
   const partitions = new Map();
   for (let i = 0; partitions.size < 128; i++) {
@@ -47,7 +53,7 @@ test("the ring of a bucket has the owners of its keys", () =>
   visit(browser, `${nodes.url()}/#/data/single`, { refusals }, async (page) => {
     await page.getByRole("link", { name: "Show its ring" }).click();
     await see(page, "Bucket single has 1 copy.");
-    assert.deepEqual(await shown(page), await located("single"));
+    await shows(page, await located("single"));
     await page.getByRole("link", { name: "n2" }).click();
     await see(page, "Partitions of n2");
     await see(page, "128 copies");
@@ -57,30 +63,36 @@ test("the ring of a bucket has the owners of its keys", () =>
     await page.locator("datalist option[value=full]").waitFor({ state: "attached" });
     await choose(page, "full");
     await see(page, "Bucket full has copies in eu: 3.");
-    assert.deepEqual(await shown(page), await located("full"));
+    await shows(page, await located("full"));
+
+    await choose(page, "spread");
+    await see(page, "Bucket spread has copies in eu: 2");
+    const spread = await located("spread");
+    assert.ok(spread.slice(0, 3).every((partitions) => partitions > 0 && partitions < 128));
+    await shows(page, spread);
     await keep(page, "ring-bucket-region");
 
     await choose(page, "other");
     await see(page, "is not declared, so it has 3 copies");
-    assert.deepEqual(await shown(page), await located("other"));
+    await shows(page, await located("other"));
     await choose(page, "<b>/..");
     await see(page, "The name of a bucket has");
     await choose(page, "");
     await see(page, "This is the ring of buckets without regions");
   }));
 
-test("the page does not guess the owners in a region, and says when a bucket moves", () =>
+test("the page shows failures in a bucket's ring, and its present owners while it moves", () =>
   visit(browser, `${nodes.url()}/#/ring?bucket=spread`, { ...PHONE, refusals }, async (page) => {
-    await see(page, "does not tell which nodes");
-    assert.equal(await page.locator("canvas").count(), 0);
-    const lost = (await located("single"))[3];
+    await see(page, "128 with all copies");
+    const before = await located("single");
     await nodes.kill(4);
-    await see(page, "n4: Down");
+    await see(page, "128 with a copy away");
     await keep(page, "ring-bucket-phone");
 
     await choose(page, "single");
-    await see(page, `${lost} without a majority`);
+    await see(page, `${before[3]} without a majority`);
     await nodes.send("PATCH", "buckets/single", '{"n":2}');
-    await see(page, /is moving to 2 copies.\s+This is where they will be/);
+    await see(page, /is moving to 2 copies.\s+These are the owners that answer reads now/);
+    await shows(page, before);
     await keep(page, "ring-bucket-moving");
   }));
