@@ -250,6 +250,17 @@ pub(super) fn on_checked(control: &mut Control<'_>, id: TaskId, reply: Reply) {
 fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
     let work = &mut task.work;
     let bucket = &work.record.bucket;
+    if work
+        .declaring
+        .as_ref()
+        .is_some_and(|declaring| declaring.way == Way::Barred)
+    {
+        let detail = format!(
+            "bucket {bucket} was moved, and this declaration would undo that by what it leaves out; name `n` or `regions`, and `\"regions\":{{}}` to give \
+             regions up; PATCH and `annulus bucket set` change only what they name"
+        );
+        return refuse_declaration(control, *task, Failure::RingConflict { detail });
+    }
     let is_moved = changes_placement(control.cluster, control.catalog, bucket, work.record.config.as_ref());
     // Of declarations that run at the same time, only the one that would win goes on. One that keeps the placement asks for no holds, so it
     // yields to every pending hold.

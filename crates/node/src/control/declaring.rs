@@ -46,6 +46,8 @@ pub(crate) enum Way {
     ShortOrMoves,
     /// It keeps the number of its placement, and moves if it has another shape.
     Moves,
+    /// Not at all: the request would undo a move by what it leaves out. It is refused even if the bucket is empty.
+    Barred,
 }
 
 /// The [`BucketRecord::authored`] of a declaration that a link copies, and of the one that it replaces. A copy must never look later than its

@@ -170,13 +170,7 @@ fn needs_of_shape(
     // A program's old declaration must not undo a move by what it leaves out.
     let has_regions = present.is_none_or(|present| present.regions().is_some());
     let is_named = spec.regions.is_some() || spec.gives_up_regions || (spec.n.is_some() && !has_regions);
-    if is_same_kind && !is_named && placement.branch() > 0 {
-        let detail = format!(
-            "bucket {bucket} was moved, and this declaration would undo that by what it leaves out; name `n` or `regions`, and `\"regions\":{{}}` to give \
-             regions up; PATCH and `annulus bucket set` change only what they name"
-        );
-        return Err(Failure::RingConflict { detail });
-    }
+    let undoes_move = is_same_kind && !is_named && placement.branch() > 0;
     let is_alone = is_alone(catalog, ring.layout(), placement, &BTreeSet::from([bucket.clone()]));
     // Nodes of protocol 10 know this kind of move too.
     let is_redefinition = is_alone && has_regions && spec.regions.is_some();
@@ -195,7 +189,13 @@ fn needs_of_shape(
         match needs_of_short_way(control, &bucket, spec, &wanted) {
             Err(Failure::LimitReached { .. }) if may_move => {}
             needs => {
-                declaring.way = if may_move { Way::ShortOrMoves } else { Way::Short };
+                declaring.way = if may_move {
+                    Way::ShortOrMoves
+                } else if undoes_move {
+                    Way::Barred
+                } else {
+                    Way::Short
+                };
                 return needs;
             }
         }

@@ -92,7 +92,7 @@ fn impossible_places_are_refused_with_a_reason() {
     };
     assert_eq!(
         refusal(spec),
-        "regions: they have 2 copies together, and `n` is 3; leave `n` out"
+        "regions: they have 2 copies together, and `n` is 3; leave `n` out, or give up the regions (`--reset regions`)"
     );
     let elsewhere = world.ask(id("n1"), put("plain", "k", "v", None, level(Level::EachQuorum)));
     assert!(

@@ -347,3 +347,21 @@ fn a_bucket_can_be_patched_after_a_cancelled_move_has_left_it_too_high_a_level()
     );
     assert_eq!((view.n, view.config.w), (2, Level::All));
 }
+
+#[test]
+fn an_old_declaration_undoes_no_move_while_the_bucket_happens_to_be_empty() {
+    let mut world = World::formed(3);
+    store(&mut world, "n1", "k", "apple", Options::default()).unwrap();
+    declare(&mut world, "carts", copies(2)).unwrap();
+    world.advance(20 * SECOND);
+    let delete = Operation::Write {
+        value: None,
+        token: None,
+        condition: None,
+    };
+    world.ask(id("n1"), on_key("carts", "k", delete, strict())).unwrap();
+    world.advance(2 * SECOND);
+    let refused = declare(&mut world, "carts", BucketSpec::default());
+    assert!(matches!(refused, Err(Failure::RingConflict { .. })), "{refused:?}");
+    assert_eq!(view(&mut world).n, 2);
+}
