@@ -324,7 +324,7 @@ impl Node {
         data.catch_up.compare_clocks(cx);
         cx.store.end_lone_recoveries(cx.cluster);
         data.catch_up.note_needed_logs(cx.cluster, cx.store);
-        cx.store.retain_history(cx.cluster, cx.catalog);
+        cx.store.review_consumers(cx.cluster, cx.catalog);
         data.catch_up.trim_log_if_idle(cx.store, cx.outbox);
         data.closing.closing_round(cx, &data.requests);
         data.requests.groups.each_second(cx);

@@ -41,6 +41,8 @@ pub(super) struct ClusterRunner {
     link: ClusterLink,
     progress: ClusterProgress,
     reported_at: Instant,
+    /// When the parts were last summed up, if all of them were resting then.
+    rested_at: Option<Instant>,
     step: Step,
     /// The index of the address to call.
     address: usize,
@@ -91,6 +93,7 @@ impl ClusterRunner {
                 ..ClusterProgress::default()
             },
             reported_at: cluster.now(),
+            rested_at: None,
             step: Step::Paused { until },
             address: 0,
             failures: 0,
@@ -145,11 +148,13 @@ impl ClusterRunner {
                 ..later.clone()
             };
         }
-        self.parts.adopt(control, &self.link, &self.progress);
     }
 
     fn ask(&mut self, tools: &mut Tools<'_>) {
         self.adopt_later_report(&tools.control);
+        if !self.is_answering {
+            self.parts.adopt(&tools.control, &self.link, &self.progress);
+        }
         let cluster = &*tools.control.cluster;
         let (sent, receiver) = (cluster.clocks(), cluster.formed().map(|formed| formed.id.to_string()));
         let mut since = self.mark.clone();
@@ -258,9 +263,10 @@ impl ClusterRunner {
         let changed = inventory.changed.filter(|_| is_as_before);
         self.parts
             .on_inventory(control.cluster, changed.as_deref(), sent.wall_millis, self.agreed);
-        self.declarations.compare(control);
-        let is_strong = |bucket: &Bucket| self.declarations.is_strong_on_either_side(control.catalog, bucket);
-        self.parts.leave_out(is_strong, control.cluster.now());
+        if self.declarations.compare(control) {
+            let is_strong = |bucket: &Bucket| self.declarations.is_strong_on_either_side(control.catalog, bucket);
+            self.parts.leave_out(is_strong, control.cluster.now());
+        }
         self.add_parts(tools);
         if self.own_buckets == OwnBuckets::Unknown {
             self.list_own_buckets(tools);

@@ -13,6 +13,9 @@ use crate::catalog::origins::is_part_consumer;
 use crate::cluster::Cluster;
 use crate::data::store::Store;
 
+/// See [`Store::review_consumers`].
+const CONSUMERS_PER_SECOND: usize = 100;
+
 impl Store {
     /// Whether the log of this data directory has ever reached this place. [`annulus_storage::Replica::changes`] checks whether the log still
     /// has what follows.
@@ -60,7 +63,15 @@ impl Store {
         })
     }
 
-    /// Keeps the log from the first place that a consumer needs here. Call this once in a while, because consumers expire.
+    /// Lets consumers expire. Call this once a second. It opens the token of each one, so it does that less often if there are many.
+    pub(crate) fn review_consumers(&mut self, cluster: &Cluster, catalog: &Catalog) {
+        let seconds = 1 + (catalog.consumers().live() / CONSUMERS_PER_SECOND) as u64;
+        if (cluster.wall_millis() / 1000).is_multiple_of(seconds) {
+            self.retain_history(cluster, catalog);
+        }
+    }
+
+    /// Keeps the log from the first place that a consumer needs here.
     pub(crate) fn retain_history(&mut self, cluster: &Cluster, catalog: &Catalog) {
         let lifetime = cluster.settings().consumer_lifetime;
         // A wrong clock must not expire all consumers.

@@ -131,17 +131,19 @@ impl Declarations {
         })
     }
 
-    /// Finds the buckets that need a declaration.
-    pub(super) fn compare(&mut self, control: &Control<'_>) {
+    /// Finds the buckets that need a declaration. Returns false if neither side has changed since the last call.
+    pub(super) fn compare(&mut self, control: &Control<'_>) -> bool {
         let own = control.catalog.buckets().fingerprint();
-        if self.compared.replace(own) != Some(own) {
-            let differing = self
-                .theirs
-                .keys()
-                .filter(|bucket| self.needed(control, bucket).is_some());
-            self.waiting = differing.cloned().collect();
-            self.failed.retain(|bucket, _| self.waiting.contains(bucket));
+        if self.compared.replace(own) == Some(own) {
+            return false;
         }
+        let differing = self
+            .theirs
+            .keys()
+            .filter(|bucket| self.needed(control, bucket).is_some());
+        self.waiting = differing.cloned().collect();
+        self.failed.retain(|bucket, _| self.waiting.contains(bucket));
+        true
     }
 
     /// Begins as many declarations as may be in progress.

@@ -386,6 +386,12 @@ impl Parts {
         self.enqueue(bucket, next);
     }
 
+    /// Whether all parts rest, and the other nodes and the source know how far they have come.
+    pub(super) fn are_resting(&self) -> bool {
+        let sets = [&self.busy, &self.unreported, &self.unconfirmed];
+        self.queue.is_empty() && self.confirming.is_empty() && sets.iter().all(|set| set.is_empty())
+    }
+
     /// Whether something has happened since this was last true, and no part is busy now.
     pub(super) fn take_lull(&mut self) -> bool {
         self.busy.is_empty() && std::mem::take(&mut self.has_worked)

@@ -1,5 +1,7 @@
 //! Sums up the parts of a link for all buckets, and tells all nodes. The link shows the worst state of its parts.
 
+use std::time::Duration;
+
 use annulus_coordinator::{Agreed, LinkCounts, LinkTask, Verified};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{CLUSTER_LINKS_SINCE, Message};
@@ -17,16 +19,32 @@ use crate::io::Severity;
 
 /// A warning names so many buckets.
 const NAMED: usize = 5;
+/// While all parts rest, they are looked at only this often.
+const SUM_AT_REST: Duration = Duration::from_secs(5);
 const TOO_FEW: &str = "too few nodes of the source answer to know all its buckets";
 
 impl ClusterRunner {
     /// Tells the other nodes how the link is doing, if there is news or they have not heard for a while.
     pub(super) fn report(&mut self, control: &mut Control<'_>) {
         self.adopt_later_report(control);
-        // The parts come first, so that no node takes an order for finished whose result it lacks.
-        self.parts.report(control);
-        let was_copying = self.progress.is_copying;
-        self.sum_up(control);
+        let (now, was_copying) = (control.cluster.now(), self.progress.is_copying);
+        let rests = self.is_answering
+            && !was_copying
+            && self.task().is_none()
+            && self.parts.are_resting()
+            && self.declarations.are_done();
+        if rests
+            && self.arriving.len() <= self.progress.left_out.len()
+            && self.rested_at.is_some_and(|at| now < at + SUM_AT_REST)
+        {
+            self.progress.current_at_ms = self.progress.current_at_ms.max(self.parts.unchanged_until_ms());
+        } else {
+            self.parts.adopt(control, &self.link, &self.progress);
+            // The parts come first, so that no node takes an order for finished whose result it lacks.
+            self.parts.report(control);
+            self.sum_up(control);
+            self.rested_at = rests.then_some(now);
+        }
         if was_copying && !self.progress.is_copying {
             let text = format!(
                 "Link {} has caught up with all buckets of its source, and follows their changes.",
