@@ -277,3 +277,22 @@ fn a_link_that_is_added_again_brings_the_deletes_of_a_bucket_that_has_vanished()
     follower.follow("l", "*", &source, json!({}));
     follower.await_value("b/k", None);
 }
+
+#[test]
+fn keys_of_another_type_stop_a_bucket_until_a_repair_drops_them() {
+    let (source, follower) = (Cluster::start(1), Cluster::start(1));
+    source.write("b/k", "v");
+    follower.declare("b", "counter");
+    assert_eq!(
+        follower
+            .request(0, "POST", "/v1/kv/b/own?op=increment", &[], b"")
+            .status,
+        204
+    );
+    follower.follow("dr", "*", &source, json!({}));
+    follower.await_error("dr", "so no value arrives");
+    follower.follow("dr", "*", &source, json!({"standby": true}));
+    follower.command("link repair dr --keep source");
+    assert_eq!(follower.get(0, "/v1/kv/b/k").text(), "v");
+    follower.await_value("b/own", None);
+}

@@ -131,6 +131,17 @@ impl Declarations {
         })
     }
 
+    /// Says if a bucket has other `conflicts` than at the source, and the link does not change that.
+    pub(super) fn misfit(&self, control: &Control<'_>, bucket: &Bucket) -> Option<String> {
+        let theirs = self.theirs.get(bucket).and_then(|listed| listed.settings);
+        let theirs = theirs.map(|settings| settings.conflicts).unwrap_or_default();
+        let ours = control.catalog.bucket_config(control.cluster, bucket).conflicts;
+        (theirs != ours && self.needed(control, bucket).is_none()).then(|| {
+            let [theirs, ours] = [theirs, ours].map(|conflicts| conflicts.as_str());
+            format!("it has `conflicts` {theirs} at the source, but {ours} here, so no value arrives; declare the same `conflicts` for both")
+        })
+    }
+
     /// Finds the buckets that need a declaration. Returns false if neither side has changed since the last call.
     pub(super) fn compare(&mut self, control: &Control<'_>) -> bool {
         let own = control.catalog.buckets().fingerprint();
@@ -150,8 +161,12 @@ impl Declarations {
     pub(super) fn advance(&mut self, tools: &mut Tools<'_>) {
         let now = tools.control.cluster.now();
         while self.running.len() < MAX_RUNNING {
+            // Strong buckets that are declared at the same time would share their groups.
+            let becomes_strong = |bucket: &Bucket| self.theirs.get(bucket).is_some_and(is_strong);
+            let is_one_strong = self.running.values().any(becomes_strong);
             let is_due = |bucket: &&Bucket| {
-                !self.is_running(bucket) && self.failed.get(bucket).is_none_or(|failed| failed.retry_at <= now)
+                let must_wait = self.is_running(bucket) || (is_one_strong && becomes_strong(bucket));
+                !must_wait && self.failed.get(*bucket).is_none_or(|failed| failed.retry_at <= now)
             };
             let Some(bucket) = self.waiting.iter().find(is_due).cloned() else {
                 break;

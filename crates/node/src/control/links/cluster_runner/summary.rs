@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use annulus_causality::Keep;
 use annulus_coordinator::{Agreed, LinkCounts, LinkTask, Verified};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{CLUSTER_LINKS_SINCE, Message};
@@ -121,7 +122,10 @@ impl ClusterRunner {
             self.knows_buckets && self.own_buckets == OwnBuckets::Known && self.arriving.iter().all(is_left_out);
         let is_full = !has_all_parts && self.parts.room() == 0;
         let error = self.first(|runner| runner.progress().checks.difference.clone());
-        let error = error.or_else(|| self.declarations.error());
+        let lacks_values = |runner: &Runner| runner.progress().checks.lacks_values;
+        let misfit =
+            self.first(|runner| lacks_values(runner).then(|| self.declarations.misfit(control, runner.bucket()))?);
+        let error = error.or_else(|| self.declarations.error()).or_else(|| misfit.clone());
         let error = error.or_else(|| self.first(|runner| runner.progress().error.clone()));
         let error = error.or_else(|| {
             is_full.then(|| format!("it has followed {MAX_PARTS} buckets, deleted ones too, which is the limit; remove the link, and add it again"))
@@ -162,7 +166,7 @@ impl ClusterRunner {
         progress.is_copying = is_copying || !self.declarations.are_done() || (!has_all_parts && is_unsure);
         progress.current_at_ms = progress.current_at_ms.max(current_at_ms);
         (progress.lag_ms, progress.counts, progress.buckets) = (lag_ms, counts, buckets);
-        self.advance_order(has_all_parts);
+        self.advance_order(has_all_parts, misfit);
     }
 
     fn warning(&self, control: &Control<'_>) -> Option<String> {
@@ -191,7 +195,7 @@ impl ClusterRunner {
     }
 
     /// An order is finished when all parts have finished it, and a listing that was made after it has no other buckets or declarations.
-    fn advance_order(&mut self, has_all_parts: bool) {
+    fn advance_order(&mut self, has_all_parts: bool, misfit: Option<String>) {
         let (Some(task), Some(order)) = (self.task(), self.link.order) else {
             self.progress.waits_for = None;
             return;
@@ -200,18 +204,20 @@ impl ClusterRunner {
             LinkTask::Drain => (Agreed::All, "a node of the source does not answer, or is recovering"),
             LinkTask::Verify | LinkTask::Repair(_) => (Agreed::Majorities, TOO_FEW),
         };
+        // A repair that drops keys may be what lets a declaration succeed.
+        let lacks_values = self.runners().any(|runner| runner.progress().checks.lacks_values);
+        let needs_declarations = task == LinkTask::Drain || (lacks_values && task != LinkTask::Repair(Keep::Source));
         let hindrances = [
             self.progress.source_error.clone(),
             self.agreed
                 .filter(|agreed| *agreed < needed)
                 .map(|_| too_few.to_owned()),
-            self.declarations.error().filter(|_| task == LinkTask::Drain),
+            misfit,
+            self.declarations.error().filter(|_| needs_declarations),
             self.first(|runner| waits_for(runner.progress(), runner.task()?).cloned()),
         ];
         self.progress.waits_for = hindrances.into_iter().flatten().next();
-        // A repair may be what lets a declaration succeed.
-        let are_declared =
-            self.declarations.are_done() || (task != LinkTask::Drain && self.declarations.error().is_some());
+        let are_declared = self.declarations.are_done() || self.declarations.error().is_some();
         let are_parts_done = self.runners().all(|runner| runner.task().is_none()) || planted(Mutant::PartsNotAwaited);
         if has_all_parts && are_parts_done && are_declared && self.progress.waits_for.is_none() {
             self.progress.order = order.version;

@@ -116,7 +116,7 @@ impl Runner {
             };
         }
         self.set_difference(control, check.first.as_ref());
-        if check.aim == Aim::Verify {
+        if check.aim == Aim::Verify && !self.progress.checks.lacks_values {
             self.progress.checks.verified = Some(Verified {
                 at_ms: control.cluster.wall_millis(),
                 ..check.tally

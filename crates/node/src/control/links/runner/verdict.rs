@@ -26,7 +26,7 @@ impl Runner {
             self.progress.source_cluster.as_deref(),
             &followed.cluster,
         )
-        .and_then(|()| misfit(control, &self.progress, errand, followed).map_or(Ok(()), Err));
+        .and_then(|()| misfit(control, &self.progress, followed).map_or(Ok(()), Err));
         if let Err(reason) = fits.and_then(|()| self.check_still_linked(control.catalog, followed)) {
             return Verdict::Refuse(reason);
         }
@@ -137,7 +137,7 @@ fn readers_of<'a>(
     })
 }
 
-fn misfit(control: &Control<'_>, progress: &LinkProgress, errand: Errand, followed: &Followed) -> Option<String> {
+fn misfit(control: &Control<'_>, progress: &LinkProgress, followed: &Followed) -> Option<String> {
     let cluster = &*control.cluster;
     let LinkProgress {
         bucket, source_bucket, ..
@@ -150,7 +150,7 @@ fn misfit(control: &Control<'_>, progress: &LinkProgress, errand: Errand, follow
         .is_ok_and(|page| page.keys.iter().any(|(_, export)| has_value(export)));
     let is_other_type = followed.conflicts.is_typed() || conflicts.is_typed();
     // A bucket gets another type only when it is empty. So a part must bring the last deletes before its own bucket can follow.
-    let takes_deletes = progress.is_part && (!has_values || (is_other_type && errand == Errand::Follow));
+    let takes_deletes = progress.is_part && (!has_values || is_other_type);
     let new_origin = followed
         .facts
         .as_ref()
