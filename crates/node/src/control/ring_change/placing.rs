@@ -170,7 +170,7 @@ fn needs_of_shape(
     // A program's old declaration must not undo a move by what it leaves out.
     let has_regions = present.is_none_or(|present| present.regions().is_some());
     let is_named = spec.regions.is_some() || spec.gives_up_regions || (spec.n.is_some() && !has_regions);
-    let undoes_move = is_same_kind && !is_named && placement.branch() > 0;
+    let undoes_move = is_same_kind && !is_named && (placement.branch() > 0 || (is_strong && placement.is_definable()));
     let is_alone = is_alone(catalog, ring.layout(), placement, &BTreeSet::from([bucket.clone()]));
     // Nodes of protocol 10 know this kind of move too.
     let is_redefinition = is_alone && has_regions && spec.regions.is_some();
@@ -247,8 +247,12 @@ fn needs_of_own_groups(
     if let Some(fitting) = free().find(fits) {
         return Ok((Some(fitting), Needs::Nothing));
     }
-    let has_room =
-        topology.placements().filter(|placement| placement.is_strong()).count() < cluster.settings().own_groups;
+    let strong = control
+        .catalog
+        .placements(cluster)
+        .map(|(_, used)| used)
+        .filter(|used| used.is_strong());
+    let has_room = strong.collect::<BTreeSet<_>>().len() < cluster.settings().own_groups;
     let Some(new) = free()
         .find(|placement| ring.shape_of(*placement).is_none())
         .filter(|_| has_room)
