@@ -2,13 +2,14 @@
 
 mod fetches;
 mod requests;
+mod settings;
 
 use std::time::Duration;
 
 use annulus_coordinator::Reply;
 use annulus_node::{Call, Effect, Input, Node, Now, Settings, Severity, Usage};
 use annulus_protocol::{Heartbeat, Message};
-use annulus_ring::{Bucket, Layout, MachineName, NodeId, NodeName, Partitions};
+use annulus_ring::{Bucket, Layout, MachineName, NodeId, Partitions};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -17,7 +18,7 @@ use crate::disk::{Disk, Mark};
 use crate::losses::Losses;
 use crate::oracles::{Violation, Watch};
 use crate::plan::Plan;
-use crate::plan::regions::{self, PlannedRegions};
+use crate::plan::regions::PlannedRegions;
 use crate::process::{Clock, Process};
 use crate::queue::{MICROSECOND, MILLISECOND, Nanos, Queue};
 use crate::strong::harm::Harm;
@@ -204,48 +205,9 @@ impl World {
             fewest_in_region: u8::MAX,
             is_calm: true,
         };
-        let join: Vec<String> = (1..=founders).map(|number| format!("n{number}:7")).collect();
         for index in 0..count {
-            let number = index + 1;
-            let name = NodeName::parse(&format!("n{number}")).expect("a valid name");
-            let id = NodeId::of(&name);
-            let mut settings = Settings::new(name, format!("n{number}:8"), format!("n{number}:7"));
-            settings.join.clone_from(&join);
-            settings.bootstrap_expect = (index < founders).then_some(founders);
-            settings.partitions = partitions;
-            settings.replicas = plan.replicas;
-            if let Some(regions) = &plan.regions {
-                settings.region = regions::name(regions.region_of(index));
-            }
-            settings.zone = format!("z{}", index % plan.zones);
-            let machine = format!("m{}-{}", index % plan.zones, index / plan.zones / 2);
-            settings.machine = MachineName::parse(&machine).ok().filter(|_| plan.has_machines);
-            if plan.has_quiet_nodes {
-                settings.watches = 1;
-            }
-            settings.max_tasks = plan.max_tasks;
-            settings.hint_bytes_per_peer = plan.hint_bytes;
-            settings.history_bytes = plan.history_bytes;
-            settings.expiry_margin = EXPIRY_MARGIN;
-            // In half of the runs, sessions remember only a few partitions.
-            if plan.seed.is_multiple_of(2) {
-                settings.session_bytes = SHORT_SESSION_BYTES;
-            }
-            settings.hint_lifetime = HINT_LIFETIME;
-            settings.slow_request = Some(Duration::from_millis(500));
-            settings.scrub_interval = SCRUB_INTERVAL;
-            // Partitions should come back while their former records are still being deleted.
-            settings.discard_bytes = 1;
-            (settings.split_bytes, settings.always_moves) = (1, !world.movable.is_empty());
-            settings.own_groups = if plan.gives_own_groups() {
-                settings.own_groups
-            } else {
-                0
-            };
-            settings.discard_pause = Duration::from_millis(200);
-            if let Some(strong) = &plan.strong {
-                settings.strong_groups = strong.groups;
-            }
+            let mut settings = settings::of_node(plan, index, partitions);
+            let id = NodeId::of(&settings.name);
             adjust(&mut settings);
             world.processes.push(Process {
                 id,
