@@ -195,8 +195,29 @@ fn a_mesh_of_three_ends_identical_and_quiet() {
     clusters[0].write("values/one", "once");
     let after = when_quiet();
     let more = |count: usize| (0..mesh.len()).map(move |link| after[link][count] - before[link][count]);
-    assert_eq!(more(0).collect::<Vec<_>>(), [1; 6], "one event on each link");
+    assert!(more(0).all(|events| events <= 1), "at most one event on each link");
     assert_eq!(more(1).sum::<u64>(), 2, "each other cluster applies it once");
+}
+
+#[test]
+fn no_change_returns_to_the_only_cluster_that_it_came_from() {
+    let clusters = linked(&[3, 1], &[(0, 1), (1, 0)], &json!({}));
+    let [writer, other] = &clusters[..] else { unreachable!() };
+    writer.await_following("values-1");
+    other.await_following("values-0");
+    writer.write("values/gone", "v");
+    other.await_value("values/gone", Some("v"));
+    writer.remove("/v1/kv/values/gone");
+    other.await_value("values/gone", None);
+    for value in ["first", "second"] {
+        writer.write("values/k", value);
+        other.await_value("values/k", Some(value));
+    }
+    // The link brings this after any echo.
+    other.write("values/own", "v");
+    writer.await_value("values/own", Some("v"));
+    eventually("the link's report", || writer.link("values-1")["applied"] == 1);
+    assert_eq!(writer.link("values-1")["received"], 1);
 }
 
 #[test]

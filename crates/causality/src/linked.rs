@@ -229,6 +229,17 @@ impl Object {
         self.dots().eq(other.dots()) && (to_pass_on(self) == to_pass_on(other) || planted(Mutant::DeleteNotPassedOn))
     }
 
+    /// Whether `origin` is the only other bucket of which the key knows. Then no merge can have brought anything that is news there.
+    pub fn knows_only(&self, origin: Origin) -> bool {
+        let live = self.versions.iter().filter_map(|(_, version)| version.birth());
+        let dead = self
+            .replaced()
+            .into_iter()
+            .flat_map(|replaced| replaced.births.origins());
+        let mut origins = live.map(|birth| birth.origin).chain(dead).peekable();
+        origins.peek().is_some() && (origins.all(|other| other == origin) || planted(Mutant::NewsTakenForEcho))
+    }
+
     /// What the key remembers of other clusters. `None` if nothing.
     pub fn replaced(&self) -> Option<&Replaced> {
         self.replaced.as_deref()

@@ -167,6 +167,8 @@ mutants! {
     PartsNotAwaited,
     /// A version that returns from a linked cluster is stored again.
     EchoApplied,
+    /// A cluster does not pass on to a key's origin what it has got from a third cluster.
+    NewsTakenForEcho,
     /// A version that was replaced is stored again when a linked cluster sends it.
     ReplacedReturns,
     /// A cluster that never had a version does not pass its delete on.

@@ -40,7 +40,7 @@ pub use fingerprint::SUB_RANGES;
 pub use hints::{DEFAULT_HINT_LIMIT_BYTES, Hint, HintCount, HintError, OverdueHint};
 pub use history::DEFAULT_HISTORY_BYTES;
 pub use index::{Deletion, Page};
-pub use log::{Done, LogBatch, LogEntry};
+pub use log::{Cause, Done, LogBatch, LogEntry};
 pub use replica::{
     Applied, ApplyError, Brings, DEFAULT_LOG_LIMIT, Expiring, Forgotten, GroupEntry, GroupState, LayoutError,
     LogPosition, LoggedChange, LoggedChanges, MAX_COUNTER, Replica, ReplicaSize, Scrubbed, StoredGroup, StreamRequest,

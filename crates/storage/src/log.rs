@@ -2,8 +2,8 @@
 //! batch, so it costs little per write.
 //!
 //! A record's key is the batch's number, so that a scan reads the log in order. Its payload holds:
-//! - the actors of the batch. Those of [incidental](LogEntry::is_incidental) entries follow a second time, and these entries name that copy.
-//!   Earlier versions read that as usual, but would take a new field for damage;
+//! - the actors of the batch, each up to three times. An entry names the first, second or third copy, depending on its [`Cause`]. Earlier
+//!   versions read that as usual, but would take a new field for damage;
 //! - its entries: the partition, an index into the actors, a range of counters, and `bucket ‖ 0 ‖ key`;
 //! - dots that were added without keys;
 //! - the changes of the fingerprints;
@@ -49,6 +49,23 @@ impl Done {
     }
 }
 
+/// Why the dots of an entry were written, as far as this replica knows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Cause {
+    /// Anything, such as a client's change.
+    #[default]
+    Any,
+    /// No change of a client: a node has removed expired versions, or they are further dots of a write that has added a version.
+    Incidental,
+    /// The key was merged from a linked cluster.
+    Merge,
+}
+
+impl Cause {
+    /// By how often the actor that an entry names is in the record before.
+    const BY_COPY: [Cause; 3] = [Cause::Any, Cause::Incidental, Cause::Merge];
+}
+
 /// Dots of one actor that one batch added for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
@@ -65,9 +82,8 @@ pub struct LogEntry {
     pub scope: Bytes,
     /// What the batch did to the key.
     pub done: Done,
-    /// Whether the dots are known to be no change of a client: a node has removed expired versions, or they are further dots of a write that
-    /// has added a version.
-    pub is_incidental: bool,
+    /// Why it did that.
+    pub cause: Cause,
 }
 
 /// A committed batch.
@@ -150,13 +166,7 @@ impl LogWriter {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let mut actors = Vec::new();
         for entry in &self.entries {
-            if !actors.contains(&entry.actor) {
-                actors.push(entry.actor);
-            }
-        }
-        let distinct = actors.len();
-        for entry in self.entries.iter().filter(|entry| entry.is_incidental) {
-            if !actors[distinct..].contains(&entry.actor) {
+            while index_of(&actors, entry).is_none() {
                 actors.push(entry.actor);
             }
         }
@@ -164,14 +174,8 @@ impl LogWriter {
         actors.iter().for_each(|actor| actor.encode(out));
         put_varint(out, self.entries.len() as u64);
         for entry in &self.entries {
-            let first = if entry.is_incidental { distinct } else { 0 };
-            let index = first
-                + actors[first..]
-                    .iter()
-                    .take_while(|actor| **actor != entry.actor)
-                    .count();
             put_partition(out, entry.partition);
-            put_varint(out, index as u64);
+            put_varint(out, index_of(&actors, entry).unwrap_or_default() as u64);
             put_varint(out, *entry.counters.start());
             put_varint(out, entry.counters.end() - entry.counters.start());
             put_bytes(out, &entry.scope);
@@ -203,6 +207,13 @@ impl LogWriter {
         self.bytes = 0;
         self.stamp = None;
     }
+}
+
+/// Where the copy of the entry's actor is that stands for its cause.
+fn index_of(actors: &[Actor], entry: &LogEntry) -> Option<usize> {
+    let copies = (0..actors.len()).filter(|index| actors[*index] == entry.actor);
+    let (index, _) = copies.zip(Cause::BY_COPY).find(|(_, cause)| *cause == entry.cause)?;
+    Some(index)
 }
 
 /// Estimated size of an entry without its key.
@@ -343,12 +354,13 @@ fn decode_entry(reader: &mut Reader, partition: PartitionId, actors: &[Actor]) -
     let end = start
         .checked_add(reader.varint("counter")?)
         .ok_or_else(|| reader.malformed("counter"))?;
+    let copy = actors[..index].iter().filter(|other| **other == actor).count();
     Ok(LogEntry {
         partition,
         actor,
         counters: start..=end,
         scope: reader.bytes("key")?,
         done: Done::Written,
-        is_incidental: actors[..index].contains(&actor),
+        cause: Cause::BY_COPY.get(copy).copied().unwrap_or_default(),
     })
 }

@@ -119,8 +119,12 @@ enum Source<'a> {
     Write(&'a CausalContext),
     /// A node removes expired versions.
     Expiry,
-    /// They merge the key from a linked cluster. Feeds need no event if that changes nothing.
-    Merge,
+    /// These merge the key from a linked cluster, and the others belong to versions that come with it.
+    Merge {
+        dots: &'a CausalContext,
+        /// Whether feeds need no event if that changes nothing.
+        may_be_quiet: bool,
+    },
 }
 
 /// A delta without its values.
@@ -430,8 +434,7 @@ impl<E: Engine> Replica<E> {
         // A version that is new here needs an event even if it was replaced already: a reader may have got it from another owner.
         let clock = self.clocks.get(address.partition);
         let may_be_quiet = delta.dots().all(|dot| clock.contains(dot));
-        let source = if may_be_quiet { Source::Merge } else { Source::Unknown };
-        self.apply_delta(address, delta, dots, source)
+        self.apply_delta(address, delta, dots, Source::Merge { dots, may_be_quiet })
     }
 
     fn apply_delta(

@@ -203,7 +203,7 @@ fn scope(mutant: Mutant) -> Scope {
             Some(Shape::Pair)
         }
         Mutant::ReplacedReturns => Some(Shape::Mesh),
-        Mutant::DeleteNotPassedOn => Some(Shape::Cycle),
+        Mutant::DeleteNotPassedOn | Mutant::NewsTakenForEcho => Some(Shape::Cycle),
         Mutant::HeldKeysNotAsked | Mutant::StandbyTakesWrites | Mutant::ChangedBucketUnnamed => Some(Shape::Chain),
         Mutant::ClosedSpanBelieved
         | Mutant::LossNotAnnounced

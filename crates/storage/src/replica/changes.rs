@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::{Brought, Replica, SCOPE_OFFSET, Source, Volume, parse_scope};
 use crate::engine::{Engine, EngineError, Space};
 use crate::fingerprint::Fingerprints;
-use crate::log::{self, Done, LogBatch, LogEntry, LogWriter};
+use crate::log::{self, Cause, Done, LogBatch, LogEntry, LogWriter};
 use crate::record;
 
 /// This record names the first batch that some owner may need, and the gaps in the log. After a restart, the log records of earlier batches
@@ -55,8 +55,8 @@ pub struct LoggedChange {
     pub counters: RangeInclusive<u64>,
     /// What it did.
     pub done: Done,
-    /// See [`LogEntry::is_incidental`].
-    pub is_incidental: bool,
+    /// Why it did that.
+    pub cause: Cause,
     /// When this replica learned of it, or a little later, in milliseconds since the Unix epoch.
     pub logged_ms: u64,
     /// The position after it.
@@ -180,7 +180,7 @@ impl<E: Engine> Replica<E> {
                     actor: entry.actor,
                     counters: entry.counters.clone(),
                     done: entry.done,
-                    is_incidental: entry.is_incidental,
+                    cause: entry.cause,
                     logged_ms: batch.last_stamp.unwrap_or_default().millis,
                     until: LogPosition { entry: index + 1, ..at },
                 }));
@@ -218,7 +218,7 @@ impl<E: Engine> Replica<E> {
             actor: entry.actor,
             counters: entry.counters.clone(),
             done: entry.done,
-            is_incidental: entry.is_incidental,
+            cause: entry.cause,
             logged_ms: self.log.stamp().unwrap_or_default().millis,
             until: LogPosition {
                 batch: self.next_batch,
@@ -297,14 +297,21 @@ impl<E: Engine> Replica<E> {
         let is_written = |dot: Dot| dot.actor == first.actor && counters.contains(&dot.counter);
         let done = match brought.source {
             _ if brought.after.dots().any(is_written) => Done::Written,
-            Source::Merge if brought.after.says_the_same_as(brought.before) => Done::Unchanged,
+            Source::Merge { may_be_quiet: true, .. } if brought.after.says_the_same_as(brought.before) => {
+                Done::Unchanged
+            }
             _ => brought.removal(self.wall_ms),
         };
-        let is_incidental = match brought.source {
-            _ if done == Done::Written => false,
-            Source::Write(own) => brought.after.dots().any(|dot| own.contains(dot) && new.contains(dot)),
-            Source::Expiry => true,
-            Source::Unknown | Source::Merge => false,
+        let cause = match brought.source {
+            Source::Merge { dots, .. } if dots.contains(first) && dots.contains(Dot::new(first.actor, last)) => {
+                Cause::Merge
+            }
+            _ if done == Done::Written => Cause::Any,
+            Source::Write(own) if brought.after.dots().any(|dot| own.contains(dot) && new.contains(dot)) => {
+                Cause::Incidental
+            }
+            Source::Expiry => Cause::Incidental,
+            Source::Unknown | Source::Write(_) | Source::Merge { .. } => Cause::Any,
         };
         let entry = LogEntry {
             partition: whole,
@@ -312,7 +319,7 @@ impl<E: Engine> Replica<E> {
             counters,
             scope: brought.key.slice(SCOPE_OFFSET..),
             done,
-            is_incidental,
+            cause,
         };
         for part in self.layout.parts_of(whole) {
             self.log_index.insert(part, &entry, self.next_batch);

@@ -1,9 +1,9 @@
 //! What a change feed reads from a replica's log.
 
-use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Timestamp, Version};
+use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Timestamp, Version};
 use annulus_ring::{Address, Bucket, Key, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
-use annulus_storage::{Done, LogPosition, LoggedChanges, Replica, SUB_RANGES};
+use annulus_storage::{Cause, Done, LogPosition, LoggedChanges, Replica, SUB_RANGES};
 
 const ACTOR: Actor = Actor {
     node: 1,
@@ -248,8 +248,8 @@ fn only_a_nodes_own_removal_is_an_expiry() {
         .unwrap();
     log.replica.commit().unwrap();
     let changes = log.changes(start, usize::MAX).unwrap().changes;
-    let seen = Vec::from_iter(changes.iter().map(|change| (change.done, change.is_incidental)));
-    assert_eq!(seen, [(Done::Expired, false), (Done::Expired, true)]);
+    let seen = Vec::from_iter(changes.iter().map(|change| (change.done, change.cause)));
+    assert_eq!(seen, [(Done::Expired, Cause::Any), (Done::Expired, Cause::Incidental)]);
 }
 
 #[test]
@@ -271,9 +271,30 @@ fn further_dots_of_a_write_are_no_removal() {
     }
     log.replica.commit().unwrap();
     let changes = log.changes(start, usize::MAX).unwrap().changes;
-    let seen = Vec::from_iter(changes.iter().map(|change| (change.done, change.is_incidental)));
+    let seen = Vec::from_iter(changes.iter().map(|change| (change.done, change.cause)));
     assert_eq!(
         seen,
-        [(Done::Written, false), (Done::Removed, true), (Done::Removed, false)]
+        [
+            (Done::Written, Cause::Any),
+            (Done::Removed, Cause::Incidental),
+            (Done::Removed, Cause::Any)
+        ]
     );
+}
+
+#[test]
+fn a_merge_is_told_from_the_writes_that_come_with_it() {
+    let (mut log, address) = (Log::new(), Log::address("k"));
+    let start = log.replica.log_end();
+    let [sibling, merge] = [1, 2].map(|node| Dot::new(Actor { node, incarnation: 1 }, 1));
+    let version = Version::new("v".into(), None, Vec::new(), Timestamp::default(), None);
+    let versions = vec![(sibling, version.clone()), (merge, version)];
+    let delta = Object::new(versions, CausalContext::from_iter([sibling, merge]));
+    log.replica
+        .apply_merge(&address, delta, &CausalContext::from_iter([merge]))
+        .unwrap();
+    log.replica.commit().unwrap();
+    let changes = log.changes(start, usize::MAX).unwrap().changes;
+    let seen = Vec::from_iter(changes.iter().map(|change| (change.actor, change.cause)));
+    assert_eq!(seen, [(sibling.actor, Cause::Any), (merge.actor, Cause::Merge)]);
 }

@@ -52,8 +52,8 @@ enum Crossing {
 pub(super) struct Clusters {
     pub(super) worlds: Vec<World>,
     pub(super) now: Nanos,
-    /// The keys that have crossed between clusters.
-    pub(super) keys_sent: u64,
+    /// The keys that sources have sent to each cluster.
+    pub(super) keys_sent: Vec<u64>,
     crossings: Queue<Crossing>,
     callers: BTreeMap<u64, Caller>,
     last_call: u64,
@@ -90,7 +90,7 @@ impl Clusters {
         Clusters {
             worlds: (0..links.shape.clusters()).map(world).collect(),
             now: 0,
-            keys_sent: 0,
+            keys_sent: vec![0; links.shape.clusters()],
             crossings: Queue::new(),
             callers: BTreeMap::new(),
             last_call: CALL_NUMBERS,
@@ -193,7 +193,9 @@ impl Clusters {
         let result = match reply {
             // The real program sends these bytes.
             Some(Ok(Answer::Followed(followed))) => {
-                self.keys_sent += followed.page.as_ref().map_or(0, |page| page.keys.len() as u64);
+                if let (Some(caller), Ok(page)) = (self.callers.get(&call), &followed.page) {
+                    self.keys_sent[caller.cluster] += page.keys.len() as u64;
+                }
                 let decoded = Followed::decode(pack(followed.encode()).into()).expect("an answer can be decoded");
                 Ok(SourceAnswer::Page(Box::new(decoded)))
             }

@@ -185,9 +185,9 @@ impl Run<'_> {
 
     pub(super) fn check_quiet(&mut self) -> Stage {
         self.check_eventually(QUIET, |run| {
-            let before = run.clusters.keys_sent;
+            run.clusters.keys_sent.fill(0);
             run.advance(10 * SECOND);
-            match run.clusters.keys_sent - before {
+            match run.clusters.keys_sent.iter().sum::<u64>() {
                 0 => Ok(()),
                 keys => Err(format!("{keys} keys have crossed in ten seconds without a write")),
             }
@@ -195,7 +195,8 @@ impl Run<'_> {
     }
 
     pub(super) fn check_one_event_per_link(&mut self) -> Stage {
-        let (shape, before) = (self.clients.shape, self.clusters.keys_sent);
+        let shape = self.clients.shape;
+        self.clusters.keys_sent.fill(0);
         let put = Operation::Write {
             value: Some(clients::new_value(0)),
             token: None,
@@ -207,19 +208,21 @@ impl Run<'_> {
         )?;
         // The inventory is asked for twice a second. That answer, the next one and the page each take a round trip.
         self.advance(SECOND + 6 * self.links.distance);
-        if self.links.for_all && self.clusters.keys_sent == before {
+        if self.links.for_all && self.clusters.keys_sent.iter().all(|keys| *keys == 0) {
             return broken(PROMPT, "no follower has asked for it".to_owned());
         }
         self.advance(9 * SECOND - 6 * self.links.distance);
-        let links = shape
-            .links()
-            .iter()
-            .filter(|(source, _)| shape.reaches(0, *source))
-            .count() as u64;
-        match self.clusters.keys_sent - before {
-            keys if keys == links => Ok(()),
-            keys => broken(ONE_EVENT, format!("one write has sent {keys} keys over {links} links")),
+        for (cluster, &keys) in self.clusters.keys_sent.iter().enumerate() {
+            let brings_it = |(source, follower): &&(usize, usize)| *follower == cluster && shape.reaches(0, *source);
+            let links = shape.links().iter().filter(brings_it).count() as u64;
+            // The writer gets its echo only from a source that cannot tell where the change came from.
+            let is_spared = cluster == 0 && keys < links;
+            if keys != links && !is_spared {
+                let detail = format!("one write has sent {keys} keys over the {links} links to c{cluster}");
+                return broken(ONE_EVENT, detail);
+            }
         }
+        Ok(())
     }
 
     /// In the other shapes, some source never learns of a delete, so its follower must remember it.

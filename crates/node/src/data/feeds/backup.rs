@@ -12,7 +12,7 @@ use annulus_coordinator::{
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Pull;
 use annulus_ring::{Bucket, Key};
-use annulus_storage::{Done, LoggedChange};
+use annulus_storage::{Cause, Done, LoggedChange};
 use bytes::Bytes;
 
 use super::follow::page_or_why_not;
@@ -66,7 +66,7 @@ fn is_hidden(change: &LoggedChange, object: &Object) -> bool {
     let shown = || object.dots().filter(|dot| change.contains(*dot)).count() as u64;
     match change.done {
         Done::Written => shown() <= change.counters.end() - change.counters.start(),
-        Done::Removed | Done::Expired => !change.is_incidental,
+        Done::Removed | Done::Expired => change.cause != Cause::Incidental,
         Done::Unchanged => false,
     }
 }

@@ -10,7 +10,7 @@ use annulus_coordinator::{HiddenChanges, KeyEvent, KeyState, Place, Removal, Val
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Pull, PullFrom, Pulled, Refusal};
 use annulus_ring::{Address, Key, PartitionId};
-use annulus_storage::{Done, Fetch, LogPosition, LoggedChange};
+use annulus_storage::{Cause, Done, Fetch, LogPosition, LoggedChange};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -191,6 +191,9 @@ fn read_log(cx: &mut Context<'_>, pull: &Pull, from: Place) -> Result<Pulled, Re
             continue;
         }
         let object = read_for_feed(cx, &change.address)?;
+        if is_echo(pull, change, &object) {
+            continue;
+        }
         let is_replaced = change.done == Done::Written && object.dots().all(|dot| !change.contains(dot));
         // A replaced write leaves its event to a later entry. But objects also show staged writes, whose entries are not in the log yet.
         let is_last = last.get(&change.address.key) == Some(&change.until) && !planted(Mutant::BusyKeySkipped);
@@ -217,6 +220,12 @@ fn read_log(cx: &mut Context<'_>, pull: &Pull, from: Place) -> Result<Pulled, Re
         add_hidden_changes(cx, pull, &logged.changes, &mut pulled.events);
     }
     Ok(pulled)
+}
+
+/// Whether the entry would only tell a linked cluster what came from there.
+fn is_echo(pull: &Pull, change: &LoggedChange, object: &Object) -> bool {
+    let is_from_reader = matches!(pull.values, Values::Exported { receiver, .. } if object.knows_only(receiver));
+    change.cause == Cause::Merge && is_from_reader && !planted(Mutant::EchoApplied)
 }
 
 /// The event of a log entry: the key's present state.

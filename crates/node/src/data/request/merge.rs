@@ -84,11 +84,17 @@ impl Requests {
             MergeEffect::Concurrent if options.policy.is_typed() => MergeEffect::Applied,
             effect => effect,
         };
+        // What a repair decides is news even to the cluster that the key came from.
+        let is_repaired = caution.keep.is_some() && effect != MergeEffect::Known;
         let delta = Delta {
             at: cx.store.wire(cluster, &address),
             dots,
             object,
-            kind: DeltaKind::Merge,
+            kind: if is_repaired {
+                DeltaKind::Write
+            } else {
+                DeltaKind::Merge
+            },
         };
         let write = PreparedWrite {
             address,
