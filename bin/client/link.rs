@@ -136,7 +136,9 @@ impl Link {
                     eprintln!("annulus: another cluster follows {what}, and gets its writes (consumer {follower})");
                 }
                 if let Some(lack) = lack_of(&link) {
-                    eprintln!("annulus: {lack}; restore them from a backup");
+                    eprintln!(
+                        "annulus: {lack}; those that the link has declared refuse requests: delete them, and restore them from a backup"
+                    );
                 }
                 match (&link.current_at, link.state) {
                     _ if link.differs => output::line("it differs from its source; `annulus link list` says how"),

@@ -80,7 +80,7 @@ fn a_standby_gets_present_and_later_buckets_and_is_switched_to() {
 
 #[test]
 fn a_standby_that_lacks_a_strong_bucket_says_so_and_does_not_switch() {
-    let (source, standby) = (Cluster::start(1), Cluster::start(1));
+    let (source, mut standby) = (Cluster::start(1), Cluster::start(1));
     source.command("bucket declare locks --consistency strong");
     source.write("locks/k", "v");
     source.write("b/k", "v");
@@ -100,6 +100,17 @@ fn a_standby_that_lacks_a_strong_bucket_says_so_and_does_not_switch() {
     });
     assert_eq!(standby.put(0, "/v1/kv/locks/k", b"v").status, 409);
     assert!(standby.command("link promote dr").contains("lacks the keys of locks"));
+
+    // Programs repeat their declarations. They must not find the lock free.
+    standby.command("bucket declare locks --consistency strong");
+    standby.restart(0);
+    for response in [standby.get(0, "/v1/kv/locks/k"), standby.put(0, "/v1/kv/locks/k", b"v")] {
+        assert_eq!(response.status, 409);
+        assert!(response.text().contains("annulus bucket delete locks"));
+    }
+    standby.command("bucket delete locks");
+    standby.command("bucket declare locks --consistency strong");
+    standby.write("locks/k", "v");
 }
 
 #[test]
@@ -261,7 +272,7 @@ fn a_bucket_begins_anew_only_when_the_standby_has_its_last_deletes() {
     standby.await_following("dr");
     assert_eq!(
         ["few/k", "locks/k"].map(|key| standby.get(0, &format!("/v1/kv/{key}")).status),
-        [404; 2]
+        [404, 409]
     );
 }
 

@@ -192,6 +192,15 @@ pub enum Failure {
         /// The name of the bucket.
         bucket: String,
     },
+    /// `409`: a strong bucket was declared in a standby, so its keys are missing.
+    #[error(
+        "bucket {bucket} lacks its keys, because it has become strong in a standby, and no link brings the keys of such a bucket; use the \
+         source; or promote this cluster, run `annulus bucket delete {bucket}`, and then restore the bucket or declare it again"
+    )]
+    KeysLeftOut {
+        /// The name of the bucket.
+        bucket: String,
+    },
     /// A strong bucket has no leader for these keys, or that has not answered. `503` if nothing was written, and otherwise `504`.
     #[error("{detail}")]
     NoLeader {

@@ -316,6 +316,10 @@ impl From<Failure> for Problem {
             Failure::LineFailed { line, revision } => condition_failed(revision.map(u128::from)).in_line(line),
             Failure::IdempotencyKeyReused => IDEMPOTENCY_KEY_REUSED.because(detail).outcome(Outcome::None),
             Failure::StrongFollower { bucket } => STRONG_FOLLOWER.because(detail).fact("bucket", bucket),
+            Failure::KeysLeftOut { bucket } => STRONG_FOLLOWER
+                .because(detail)
+                .fact("bucket", bucket)
+                .outcome(Outcome::None),
             Failure::NoLeader { outcome, .. } => match outcome {
                 Outcome::None => QUORUM_UNREACHABLE.because(detail).outcome(outcome),
                 Outcome::Unknown => DEADLINE_PASSED.because(detail).outcome(outcome),

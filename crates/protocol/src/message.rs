@@ -188,6 +188,8 @@ pub struct BucketRecord {
     pub placed: u64,
     /// When an operator last changed the settings that links copy, in any cluster. 0 if they have always been the defaults. `None` means `version`.
     pub authored: Option<u64>,
+    /// Whether the bucket has become strong in a standby. No link brings its keys, so it must not answer as if there were none.
+    pub lacks_keys: bool,
 }
 
 /// The first protocol version in which a hold names the [`Rank`] of its declaration, and does not end by time.

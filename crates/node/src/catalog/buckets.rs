@@ -1,6 +1,6 @@
 //! Bucket declarations. For each bucket, the latest declaration applies, among those that know its latest [placement](BucketRecord::placed).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_causality::{ConflictPolicy, DecodeError, Era, Reader, put_bytes, put_u8, put_varint};
 use annulus_coordinator::{BucketConfig, Durability, Level, Mode};
@@ -24,6 +24,8 @@ const ERAS: &str = "eras";
 const PLACED: &str = "placed";
 /// And [`BucketRecord::authored`], with the version that it belongs to.
 const AUTHORED: &str = "authored";
+/// The names of the buckets with [`BucketRecord::lacks_keys`].
+const LACKING: &str = "lacking-keys";
 
 /// The configuration of buckets that are not declared.
 pub(crate) fn default_config(placement: Placement) -> BucketConfig {
@@ -75,11 +77,13 @@ impl Record for BucketRecord {
         let eras = encoded_all(table.iter(), encode_eras);
         let placed = encoded_all(table.iter().filter(|record| record.placed > 0), encode_placed);
         let authored = encoded_all(table.iter(), encode_authored);
+        let lacking = encoded_all(table.iter().filter(|record| record.lacks_keys), encode_name);
         vec![
             (Self::STORED_AS, table.encoded()),
             (ERAS, eras),
             (PLACED, placed),
             (AUTHORED, authored),
+            (LACKING, lacking),
         ]
     }
 
@@ -90,11 +94,13 @@ impl Record for BucketRecord {
         }
         let placed: BTreeMap<Bucket, u64> = read_all(get, PLACED, decode_placed)?.into_iter().collect();
         let authored: BTreeMap<(Bucket, u64), u64> = read_all(get, AUTHORED, decode_authored)?.into_iter().collect();
+        let lacking: BTreeSet<Bucket> = read_all(get, LACKING, decode_bucket)?.into_iter().collect();
         let mut records = read_all(get, Self::STORED_AS, Self::DECODE)?;
         for record in &mut records {
             record.eras = eras.remove(&record.bucket).unwrap_or_default();
             record.placed = placed.get(&record.bucket).copied().unwrap_or_default();
             record.authored = authored.get(&(record.bucket.clone(), record.version)).copied();
+            record.lacks_keys = lacking.contains(&record.bucket);
         }
         Ok(records)
     }
@@ -136,8 +142,12 @@ impl Table<BucketRecord> {
     }
 }
 
-fn encode_placed(record: &BucketRecord, out: &mut Vec<u8>) {
+fn encode_name(record: &BucketRecord, out: &mut Vec<u8>) {
     put_bytes(out, record.bucket.as_str().as_bytes());
+}
+
+fn encode_placed(record: &BucketRecord, out: &mut Vec<u8>) {
+    encode_name(record, out);
     put_varint(out, record.placed);
 }
 
@@ -147,7 +157,7 @@ fn decode_placed(reader: &mut Reader) -> Result<(Bucket, u64), DecodeError> {
 
 fn encode_authored(record: &BucketRecord, out: &mut Vec<u8>) {
     if let Some(authored) = record.authored {
-        put_bytes(out, record.bucket.as_str().as_bytes());
+        encode_name(record, out);
         put_varint(out, record.version);
         put_varint(out, authored);
     }
@@ -164,7 +174,7 @@ pub(super) fn decode_bucket(reader: &mut Reader) -> Result<Bucket, DecodeError> 
 
 fn encode_eras(record: &BucketRecord, out: &mut Vec<u8>) {
     for era in &record.eras {
-        put_bytes(out, record.bucket.as_str().as_bytes());
+        encode_name(record, out);
         put_u8(out, u8::from(era.policy == ConflictPolicy::LastWriteWins));
         put_varint(out, era.until_ms);
     }
@@ -205,6 +215,11 @@ impl Catalog {
         self.buckets()
             .get(bucket)
             .map_or(0, |record| record.authored.unwrap_or(record.version))
+    }
+
+    /// See [`BucketRecord::lacks_keys`].
+    pub(crate) fn lacks_keys(&self, bucket: &Bucket) -> bool {
+        self.buckets().get(bucket).is_some_and(|record| record.lacks_keys)
     }
 
     /// The placement with the fewest copies that a bucket has.

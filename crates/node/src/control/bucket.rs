@@ -147,6 +147,9 @@ fn start_declare(
     let known = control.catalog.buckets().get(&bucket).cloned();
     let version = control.store.next_version(control.cluster, known.as_ref());
     let record = BucketRecord {
+        lacks_keys: config
+            .as_ref()
+            .is_some_and(|config| will_lack_keys(control.catalog, &bucket, config)),
         eras: control.catalog.eras_until(
             control.cluster,
             &bucket,
@@ -193,6 +196,14 @@ fn start_declare(
         work,
     );
     check_for_keys(control, task);
+}
+
+/// See [`BucketRecord::lacks_keys`]. No declaration ends that while the bucket stays strong, because programs repeat theirs at each start.
+fn will_lack_keys(catalog: &Catalog, bucket: &Bucket, next: &BucketConfig) -> bool {
+    let is_strong = |config: &BucketConfig| config.placement.is_strong();
+    let is_new_in_standby =
+        !catalog.buckets().config(bucket).is_some_and(is_strong) && catalog.links().check_no_standby(bucket).is_err();
+    is_strong(next) && (is_new_in_standby || catalog.lacks_keys(bucket))
 }
 
 fn check_for_keys(control: &mut Control<'_>, task: Box<Task<EmptyCheck>>) {

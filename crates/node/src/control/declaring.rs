@@ -231,6 +231,7 @@ fn learn(control: &mut Control<'_>, declaring: Declaring) {
         eras: Vec::new(),
         placed: 0,
         authored: None,
+        lacks_keys: false,
     };
     let known = control
         .catalog

@@ -160,6 +160,7 @@ fn renew(control: &mut Control<'_>, bucket: Bucket, beaten: Rank) {
     let version = control.store.version_after(control.cluster, beaten.version.max(base));
     let placed = known.as_ref().map_or(0, |known| known.placed);
     let authored = Some(control.catalog.authored(&bucket));
+    let lacks_keys = control.catalog.lacks_keys(&bucket);
     let (config, eras) = known.map(|known| (known.config, known.eras)).unwrap_or_default();
     let record = BucketRecord {
         bucket,
@@ -168,6 +169,7 @@ fn renew(control: &mut Control<'_>, bucket: Bucket, beaten: Rank) {
         config,
         eras,
         authored,
+        lacks_keys,
         placed: if beaten.placed > placed { version } else { placed },
     };
     let nobody = Requester::Declaration(0);

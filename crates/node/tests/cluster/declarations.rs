@@ -277,6 +277,7 @@ fn records(name: &str, count: usize, config: Option<&BucketConfig>) -> Message {
         eras: Vec::new(),
         placed: 0,
         authored: None,
+        lacks_keys: false,
     };
     Message::Buckets((0..count).map(record).collect())
 }

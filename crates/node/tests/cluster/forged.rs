@@ -158,6 +158,7 @@ fn after_the_highest_version_that_nodes_accept_there_is_a_next_one() {
             eras: Vec::new(),
             placed: 0,
             authored: None,
+            lacks_keys: false,
         };
         let (from, message) = (id("n3"), Message::Buckets(vec![record]));
         world.watch.sent.clear();

@@ -124,7 +124,8 @@ wire_struct!(BucketRecord {
     config,
     eras since 11,
     placed since 11,
-    authored since 11
+    authored since 11,
+    lacks_keys since 11
 });
 wire_struct!(Rank { placed, version, by });
 wire_struct!(Era { policy, until_ms });

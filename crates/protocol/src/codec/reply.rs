@@ -158,6 +158,7 @@ wire_enum!(Failure {
     32 => IdempotencyKeyReused,
     33 => StrongFollower { bucket },
     34 => NoLeader { detail, outcome },
+    35 => KeysLeftOut { bucket },
 });
 
 /// The name of a request parameter. No other message field is a static string.

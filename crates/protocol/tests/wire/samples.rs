@@ -97,6 +97,7 @@ fn record() -> BucketRecord {
         config: Some(config),
         placed: 7,
         authored: Some(6),
+        lacks_keys: true,
         eras: vec![annulus_causality::Era {
             policy: ConflictPolicy::Siblings,
             until_ms: 9,

@@ -245,6 +245,7 @@ pub(crate) fn record() -> impl Strategy<Value = BucketRecord> {
         eras: Vec::new(),
         placed: 0,
         authored: None,
+        lacks_keys: false,
     })
 }
 
@@ -398,6 +399,7 @@ pub(crate) fn failure() -> impl Strategy<Value = Failure> {
         (any::<usize>(), option::of(number())).prop_map(|(line, revision)| Failure::LineFailed { line, revision }),
         Just(Failure::IdempotencyKeyReused),
         text().prop_map(|bucket| Failure::StrongFollower { bucket }),
+        text().prop_map(|bucket| Failure::KeysLeftOut { bucket }),
         (text(), outcome()).prop_map(|(detail, outcome)| Failure::NoLeader { detail, outcome }),
         (any::<u32>(), any::<u64>(), count(), count()).prop_map(|(partition, missing, answered, n)| {
             Failure::SessionBehind {

@@ -133,6 +133,11 @@ impl Requests {
         if transaction.writes() {
             cx.catalog.links().check_no_standby(&transaction.bucket)?;
         }
+        if cx.catalog.lacks_keys(&transaction.bucket) {
+            return Err(Failure::KeysLeftOut {
+                bucket: transaction.bucket.to_string(),
+            });
+        }
         let deadline = cluster.now() + transaction.timeout.unwrap_or(cluster.settings().timeout);
         // Meanwhile its client may have sent it through another node, and that answer may be forgotten.
         if let (Some(since), Some(idempotency)) = (cluster.paused_since(), transaction.idempotency)
