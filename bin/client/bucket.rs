@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use annulus_client::{
     Bucket as Declaration, BucketPatch, Buckets, Client, Conflicts, Consistency, Durability, Error, Patch, Quorum,
-    Survives,
+    RingChange, Survives,
 };
 
 use super::{failure::Failure, output, ring_change, table::Table, target::Target};
@@ -57,6 +57,9 @@ pub(crate) struct Set {
     /// Settings that get the cluster's default again, such as ttl,home
     #[arg(long, value_name = "SETTING", value_delimiter = ',', value_parser = SETTINGS)]
     reset: Vec<String>,
+    /// Only show what --n or --regions would move; change nothing
+    #[arg(long, conflicts_with = "wait")]
+    plan: bool,
     /// If the bucket moves, wait until it has, and show the progress; Ctrl-C ends only the waiting
     #[arg(long)]
     wait: bool,
@@ -267,6 +270,9 @@ fn resets(before: &Declaration, asked: &Declaration, after: &Declaration) -> Vec
 impl Set {
     async fn run(self) -> Result<(), Failure> {
         let given = self.settings.declaration(&self.name)?;
+        if self.plan {
+            return show_plan(given, &self.target).await;
+        }
         let reset = &self.reset;
         let patch = BucketPatch {
             consistency: patch("consistency", given.consistency, reset)?,
@@ -288,6 +294,21 @@ impl Set {
         let client = self.target.client()?;
         let declared = client.set_bucket(&self.name, &patch).await?;
         show_declared(&client, declared, self.wait, &self.target).await
+    }
+}
+
+async fn show_plan(wanted: Declaration, target: &Target) -> Result<(), Failure> {
+    let mut change = RingChange::default();
+    match (wanted.regions, wanted.n) {
+        (Some(regions), _) => change.regions = BTreeMap::from([(wanted.name, regions)]),
+        (None, Some(n)) => change.n = BTreeMap::from([(wanted.name, n)]),
+        (None, None) => return Err(Failure::Usage("--plan needs --n or --regions".to_owned())),
+    }
+    let plan = target.client()?.plan_ring(&change).await?;
+    if target.json {
+        output::json(&plan)
+    } else {
+        ring_change::print_plan(&plan)
     }
 }
 

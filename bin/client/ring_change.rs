@@ -327,7 +327,7 @@ async fn await_verdict(client: &Client, nodes: &[&String]) -> Result<(), Failure
     Ok(())
 }
 
-fn print_plan(plan: &RingPlan) -> Result<(), Failure> {
+pub(super) fn print_plan(plan: &RingPlan) -> Result<(), Failure> {
     if plan.moves.copies == 0 && plan.nodes.is_empty() {
         output::line(format!("moves no data; takes about {} s", plan.estimated_seconds))?;
         return print_warnings(plan);

@@ -29,7 +29,13 @@ pub struct RingChange {
     /// New settings of nodes.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub set: BTreeMap<String, MemberSettings>,
-    /// For buckets with `regions`: how many replicas live in which region. Not together with other changes.
+    /// Buckets that move, each with its number of copies. They give up their regions. Together only with `regions`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "openapi", schemars(extend("additionalProperties" = {
+        "type": "integer", "format": "int32", "minimum": 1, "maximum": 16
+    })))]
+    pub n: BTreeMap<String, u8>,
+    /// Buckets that move, each with its number of copies in each region. Together only with `n`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(feature = "openapi", schemars(extend("additionalProperties" = {
         "type": "object",

@@ -23,21 +23,21 @@ function Planner({ cluster, bucket, settings, started }) {
 		const wanted = names.map((name) => [name, Number(fields[`in ${name}`])]).filter(([, n]) => n);
 		/** @type {Shape} */
 		const shape = kind === "n" ? { n: Number(fields.n), regions: null } : { regions: Object.fromEntries(wanted) };
-		const change = { regions: { [bucket]: shape.regions } };
-		/** @type {Plan | null} */
-		const plan = shape.regions && (await post("cluster/plan", change));
+		const change = shape.regions ? { regions: { [bucket]: shape.regions } } : { n: { [bucket]: shape.n } };
+		/** @type {Plan} */
+		const plan = await post("cluster/plan", change);
 		const losesHome = !!settings.home && !Object.hasOwn(shape.regions ?? {}, settings.home);
 		async function action() {
 			// A declaration takes no `if_epoch`. So the node checks just before it that the plan is still true.
-			if (plan) await post("cluster/plan", { ...change, if_epoch: plan.epoch });
+			await post("cluster/plan", { ...change, if_epoch: plan.epoch });
 			started(await post(`buckets/${bucket}`, { ...shape, ...(losesHome && { home: null }) }, "PATCH"));
 		}
 		setDialog(html`<${Confirm} title="Move ${bucket}" verb="Start the move" action=${action} close=${() => setDialog(null)}>
 			${facts({ Now: copies(settings) ?? "the cluster's default", Then: shape.regions ? copies(shape) : `${shape.n} without regions` })}
 			${losesHome && html`<p class="box warning">The bucket gives up its home, ${settings.home}.</p>`}
 			${!settings.n && note("This also declares the bucket. Its other settings stay the defaults.")}
-			${plan ? planView(plan) : note("There is no plan for a move without regions. Nothing has changed yet.")}
-			${note(`${plan ? "The copies of each node include those of other buckets. " : ""}The bucket serves requests while it moves.`)}<//>`);
+			${planView(plan)}
+			${note("The copies of each node include those of other buckets. The bucket serves requests while it moves.")}<//>`);
 	}
 	/** @param {string} title @param {string} name @param {number} min @param {number} [value] */
 	const number = (title, name, min, value) =>
@@ -52,7 +52,7 @@ function Planner({ cluster, bucket, settings, started }) {
 					? number("Copies", "n", 1, settings.regions ? undefined : settings.n)
 					: names.map((name) => number(`Copies in ${name}`, `in ${name}`, 0, present.get(name) ?? 0))
 			}
-			<button aria-busy=${busy}>${kind === "n" ? "Move…" : "Show the plan"}</button>
+			<button aria-busy=${busy}>Show the plan</button>
 		</form>${failure(error)}${dialog}`;
 }
 

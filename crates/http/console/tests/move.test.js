@@ -58,15 +58,12 @@ test("a bucket that was never declared moves to regions, and gives them up with 
     await page.reload();
     await page.getByLabel("Place").selectOption("n");
     await enter(page, "Copies", 4);
-    await press(page, "Move…");
-    await press(page, "Start the move");
-    await see(dialog.getByRole("alert"), "4 is not from 1 to 3");
-    await press(page, "Go back");
+    await press(page, "Show the plan");
+    await see(page.getByRole("alert"), "4 is not from 1 to 3");
     await enter(page, "Copies", 2);
-    await press(page, "Move…");
+    await press(page, "Show the plan");
     await see(dialog, "gives up its home, us");
-    await see(dialog, "There is no plan");
-    await keep(page, "move-without-plan");
+    await see(dialog, "Nothing has changed yet");
     await press(page, "Start the move");
     await hasCopies(page, "2");
     const { n, regions, home, change } = await get("buckets/carts");
@@ -89,7 +86,7 @@ test("a plan is refused after another change, and an empty bucket needs no move"
 
     await page.getByLabel("Place").selectOption("n");
     await enter(page, "Copies", 1);
-    await press(page, "Move…");
+    await press(page, "Show the plan");
     await press(page, "Start the move");
     await see(page, "No keys had to move");
     await hasCopies(page, "1");

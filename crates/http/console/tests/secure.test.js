@@ -40,10 +40,8 @@ test("a token signs in until it is removed or its user signs out", () =>
 
     await page.goto(`${nodes.url()}/#/data/carts`);
     await page.getByRole("spinbutton", { name: "Copies" }).fill("1");
-    await press(page, "Move…");
-    await press(page, "Start the move");
-    await see(page.locator("dialog code"), "--admin");
-    await press(page, "Go back");
+    await press(page, "Show the plan");
+    await see(page, "Not available to this account");
 
     await go(page, "Now");
     await see(page, "Only an administrator can download it");

@@ -16,12 +16,13 @@ use crate::{
 };
 
 /// The members of a change.
-const MEMBERS: [&str; 11] = [
+const MEMBERS: [&str; 12] = [
     "add",
     "remove",
     "lost",
     "replace",
     "set",
+    "n",
     "regions",
     "pin",
     "partitions",

@@ -13,24 +13,31 @@ const MAX_SIBLINGS: u16 = 1024;
 
 /// Where a declaration wants the copies to live.
 pub(super) fn declared_shape(cluster: &Cluster, spec: &BucketSpec) -> Result<Shape, Failure> {
-    let (parameter, detail) = match (&spec.regions, spec.n, cluster.replicas()) {
-        (Some(regions), Some(n), _) if n != regions.copies() => {
-            let copies = regions.copies();
-            (
-                "regions",
-                format!(
-                    "they have {copies} copies together, and `n` is {n}; leave `n` out, or give up the regions (`--reset regions`)"
-                ),
-            )
-        }
-        (Some(regions), ..) => return Ok(Shape::InRegions(regions.clone())),
-        (None, Some(n), most) if !(1..=most).contains(&n) => (
-            "n",
-            format!("{n} is not from 1 to {most}, the cluster's replication factor"),
-        ),
-        (None, n, usual) => return Ok(Shape::Anywhere(n.unwrap_or(usual))),
+    match (&spec.regions, spec.n) {
+        (Some(regions), Some(n)) if n != regions.copies() => Err(Failure::Invalid {
+            parameter: "regions",
+            detail: format!(
+                "they have {} copies together, and `n` is {n}; leave `n` out, or give up the regions (`--reset regions`)",
+                regions.copies()
+            ),
+        }),
+        (Some(regions), _) => Ok(Shape::InRegions(regions.clone())),
+        (None, n) => shape_anywhere(cluster, n.unwrap_or(cluster.replicas())),
+    }
+}
+
+/// The shape with `n` copies and no regions.
+pub(super) fn shape_anywhere(cluster: &Cluster, n: u8) -> Result<Shape, Failure> {
+    let most = cluster.replicas();
+    let advice = match n {
+        0 => "",
+        _ if n > most => "; for more copies, name how many each region has, in `regions`",
+        _ => return Ok(Shape::Anywhere(n)),
     };
-    Err(Failure::Invalid { parameter, detail })
+    Err(Failure::Invalid {
+        parameter: "n",
+        detail: format!("{n} is not from 1 to {most}, the cluster's replication factor{advice}"),
+    })
 }
 
 /// `chosen` is the bucket's placement, unless its `n` says which.

@@ -82,19 +82,26 @@ fn request(world: &World, topology: &Topology, dice: &mut Dice) -> Option<Reques
         ..BucketPatch::default()
     };
     if dice.chance(if world.regions.is_some() { 35 } else { 75 }) {
-        patch.n = Patch::Set(1 + dice.below(u64::from(topology.ring().replicas())) as u8);
+        patch.n = Patch::Set(copies(topology, dice));
     } else if dice.chance(60) {
         patch.regions = Patch::Set(regions(topology, dice));
     } else {
         // They get one branch together, which a later move splits again.
-        let regions = regions(topology, dice);
-        let buckets = world.movable.iter();
-        return Some(Request::ChangeRing(api::RingChange {
-            regions: buckets.map(|bucket| (bucket.to_string(), regions.clone())).collect(),
-            ..api::RingChange::default()
-        }));
+        let (regions, mut change) = (regions(topology, dice), api::RingChange::default());
+        let buckets = world.movable.iter().map(ToString::to_string);
+        if dice.chance(30) {
+            let n = copies(topology, dice);
+            change.n = buckets.map(|bucket| (bucket, n)).collect();
+        } else {
+            change.regions = buckets.map(|bucket| (bucket, regions.clone())).collect();
+        }
+        return Some(Request::ChangeRing(change));
     }
     Some(Request::PatchBucket(bucket, Box::new(patch)))
+}
+
+fn copies(topology: &Topology, dice: &mut Dice) -> u8 {
+    1 + dice.below(u64::from(topology.ring().replicas())) as u8
 }
 
 /// Up to three copies in each of some regions.

@@ -11,6 +11,7 @@ use annulus_ring::{Bucket, Layout, MAX_SPLITS, Placement, Regions, Ring, Shape, 
 
 use crate::catalog::Catalog;
 use crate::control::Control;
+use crate::control::bucket_config::shape_anywhere;
 use crate::control::ring_change::busy;
 use crate::control::ring_change::placing::{check_regions, invalid};
 use crate::control::ring_change::plan::{describe_moves, moves, with_absent};
@@ -31,30 +32,50 @@ pub(super) struct Planned {
     pub(super) view: api::RingPlan,
 }
 
-/// Plans the change that `regions` of a request to change the ring ask for.
-pub(super) fn plan_regions(
+/// Plans the change that `n` and `regions` of a request to change the ring ask for.
+pub(super) fn plan_buckets(
     control: &Control<'_>,
     topology: &Topology,
     spec: &api::RingChange,
 ) -> Result<(Topology, api::RingPlan), Failure> {
-    let only_regions = api::RingChange {
+    let only_buckets = api::RingChange {
+        n: spec.n.clone(),
         regions: spec.regions.clone(),
         if_epoch: spec.if_epoch,
         ..api::RingChange::default()
     };
-    if *spec != only_regions {
+    if *spec != only_buckets {
         return Err(invalid(
-            "change the regions of buckets and the nodes of the ring one after the other".to_owned(),
+            "move buckets and change the nodes of the ring one after the other".to_owned(),
         ));
     }
-    let asked = spec
+    if let Some(name) = spec.n.keys().find(|name| spec.regions.contains_key(*name)) {
+        return Err(invalid(format!(
+            "bucket {name} is named in `n` too; give it only one shape"
+        )));
+    }
+    let anywhere = spec.n.iter().map(|(name, n)| move_anywhere(control, name, *n));
+    let in_regions = spec
         .regions
         .iter()
         .map(|(name, copies)| move_to_regions(control, topology.ring(), name, copies));
+    let asked = anywhere.chain(in_regions);
     let Planned { next, view } = plan_moves(control, topology, asked.collect::<Result<_, _>>()?)?;
     let begun = topology.begin(next, BTreeSet::new(), moves(&view));
     let begun = begun.ok_or_else(|| busy("a change is in progress"))?;
     Ok(with_absent(control.cluster, control.catalog, begun, view))
+}
+
+fn move_anywhere(control: &Control<'_>, name: &str, n: u8) -> Result<Move, Failure> {
+    let bucket = Bucket::parse(name).map_err(|error| Failure::Invalid {
+        parameter: "n",
+        detail: error.to_string(),
+    })?;
+    Ok(Move {
+        to: shape_anywhere(control.cluster, n)?,
+        declared: control.catalog.bucket_config(control.cluster, &bucket).placement,
+        bucket,
+    })
 }
 
 /// The bucket keeps its home if that keeps copies.

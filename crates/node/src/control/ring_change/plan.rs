@@ -14,7 +14,7 @@ use annulus_ring::{
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::control::Control;
-use crate::control::ring_change::moving::plan_regions;
+use crate::control::ring_change::moving::plan_buckets;
 use crate::control::ring_change::placing::check_regions_left;
 use crate::control::ring_change::rename::plan_rename;
 use crate::control::ring_change::{busy, machines, pin};
@@ -91,8 +91,8 @@ fn plan_from(
 ) -> Result<(Topology, api::RingPlan), Failure> {
     let cluster = &*control.cluster;
     let ring = topology.ring();
-    if !spec.regions.is_empty() {
-        return plan_regions(control, topology, spec);
+    if !spec.regions.is_empty() || !spec.n.is_empty() {
+        return plan_buckets(control, topology, spec);
     }
     if let Some(planned) = plan_rename(control, topology, spec)? {
         return Ok(planned);

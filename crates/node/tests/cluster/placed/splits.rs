@@ -97,6 +97,26 @@ fn a_bucket_that_was_never_declared_goes_through_all_shapes() {
 }
 
 #[test]
+fn a_change_of_the_ring_gives_buckets_another_n_with_one_split() {
+    let mut world = with_keys(two_regions());
+    let change = |n| annulus_api::RingChange {
+        n: [("carts".to_owned(), n), ("other".to_owned(), n)].into(),
+        ..annulus_api::RingChange::default()
+    };
+    let refused = world.ask(id("n1"), Request::PlanRing(change(4))).unwrap_err();
+    assert!(refused.to_string().contains("4 is not from 1 to 3"), "{refused}");
+    for n in [2, 3] {
+        world.ask(id("n1"), Request::PlanRing(change(n))).unwrap();
+        assert_eq!(stage(&world, "n1"), None);
+        world.ask(id("n1"), Request::ChangeRing(change(n))).unwrap();
+        settle(&mut world);
+        let owners = ["carts", "other", "third"].map(|bucket| owner_count(&mut world, bucket));
+        assert_eq!(owners, [usize::from(n), usize::from(n), 3]);
+    }
+    assert_eq!(world.node(id("n1")).topology().unwrap().ring().partitions().splits(), 1);
+}
+
+#[test]
 fn a_token_from_before_the_move_replaces_what_it_has_seen() {
     let mut world = with_keys(World::formed(4));
     let token = store(&mut world, "n1", "eve", "bread", strict()).unwrap().token;
