@@ -152,6 +152,8 @@ impl<E: Engine> Replica<E> {
     /// The partition's clock is reduced to the dots of its live versions. Sub-ranges that match their fingerprints keep the old
     /// clock as a known range; without it, their objects would forget which versions they replaced. Damaged records are deleted,
     /// and the indexes list the others. [`Replica::check_index`] then removes keys whose objects have vanished.
+    ///
+    /// If all sub-ranges match, the clock is still true, and stays. Other owners then see from it which deletes only this one has.
     pub fn recover(&mut self, partition: PartitionId) -> Result<(), EngineError> {
         self.check()?;
         // From now on, the log names what the partition receives. It does not name what was lost, or what happened while this node was no
@@ -177,11 +179,16 @@ impl<E: Engine> Replica<E> {
             self.scan_sub_range(partition, index, &mut scan)?;
             intact[index] = scan.damaged.len() == damaged && scan.sums[index] == fingerprint;
         }
-        self.keep_intact_ranges(partition, intact);
+        let is_whole = intact[..sub_ranges(self.layout.partitions())]
+            .iter()
+            .all(|is_intact| *is_intact);
+        if !is_whole {
+            self.keep_intact_ranges(partition, intact);
+            self.reset_to(partition, scan);
+        }
         let is_here = |key: &Bytes| partition_of(key, &self.layout) == Some(partition);
         let lost = self.lost.get_mut().extract_if(.., |key| is_here(key));
         lost.for_each(|key| self.staged.delete(Space::Index, index::scope_of(&key)));
-        self.reset_to(partition, scan);
         self.unchecked.add(partition);
         self.recovering.set(partition, true);
         self.stage_recovering();

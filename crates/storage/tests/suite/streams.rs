@@ -365,3 +365,18 @@ fn a_delete_that_the_sender_lacks_holds_beside_a_write_that_was_closed_out() {
     while stream_piece(&other, &mut restored, &address) != StreamedPart::Done {}
     assert_eq!(restored.read(&address).unwrap().versions(), []);
 }
+
+/// A node that was declared lost recovers when it returns. Peers that compared only live dots would believe that they have all it has.
+#[test]
+fn an_undamaged_partition_keeps_its_deletes_in_its_clock_while_it_recovers() {
+    let (mut replica, address) = (replica(), address_of("k"));
+    let seen: CausalContext = [dot(1, 1)].into_iter().collect();
+    let delete = Object::default().write(dot(2, 1), None, Some(&seen), ConflictPolicy::Siblings);
+    replica
+        .apply(&address, delete, &[dot(2, 1)].into_iter().collect())
+        .unwrap();
+    replica.commit().unwrap();
+    replica.recover(address.partition).unwrap();
+    assert!(replica.is_recovering(address.partition));
+    assert!(replica.clock(address.partition).contains(dot(2, 1)));
+}
