@@ -262,12 +262,6 @@ impl Survey {
             regions: bucket.regions,
             ..Advice::default()
         };
-        if is_strong {
-            advice
-                .notes
-                .push("no advice for a strong bucket: each request needs a majority of all its copies".to_owned());
-            return Ok(advice);
-        }
         let asked = self.buckets.get(&advice.bucket);
         let Some(asked) = asked.filter(|asked| asked.counted >= FEW_REQUESTS) else {
             let note = format!("too little traffic for advice: fewer than {FEW_REQUESTS} requests");
@@ -278,11 +272,17 @@ impl Survey {
             .regions
             .clone()
             .unwrap_or_else(|| self.regions.spread(&self.pin, bucket.n.unwrap_or(1)));
+        if is_strong && copies.len() > 1 {
+            let note = "it is strong and spans regions, so each request waits for a majority wherever the copies are";
+            advice.notes.push(note.to_owned());
+            return Ok(advice);
+        }
         // Its quorums then have copies in several regions, so it is better off with regions of its own in any case.
         let is_scattered = advice.regions.is_none() && copies.len() > 1;
         let usage = Usage {
             copies: copies.clone(),
-            home: bucket.home,
+            home: bucket.home.filter(|_| !is_strong),
+            is_strong,
             demand: asked.daily.clone(),
         };
         let requests: u64 = usage.demand.values().map(|demand| demand.requests()).sum();

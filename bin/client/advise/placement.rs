@@ -39,6 +39,8 @@ pub(super) struct Usage {
     pub(super) copies: Copies,
     /// The region whose nodes coordinate writes. It keeps its copies.
     pub(super) home: Option<String>,
+    /// A strong bucket gets no further region, because all its requests would then wait for that.
+    pub(super) is_strong: bool,
     /// What the clients of each region ask for.
     pub(super) demand: BTreeMap<String, Demand>,
 }
@@ -181,7 +183,10 @@ impl Usage {
         let total: usize = self.copies.values().map(|copies| usize::from(*copies)).sum();
         let room = MAX_COPIES.saturating_sub(total) / usize::from(most.max(1));
         let (needed, further) = all.split_at(self.copies.len());
-        let further = further.iter().take(room).filter(|region| saving(region) > cost);
+        let further = further
+            .iter()
+            .take(room)
+            .filter(|region| !self.is_strong && saving(region) > cost);
         let chosen: BTreeSet<&String> = needed.iter().chain(further).copied().collect();
         self.distribute(&chosen, most)
     }
@@ -264,6 +269,7 @@ mod tests {
         Usage {
             copies: copies(present),
             home: None,
+            is_strong: false,
             demand: demand
                 .iter()
                 .map(|(region, demand)| ((*region).to_owned(), *demand))
@@ -399,5 +405,13 @@ mod tests {
                 "{usage:?}: {best:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_strong_bucket_moves_to_its_busiest_region_and_gets_no_second_one() {
+        let mut usage = usage(&[("ap", 3)], &[("eu", asking(4000, 10)), ("us", asking(6000, 10))]);
+        assert_eq!(usage.better(&three_regions()), Some(copies(&[("eu", 3), ("us", 3)])));
+        usage.is_strong = true;
+        assert_eq!(usage.better(&three_regions()), Some(copies(&[("us", 3)])));
     }
 }
