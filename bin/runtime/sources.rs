@@ -156,7 +156,6 @@ fn reason(error: &Error) -> String {
         (_, Some(problem)) => {
             let detail = problem.detail.as_deref().unwrap_or(&problem.title);
             match (problem.kind.rsplit_once(':').filter(|_| problem.kind.contains("annulus")), problem.status) {
-                (None, status @ 300..=399) => format!("it redirects ({status}), which a link does not follow; use the final URL, perhaps with https://"),
                 (None, status @ (401 | 403 | 407 | 413 | 429)) => {
                     format!("a proxy refuses the request ({status}); it must pass on POST /v1/follow/… and /v1/follow, with bodies of up to 1 MiB")
                 }
@@ -178,6 +177,9 @@ fn reason(error: &Error) -> String {
         }
         (Cause::Lost(why), _) => format!("the connection broke ({why}); if that goes on, {NO_ANNULUS}"),
         (Cause::TimedOut(limit), _) => format!("it has sent nothing for {} seconds", limit.as_secs()),
+        (Cause::Unreadable(why), _) if why.starts_with("unexpected status 3") => {
+            "it redirects, which a link does not follow; use the final URL, perhaps with https://".to_owned()
+        }
         (Cause::Unreadable(_), _) => format!("its answer is not what a node sends; {NO_ANNULUS}"),
         (Cause::Invalid(why), _) => why.clone(),
         _ => error.to_string(),

@@ -69,10 +69,15 @@ fn unknown_request(error: DecodeError) -> Problem {
 }
 
 fn as_accepted(head: &Parts, body: Vec<u8>) -> Bytes {
-    let accepts_packed = head
+    // A proxy may write the header with other spaces or letters, or join it with others.
+    let plain = |text: &str| text.replace([' ', '\t'], "").to_ascii_lowercase();
+    let mut accepted = head
         .headers
-        .get(header::ACCEPT)
-        .is_some_and(|accept| accept == ACCEPT_PACKED);
+        .get_all(header::ACCEPT)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|list| list.split(','));
+    let accepts_packed = accepted.any(|kind| plain(kind) == plain(ACCEPT_PACKED));
     if accepts_packed { pack(body) } else { body }.into()
 }
 
