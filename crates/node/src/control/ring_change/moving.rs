@@ -114,7 +114,8 @@ pub(super) fn plan_moves(control: &Control<'_>, topology: &Topology, asked: Vec<
     }
     let (mut layout, mut shapes, mut bytes) = (ring.layout().clone(), BTreeMap::new(), BTreeMap::new());
     for ((from, to), buckets) in together {
-        let size = control.store.bytes_in_partition(control.cluster, from, &buckets);
+        let size_in = |placement| control.store.bytes_in_partition(control.cluster, placement, &buckets);
+        let size = size_in(from).map(|eventual| eventual + size_in(from.strong()).unwrap_or(0));
         let placement = if is_alone(control.catalog, &layout, from, &buckets) {
             from
         } else {
