@@ -57,8 +57,11 @@ pub(crate) struct Set {
     /// Settings that get the cluster's default again, such as ttl,home
     #[arg(long, value_name = "SETTING", value_delimiter = ',', value_parser = SETTINGS)]
     reset: Vec<String>,
-    /// Only show what --n or --regions would move; change nothing
-    #[arg(long, conflicts_with = "wait")]
+    /// Let a strong bucket serve again after a standby was promoted without its keys; stop its programs first, and restore it afterwards
+    #[arg(long)]
+    accept_loss: bool,
+    /// Only show what --n or --regions would move; change nothing, and check no other setting
+    #[arg(long, conflicts_with_all = ["wait", "accept_loss"])]
     plan: bool,
     /// If the bucket moves, wait until it has, and show the progress; Ctrl-C ends only the waiting
     #[arg(long)]
@@ -184,6 +187,7 @@ impl Settings {
             name: name.to_owned(),
             consistency: self.consistency,
             survives: None,
+            accept_loss: None,
             change: None,
             n: self.n,
             regions: (!self.regions.is_empty()).then(|| self.regions.into_iter().collect()),
@@ -286,6 +290,7 @@ impl Set {
             conflicts: patch("conflicts", given.conflicts, reset)?,
             ttl: patch("ttl", given.ttl, reset)?,
             max_siblings: patch("max-siblings", given.max_siblings, reset)?,
+            accept_loss: self.accept_loss,
         };
         if patch == BucketPatch::default() {
             let text = "name at least one setting, such as --ttl 24h, or --reset ttl";

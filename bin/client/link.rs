@@ -137,7 +137,7 @@ impl Link {
                 }
                 if let Some(lack) = lack_of(&link) {
                     eprintln!(
-                        "annulus: {lack}; those that the link has declared refuse requests: delete them, and restore them from a backup"
+                        "annulus: {lack}; to use one, run `annulus bucket set BUCKET --accept-loss`, and restore it from a backup"
                     );
                 }
                 match (&link.current_at, link.state) {

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::support::{Cluster, eventually};
+use crate::yesterday::copy_directory;
 
 impl Cluster {
     fn follow_all(&self, source: &Cluster) {
@@ -106,10 +107,15 @@ fn a_standby_that_lacks_a_strong_bucket_says_so_and_does_not_switch() {
     standby.restart(0);
     for response in [standby.get(0, "/v1/kv/locks/k"), standby.put(0, "/v1/kv/locks/k", b"v")] {
         assert_eq!(response.status, 409);
-        assert!(response.text().contains("annulus bucket delete locks"));
+        assert!(response.text().contains("annulus bucket set locks --accept-loss"));
     }
-    standby.command("bucket delete locks");
-    standby.command("bucket declare locks --consistency strong");
+    assert!(
+        standby
+            .get(0, "/v1/overview")
+            .text()
+            .contains("Bucket locks refuses requests")
+    );
+    standby.command("bucket set locks --accept-loss");
     standby.write("locks/k", "v");
 }
 
@@ -272,7 +278,7 @@ fn a_bucket_begins_anew_only_when_the_standby_has_its_last_deletes() {
     standby.await_following("dr");
     assert_eq!(
         ["few/k", "locks/k"].map(|key| standby.get(0, &format!("/v1/kv/{key}")).status),
-        [404, 409]
+        [404; 2]
     );
 }
 
@@ -306,4 +312,59 @@ fn keys_of_another_type_stop_a_bucket_until_a_repair_drops_them() {
     follower.command("link repair dr --keep source");
     assert_eq!(follower.get(0, "/v1/kv/b/k").text(), "v");
     follower.await_value("b/own", None);
+}
+
+#[test]
+fn a_strong_bucket_from_before_the_link_can_be_read_only_until_the_promotion() {
+    let (source, mut standby) = (Cluster::start(1), Cluster::start(3));
+    for (cluster, value) in [(&standby, "old"), (&source, "new")] {
+        cluster.command("bucket declare locks --consistency strong");
+        cluster.write("locks/k", value);
+    }
+    standby.follow_all(&source);
+    assert_eq!(standby.get(0, "/v1/kv/locks/k").text(), "old");
+    standby.command("link promote dr");
+    assert_eq!(standby.get(0, "/v1/kv/locks/k").status, 409);
+    standby.kill(2);
+    standby.command("bucket set locks --accept-loss");
+    eventually("the old value", || standby.get(0, "/v1/kv/locks/k").text() == "old");
+}
+
+#[test]
+fn a_standby_keeps_only_its_own_shape_for_a_bucket_that_its_source_lacks() {
+    let (source, standby) = (Cluster::start(1), Cluster::start(1));
+    source.command("bucket declare gone --ttl 1h");
+    standby.follow_all(&source);
+    standby.command("bucket set gone --w 1");
+    standby.command("bucket declare unknown --n 1 --ttl 2s");
+    source.command("bucket delete gone");
+    eventually("the ttl to go", || standby.declaration("gone")["ttl"].is_null());
+    standby.await_error("dr", "bucket unknown has settings here that the source lacks");
+    standby.command("link repair dr --keep source");
+    standby.await_following("dr");
+    assert!(standby.declaration("unknown")["ttl"].is_null());
+    assert_eq!(standby.declaration("gone")["w"], 1);
+    assert_eq!(standby.declaration("unknown")["n"], 1);
+}
+
+#[test]
+fn a_restored_source_undoes_no_settings_at_its_standby() {
+    let (mut source, standby) = (Cluster::start(1), Cluster::start(1));
+    let (data, backup) = (source.path().join("n1/data"), source.path().join("backup"));
+    source.command("bucket declare b --ttl 3s");
+    source.kill(0);
+    copy_directory(&data, &backup);
+    source.restart(0);
+    source.command("bucket set b --ttl 24h");
+    standby.follow_all(&source);
+    source.kill(0);
+    std::fs::remove_dir_all(&data).unwrap();
+    copy_directory(&backup, &data);
+    source.restart(0);
+    standby.await_error("dr", "the source was restored");
+    standby.command("link verify dr");
+    standby.await_error("dr", "that the source lacks or has lost");
+    assert_eq!(standby.declaration("b")["ttl"], "24h");
+    source.command("bucket set b --ttl 48h");
+    eventually("the new ttl", || standby.declaration("b")["ttl"] == "48h");
 }

@@ -92,6 +92,8 @@ class SettingsPatch(TypedDict, total=False):
     durability: Literal["disk", "memory"] | None
     ttl: Duration | None
     max_siblings: int | None
+    accept_loss: bool
+    """Lets a strong bucket serve again after a standby was promoted without its keys."""
 
 
 UNITS = {

@@ -155,6 +155,8 @@ export type Settings = Partial<
 /** Some settings of a bucket. `null` gives one its default. */
 export type SettingsPatch = { [Name in keyof Settings]?: Settings[Name] | null } & {
   conflicts?: "siblings" | "lww" | null;
+  /** Lets a strong bucket serve again after a standby was promoted without its keys. */
+  acceptLoss?: boolean;
 };
 
 /** Options of a read and a write. */
@@ -275,11 +277,12 @@ abstract class Keys {
     await this.#configure("configure", "PATCH", options, this.#declaration(settings));
   }
 
-  #declaration({ maxSiblings, ttl, ...settings }: SettingsPatch): Uint8Array {
+  #declaration({ maxSiblings, acceptLoss, ttl, ...settings }: SettingsPatch): Uint8Array {
     const lifetime = typeof ttl === "number" ? durationText(ttl) : ttl;
     // If `siblings` were named, a forgotten `conflicts` would change an `lww` bucket that has keys.
     const conflicts = this.conflicts === "siblings" ? undefined : this.conflicts;
-    return toBytes(JSON.stringify({ conflicts, max_siblings: maxSiblings, ttl: lifetime, ...settings }));
+    const renamed = { max_siblings: maxSiblings, accept_loss: acceptLoss };
+    return toBytes(JSON.stringify({ conflicts, ...renamed, ttl: lifetime, ...settings }));
   }
 
   /** Removes the bucket's declaration. This fails while the bucket holds keys. */

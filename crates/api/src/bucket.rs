@@ -104,6 +104,9 @@ pub struct Bucket {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schemars(range(min = 1, max = 1024)))]
     pub max_siblings: Option<u32>,
+    /// Lets a strong bucket serve again after a standby was promoted without its keys. Ignored when a bucket is declared: only a patch does that.
+    #[serde(default, skip_serializing)]
+    pub accept_loss: Option<bool>,
     /// Whether the bucket is declared. Others are listed because they hold keys, and have the defaults. Ignored when a bucket is declared.
     #[serde(default = "yes", skip_serializing)]
     pub declared: bool,

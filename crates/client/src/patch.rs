@@ -76,6 +76,9 @@ pub struct BucketPatch {
     /// Maximum number of siblings of a key.
     #[serde(skip_serializing_if = "Patch::is_kept")]
     pub max_siblings: Patch<u32>,
+    /// Lets a strong bucket serve again after a standby was promoted without its keys.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accept_loss: bool,
 }
 
 impl Client {

@@ -192,10 +192,10 @@ pub enum Failure {
         /// The name of the bucket.
         bucket: String,
     },
-    /// `409`: a strong bucket was declared in a standby, so its keys are missing.
+    /// `409`: a standby was promoted without the keys of a strong bucket.
     #[error(
-        "bucket {bucket} lacks its keys, because it has become strong in a standby, and no link brings the keys of such a bucket; use the \
-         source; or promote this cluster, run `annulus bucket delete {bucket}`, and then restore the bucket or declare it again"
+        "bucket {bucket} is strong, so this cluster has not got its keys as a standby; stop the programs that use it, run `annulus bucket set \
+         {bucket} --accept-loss`, and restore it from a backup"
     )]
     KeysLeftOut {
         /// The name of the bucket.

@@ -58,6 +58,8 @@ pub struct BucketPatch {
     pub ttl: Patch<Duration>,
     /// The most siblings of a key.
     pub max_siblings: Patch<u16>,
+    /// Whether a strong bucket lacks the keys that it has at the source of a standby. A link says so, and an operator accepts the loss.
+    pub lacks_keys: Option<bool>,
 }
 
 impl BucketPatch {

@@ -63,7 +63,7 @@ resources! {
                 status(304, "The value still has the `ETag` in `If-None-Match`, also after `wait`", &[])
                     .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED, MODIFIED, EXPIRES_AT, REVISION, IS_STALE]),
             ])
-            .refuses(&[NOT_FOUND, CONDITION_FAILED, NOT_IN_RANGE, DAMAGED, DEADLINE_PASSED]),
+            .refuses(&[NOT_FOUND, CONFLICT, CONDITION_FAILED, NOT_IN_RANGE, DAMAGED, DEADLINE_PASSED]),
         put("write", "Store a value")
             .takes(&[
                 R, W, SLOPPY, DURABILITY, TIMEOUT, TTL, EXPIRES, ANNULUS_CONTEXT, ANNULUS_SESSION, IF_MATCH,

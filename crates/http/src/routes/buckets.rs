@@ -158,6 +158,7 @@ fn parse_patch(bucket: &Bucket, body: &[u8]) -> Result<BucketPatch, Problem> {
         conflicts: patch(&members, "conflicts", spec.conflicts),
         ttl: patch(&members, "ttl", spec.ttl),
         max_siblings: patch(&members, "max_siblings", spec.max_siblings),
+        lacks_keys: given("accept_loss").is_some_and(|value| value == true).then_some(false),
     })
 }
 
@@ -233,7 +234,7 @@ fn copies_by_region(copies: &Value) -> Result<BTreeMap<String, u8>, Problem> {
 }
 
 fn is_member(name: &str) -> bool {
-    matches!(name, "bucket" | "survives" | "change") || MEMBERS.split(", ").any(|member| member == name)
+    matches!(name, "bucket" | "survives" | "change" | "accept_loss") || MEMBERS.split(", ").any(|member| member == name)
 }
 
 fn set(spec: &mut BucketSpec, bucket: &Bucket, name: &str, value: &Value) -> Result<(), Problem> {
@@ -249,6 +250,9 @@ fn set(spec: &mut BucketSpec, bucket: &Bucket, name: &str, value: &Value) -> Res
         "conflicts" => spec.conflicts = Some(conflicts(text("conflicts", value)?)?),
         "ttl" => spec.ttl = Some(parameters::ttl(text("ttl", value)?)?),
         "max_siblings" => spec.max_siblings = Some(number("max_siblings", value, 1..=1024)? as u16),
+        // Only a patch acts on it, because programs repeat their declarations.
+        "accept_loss" if value.is_boolean() => {}
+        "accept_loss" => return Err(invalid("accept_loss", "it must be true or false")),
         // GET returns this member, `declared`, `survives` and `change`, so PUT must accept them.
         "bucket" if value == bucket.as_str() => {}
         "bucket" => return Err(invalid("bucket", "it must be the bucket in the path")),

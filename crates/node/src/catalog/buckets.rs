@@ -222,6 +222,11 @@ impl Catalog {
         self.buckets().get(bucket).is_some_and(|record| record.lacks_keys)
     }
 
+    /// A standby can still be read: as a former primary, it may have the only copy of the bucket's keys.
+    pub(crate) fn refuses_for_lack(&self, bucket: &Bucket) -> bool {
+        self.lacks_keys(bucket) && self.links().check_no_standby(bucket).is_ok()
+    }
+
     /// The placement with the fewest copies that a bucket has.
     pub(crate) fn least_copied(&self, cluster: &Cluster) -> Placement {
         let declared = self.placements(cluster).map(|(_, placement)| placement);

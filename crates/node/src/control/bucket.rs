@@ -10,7 +10,7 @@ use annulus_coordinator::{
     SharedSettings,
 };
 use annulus_protocol::BucketRecord;
-use annulus_ring::{Bucket, Group, NodeId, Placement, Regions, Shape};
+use annulus_ring::{Bucket, NodeId, Placement, Shape};
 use bytes::Bytes;
 
 use crate::catalog::Catalog;
@@ -146,10 +146,12 @@ fn start_declare(
     }
     let known = control.catalog.buckets().get(&bucket).cloned();
     let version = control.store.next_version(control.cluster, known.as_ref());
+    let lacks_keys = declaring
+        .as_ref()
+        .and_then(Declaring::lacks_keys)
+        .unwrap_or(control.catalog.lacks_keys(&bucket));
     let record = BucketRecord {
-        lacks_keys: config
-            .as_ref()
-            .is_some_and(|config| will_lack_keys(control.catalog, &bucket, config)),
+        lacks_keys: lacks_keys && config.as_ref().is_some_and(|config| config.placement.is_strong()),
         eras: control.catalog.eras_until(
             control.cluster,
             &bucket,
@@ -198,14 +200,6 @@ fn start_declare(
     check_for_keys(control, task);
 }
 
-/// See [`BucketRecord::lacks_keys`]. No declaration ends that while the bucket stays strong, because programs repeat theirs at each start.
-fn will_lack_keys(catalog: &Catalog, bucket: &Bucket, next: &BucketConfig) -> bool {
-    let is_strong = |config: &BucketConfig| config.placement.is_strong();
-    let is_new_in_standby =
-        !catalog.buckets().config(bucket).is_some_and(is_strong) && catalog.links().check_no_standby(bucket).is_err();
-    is_strong(next) && (is_new_in_standby || catalog.lacks_keys(bucket))
-}
-
 fn check_for_keys(control: &mut Control<'_>, task: Box<Task<EmptyCheck>>) {
     let list = ListRequest {
         bucket: task.work.record.bucket.clone(),
@@ -234,8 +228,17 @@ pub(super) fn on_checked(control: &mut Control<'_>, id: TaskId, reply: Reply) {
         .followers(&record.bucket)
         .next()
         .map_or(String::new(), |(name, _)| name.to_owned());
+    let is_empty = matches!(&reply, Ok(Answer::Page(page)) if page.keys.is_empty() && page.next.is_none());
+    let is_barred = (task.work.declaring.as_ref()).is_some_and(|declaring| declaring.way == Way::Barred);
     let failure = match reply {
-        Ok(Answer::Page(page)) if page.keys.is_empty() && page.next.is_none() => return on_empty(control, task),
+        _ if is_barred && (is_empty || reply.is_err()) => Failure::RingConflict {
+            detail: format!(
+                "bucket {} was moved, and this declaration would undo that by what it leaves out; name `n` or `regions`, and `\"regions\":{{}}` to give \
+                 regions up; PATCH and `annulus bucket set` change only what they name",
+                record.bucket
+            ),
+        },
+        _ if is_empty => return on_empty(control, task),
         Ok(_) => Failure::BucketHoldsKeys {
             bucket: record.bucket.as_str().into(),
             detail: why_keys_prevent(control, &task.work).into(),
@@ -261,17 +264,6 @@ pub(super) fn on_checked(control: &mut Control<'_>, id: TaskId, reply: Reply) {
 fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
     let work = &mut task.work;
     let bucket = &work.record.bucket;
-    if work
-        .declaring
-        .as_ref()
-        .is_some_and(|declaring| declaring.way == Way::Barred)
-    {
-        let detail = format!(
-            "bucket {bucket} was moved, and this declaration would undo that by what it leaves out; name `n` or `regions`, and `\"regions\":{{}}` to give \
-             regions up; PATCH and `annulus bucket set` change only what they name"
-        );
-        return refuse_declaration(control, *task, Failure::RingConflict { detail });
-    }
     let is_moved = changes_placement(control.cluster, control.catalog, bucket, work.record.config.as_ref());
     // Of declarations that run at the same time, only the one that would win goes on. One that keeps the placement asks for no holds, so it
     // yields to every pending hold.
@@ -379,7 +371,7 @@ pub(super) fn bucket_view(
     }
     BucketView {
         n: shape.as_ref().map_or(0, Shape::copies),
-        survives: placement.is_strong().then(|| survives(cluster, placement, regions)),
+        survives: placement.is_strong().then(|| survives(cluster, shape.as_ref())),
         regions: regions.cloned(),
         change: topology
             .and_then(|topology| topology.move_of(&bucket, placement))
@@ -391,11 +383,18 @@ pub(super) fn bucket_view(
 }
 
 /// What a strong bucket can lose, and still have a majority of its copies.
-fn survives(cluster: &Cluster, placement: Placement, regions: Option<&Regions>) -> Survives {
-    match regions {
-        Some(regions) if regions.iter().all(|(_, copies)| 2 * copies < regions.copies()) => Survives::Region,
-        Some(regions) if regions.copies() >= 3 => Survives::Node,
-        None if cluster.owners_of_group(Group { placement, index: 0 }).len() >= 3 => Survives::Node,
+fn survives(cluster: &Cluster, shape: Option<&Shape>) -> Survives {
+    // A small or pinned ring has fewer owners than `n` says.
+    let owners = cluster.topology().and_then(|topology| {
+        let first = topology.ring().partitions().ids(cluster.usual_placement()).next()?;
+        Some(topology.preference_list(first).owners.len())
+    });
+    match shape {
+        Some(Shape::InRegions(regions)) if regions.iter().all(|(_, copies)| 2 * copies < regions.copies()) => {
+            Survives::Region
+        }
+        Some(Shape::InRegions(regions)) if regions.copies() >= 3 => Survives::Node,
+        Some(Shape::Anywhere(copies)) if *copies >= 3 && owners >= Some(3) => Survives::Node,
         _ => Survives::Nothing,
     }
 }

@@ -168,6 +168,14 @@ impl Declaring {
         patch.applied_to(&present).map(Some)
     }
 
+    /// What it makes of [`BucketRecord::lacks_keys`]. `None` if that stays.
+    pub(super) fn lacks_keys(&self) -> Option<bool> {
+        match &self.asked {
+            Asked::Patch(patch) => patch.lacks_keys,
+            Asked::Whole(_) | Asked::Removal => None,
+        }
+    }
+
     /// The short way has failed, so the request begins again as a move.
     pub(super) fn move_instead(&mut self) {
         (self.way, self.step) = (Way::Moves, Step::Ready);

@@ -40,6 +40,8 @@ pub(super) struct Facts {
     pub(super) change: Option<api::RingChangeStatus>,
     pub(super) consumers: Vec<ConsumerView>,
     pub(super) links: Vec<LinkView>,
+    /// The strong buckets that refuse requests because a promotion has left them without their keys.
+    pub(super) lacking_keys: Vec<String>,
 }
 
 /// The most urgent sorts first.
@@ -330,6 +332,15 @@ fn ring(overview: &api::Overview, facts: &Facts, items: &mut Items) {
 }
 
 fn links(facts: &Facts, items: &mut Items) {
+    for bucket in &facts.lacking_keys {
+        let what = format!(
+            "Bucket {bucket} refuses requests: it is strong, so this cluster has not got its keys as a standby."
+        );
+        let advice = format!(
+            "Stop the programs that use it, run `annulus bucket set {bucket} --accept-loss`, and restore it from a backup."
+        );
+        items.add(Critical, "keys-left-out", &[], what, advice);
+    }
     for link in &facts.links {
         let (name, behind) = (&link.name, roughly(link.behind));
         if let Some(error) = link.state.error() {

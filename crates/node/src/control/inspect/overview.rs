@@ -205,6 +205,10 @@ fn overview(control: &Control<'_>, mut findings: BTreeMap<NodeId, Finding>, late
         change: is_changing.then(|| change_views(cluster, control.store).swap_remove(0)),
         consumers: consumer_views(cluster, control.catalog, control.store),
         links: link_views(cluster, control.catalog, control.store),
+        lacking_keys: (control.catalog.buckets().declared())
+            .filter(|(bucket, _)| control.catalog.refuses_for_lack(bucket))
+            .map(|(bucket, _)| bucket.to_string())
+            .collect(),
     };
     overview.attention = attention(&overview, &facts);
     overview

@@ -11,7 +11,7 @@ mod summary;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use annulus_causality::Instant;
+use annulus_causality::{Instant, Keep};
 use annulus_coordinator::{
     Agreed, Answer, Inventory, InventoryRequest, InventoryWish, LinkTask, Mark, Reply, SourceAnswer, SourceRequest,
 };
@@ -266,6 +266,9 @@ impl ClusterRunner {
         if self.declarations.compare(control) {
             let is_strong = |bucket: &Bucket| self.declarations.is_strong_on_either_side(control.catalog, bucket);
             self.parts.leave_out(is_strong, control.cluster.now());
+        }
+        if self.task() == Some(LinkTask::Repair(Keep::Source)) {
+            self.declarations.give_up_disputed();
         }
         self.add_parts(tools);
         if self.own_buckets == OwnBuckets::Unknown {

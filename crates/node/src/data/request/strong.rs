@@ -133,7 +133,7 @@ impl Requests {
         if transaction.writes() {
             cx.catalog.links().check_no_standby(&transaction.bucket)?;
         }
-        if cx.catalog.lacks_keys(&transaction.bucket) {
+        if cx.catalog.refuses_for_lack(&transaction.bucket) {
             return Err(Failure::KeysLeftOut {
                 bucket: transaction.bucket.to_string(),
             });

@@ -28,7 +28,10 @@ pub(super) enum Rule {
     Never,
     IfLater,
     /// This cluster is a standby of the source, and of no other one.
-    Always,
+    Always {
+        /// The [`ClusterLink::created`] of the link, if its source takes writes. Only a restore makes such a source go back to earlier settings.
+        keeps_copies_since: Option<u64>,
+    },
 }
 
 impl Rule {
@@ -36,7 +39,9 @@ impl Rule {
         let is_source_our_standby = theirs.iter().any(|back| back.is_standby && back.leads_back);
         match (link.role == LinkRole::Standby, is_source_our_standby) {
             (false, true) => Rule::Never,
-            (true, false) if catalog.links().for_all().len() == 1 => Rule::Always,
+            (true, false) if catalog.links().for_all().len() == 1 => Rule::Always {
+                keeps_copies_since: theirs.iter().all(|link| !link.is_standby).then_some(link.created),
+            },
             _ => Rule::IfLater,
         }
     }
@@ -47,6 +52,11 @@ pub(super) struct Declarations {
     rule: Rule,
     /// As of the last listing with which majorities have agreed.
     theirs: BTreeMap<Bucket, ListedBucket>,
+    has_listing: bool,
+    /// The buckets with settings that the source may have lost. Only an operator undoes these.
+    disputed: BTreeSet<Bucket>,
+    /// Those of them that a repair has given up.
+    given_up: BTreeSet<Bucket>,
     /// The fingerprint of this cluster's declarations when they were last compared with these.
     compared: Option<u64>,
     /// The buckets whose declaration has yet to begin.
@@ -76,7 +86,7 @@ impl Declarations {
             .into_iter()
             .map(|listed| (listed.bucket.clone(), listed))
             .collect();
-        self.compared = None;
+        (self.has_listing, self.compared) = (true, None);
     }
 
     /// The buckets of the source whose keys this cluster lacks because they are strong on either side, in order.
@@ -123,6 +133,12 @@ impl Declarations {
 
     /// Why some bucket does not get them.
     pub(super) fn error(&self) -> Option<String> {
+        if let Some(bucket) = self.disputed.first() {
+            return Some(format!(
+                "bucket {bucket} has settings here that the source lacks or has lost; give them to the source with `annulus bucket set`, or drop \
+                 them with `annulus link repair --keep source`"
+            ));
+        }
         let (bucket, Failed { why, .. }) = self.failed.iter().find(|(_, failed)| failed.attempts >= TOLERATED)?;
         Some(if self.is_deleted(bucket) {
             format!("bucket {bucket} was deleted at the source, but cannot be deleted here: {why}")
@@ -148,13 +164,35 @@ impl Declarations {
         if self.compared.replace(own) == Some(own) {
             return false;
         }
-        let differing = self
-            .theirs
-            .keys()
-            .filter(|bucket| self.needed(control, bucket).is_some());
-        self.waiting = differing.cloned().collect();
+        let declared = || control.catalog.buckets().declared().map(|(bucket, _)| bucket);
+        let all = || self.theirs.keys().chain(declared());
+        let differing: BTreeSet<&Bucket> = all()
+            .filter(|bucket| self.difference(control, bucket).is_some())
+            .collect();
+        let given_up = self
+            .given_up
+            .iter()
+            .filter(|bucket| differing.contains(bucket))
+            .cloned()
+            .collect();
+        let disputed = differing
+            .into_iter()
+            .filter(|bucket| self.is_disputed(control.catalog, bucket))
+            .cloned()
+            .collect();
+        let waiting = all()
+            .filter(|bucket| self.needed(control, bucket).is_some())
+            .cloned()
+            .collect();
+        (self.given_up, self.disputed, self.waiting) = (given_up, disputed, waiting);
         self.failed.retain(|bucket, _| self.waiting.contains(bucket));
         true
+    }
+
+    /// An operator wants what the source has.
+    pub(super) fn give_up_disputed(&mut self) {
+        self.waiting.extend(self.disputed.iter().cloned());
+        self.given_up.append(&mut self.disputed);
     }
 
     /// Begins as many declarations as may be in progress.
@@ -178,8 +216,8 @@ impl Declarations {
             };
             let number = tools.next_number();
             let mut declaring = Declaring::new(tools.control.cluster, Requester::Link(number), bucket.clone(), asked);
-            declaring.copied = self.theirs.get(&bucket).map(|listed| Copied {
-                authored: listed.authored,
+            declaring.copied = Some(Copied {
+                authored: self.theirs.get(&bucket).map_or(0, |listed| listed.authored),
                 replaced: tools.control.catalog.authored(&bucket),
             });
             tools.control.resumed.push_back(declaring);
@@ -220,21 +258,70 @@ impl Declarations {
 
     /// The request that makes a bucket's declaration like the source's. `None` if it is, or if it must stay as it is.
     fn needed(&self, control: &Control<'_>, bucket: &Bucket) -> Option<Asked> {
-        let listed = self.theirs.get(bucket)?;
+        let catalog = &*control.catalog;
+        let mut asked = self
+            .difference(control, bucket)
+            .filter(|_| !self.is_disputed(catalog, bucket));
+        let is_left_out =
+            self.theirs.get(bucket).is_some_and(is_strong) && catalog.links().check_no_standby(bucket).is_err();
+        if is_left_out && !catalog.lacks_keys(bucket) {
+            if catalog
+                .buckets()
+                .config(bucket)
+                .is_some_and(|own| own.placement.is_strong())
+            {
+                asked.get_or_insert(Asked::Patch(BucketPatch::default()));
+            }
+            if let Some(Asked::Patch(patch)) = &mut asked {
+                patch.lacks_keys = Some(true);
+            }
+        }
+        asked
+    }
+
+    fn difference(&self, control: &Control<'_>, bucket: &Bucket) -> Option<Asked> {
+        let is_mirror = matches!(self.rule, Rule::Always { .. }) && self.has_listing;
+        let listed = self.theirs.get(bucket);
+        let (theirs, their_time) = listed.map_or((None, 0), |listed| (listed.settings, listed.authored));
         let own = control.catalog.buckets().config(bucket).map(SharedSettings::from);
         let authored = control.catalog.authored(bucket);
         // A declaration of the defaults changes no setting.
-        let is_later = listed.authored > authored || (listed.authored == authored && own.is_none());
-        if own == listed.settings || self.rule == Rule::Never || (self.rule == Rule::IfLater && !is_later) {
+        let is_later = their_time > authored || (their_time == authored && own.is_none());
+        if own == theirs || !(is_mirror || (self.rule == Rule::IfLater && is_later)) {
             return None;
         }
-        if !listed.exists {
-            return is_later.then_some(Asked::Removal);
+        // The bucket may return, and its copies must then live where this cluster's operator wants them.
+        if self.is_deleted(bucket) && is_later && !(is_mirror && has_own_settings(control, bucket)) {
+            return Some(Asked::Removal);
         }
         let defaults = || SharedSettings::from(&default_config(control.cluster.usual_placement()));
-        let wanted = listed.settings.unwrap_or_else(defaults);
+        let wanted = theirs.unwrap_or_else(defaults);
         (own != Some(wanted)).then(|| Asked::Patch(patch_to(wanted)))
     }
+
+    /// Whether a declaration that differs is one that the source has never had, or a later copy than the source has now.
+    fn is_disputed(&self, catalog: &Catalog, bucket: &Bucket) -> bool {
+        let (Rule::Always { keeps_copies_since }, Some(own)) = (self.rule, catalog.buckets().get(bucket)) else {
+            return false;
+        };
+        let theirs = self.theirs.get(bucket).map_or(0, |listed| listed.authored);
+        // A change of these settings here has no `authored`.
+        let is_later_copy = keeps_copies_since.is_some_and(|since| own.version > since && own.authored > Some(theirs));
+        let is_only_here = theirs == 0 && own.config.is_some() && catalog.authored(bucket) > 0;
+        (is_only_here || is_later_copy) && !self.given_up.contains(bucket)
+    }
+}
+
+/// Whether a bucket has other than the default `n`, `regions`, `r` or `w`.
+fn has_own_settings(control: &Control<'_>, bucket: &Bucket) -> bool {
+    let cluster = &*control.cluster;
+    let (own, usual) = (
+        control.catalog.bucket_config(cluster, bucket),
+        default_config(cluster.usual_placement()),
+    );
+    cluster.is_regional(own.placement)
+        || cluster.copies_of(own.placement) != cluster.replicas()
+        || (own.r, own.w) != (usual.r, usual.w)
 }
 
 fn is_strong(listed: &ListedBucket) -> bool {
