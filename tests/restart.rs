@@ -21,8 +21,9 @@ fn a_clean_stop_keeps_all_data_and_exits_with_0() {
 #[test]
 fn a_rotated_log_does_not_end_a_service() {
     let directory = tempfile::tempdir().unwrap();
-    // Without `setsid`, the node would belong to the terminal of this test.
-    let mut node = Command::new("setsid")
+    // Without `setsid`, the node would belong to the terminal of this test. Under `nohup`, it would ignore the signal.
+    let mut node = Command::new("env")
+        .args(["--default-signal=HUP", "setsid"])
         .args([BINARY, "serve", "--name", "n1", "--bootstrap-expect", "1", "--data-dir"])
         .arg(directory.path().join("data"))
         .args(["--http", "127.0.0.1:0", "--peer", "127.0.0.1:0"])
