@@ -234,12 +234,16 @@ pub(crate) enum Figure {
     Deletes,
     /// Adding a node to the ring while clients send requests
     Ring,
+    /// Giving a bucket a third copy while clients send requests
+    Move,
     /// Latency, bytes on a link and throughput with three regions
     Regions,
     /// Catching up after a whole region has missed as many writes as there are keys
     Dark,
     /// Links between two clusters: lag under load, a planned switch and a disaster
     Links,
+    /// An idle standby of a thousand buckets
+    Standby,
 }
 
 /// The output format.

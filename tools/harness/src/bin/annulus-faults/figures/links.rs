@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::load::{self, key};
 use super::measured::{Measured, Unit};
 use super::probe::until;
-use super::{BUCKET, LARGE, NODES, Stage, quiet_time};
+use super::{BUCKET, LARGE, NODES, Stage, failed, quiet_time};
 use crate::arguments::Figures;
 use crate::cluster::{await_ready, clients};
 use crate::error::Error;
@@ -32,7 +32,7 @@ pub(super) async fn measure(arguments: &Figures, home: &Path, measured: &mut Mea
     let (keys, length) = (arguments.keys / 10, 2 * quiet_time(arguments.keys));
     load::write(&source.urls(), "key", 0..keys, LARGE).await?;
     let begun = Instant::now();
-    follow(&standby, &source).await?;
+    follow(&standby, &source, BUCKET).await?;
     measured.plain(
         format!("a link copies {keys} keys of {LARGE} B: keys per second"),
         keys as f64 / begun.elapsed().as_secs_f64(),
@@ -212,10 +212,10 @@ async fn has(client: &Client, name: &str, number: u64) -> bool {
     )
 }
 
-async fn follow(follower: &Stage, source: &Stage) -> Result<(), Error> {
+pub(super) async fn follow(follower: &Stage, source: &Stage, bucket: &str) -> Result<(), Error> {
     let settings = LinkSettings {
         from: source.urls(),
-        bucket: BUCKET.to_owned(),
+        bucket: bucket.to_owned(),
         standby: Some(true),
         ..LinkSettings::default()
     };
@@ -250,8 +250,4 @@ async fn restart(stage: &mut Stage) -> Result<(), Error> {
 
 fn admin(stage: &Stage) -> Result<Client, Error> {
     Client::builder().build(stage.urls()).map_err(failed)
-}
-
-fn failed(error: annulus_client::Error) -> Error {
-    Error::NotReady(error.to_string())
 }

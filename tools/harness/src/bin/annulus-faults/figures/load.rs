@@ -22,11 +22,21 @@ const FOREGROUND: usize = 128;
 
 /// Writes keys with random values of this size through all these nodes.
 pub(super) async fn write(urls: &[String], name: &str, keys: Range<u64>, bytes: usize) -> Result<(), Error> {
+    write_to(urls, (BUCKET, name), keys, bytes).await
+}
+
+/// The same for any bucket.
+pub(super) async fn write_to(
+    urls: &[String],
+    (bucket, name): (&str, &str),
+    keys: Range<u64>,
+    bytes: usize,
+) -> Result<(), Error> {
     let operation = |number: u64| {
         let mut value = vec![0; bytes];
         rand::fill(&mut value[..]);
         Operation::Put {
-            bucket: BUCKET.to_owned(),
+            bucket: bucket.to_owned(),
             key: key(name, number).into_bytes(),
             value: value.into(),
             content_type: None,

@@ -5,10 +5,12 @@ mod deletes;
 mod links;
 mod load;
 mod measured;
+mod moves;
 mod probe;
 mod refill;
 mod regions;
 mod ring;
+mod standby;
 mod store;
 
 use std::path::Path;
@@ -79,6 +81,9 @@ async fn measure(arguments: &Figures, home: &Path) -> Result<Measured, Error> {
     if is_asked(Figure::Ring) {
         ring::measure(arguments, home, &mut measured).await?;
     }
+    if is_asked(Figure::Move) {
+        moves::measure(arguments, home, &mut measured).await?;
+    }
     if is_asked(Figure::Regions) {
         regions::three(arguments, home, &mut measured).await?;
     }
@@ -88,7 +93,15 @@ async fn measure(arguments: &Figures, home: &Path) -> Result<Measured, Error> {
     if is_asked(Figure::Links) {
         links::measure(arguments, home, &mut measured).await?;
     }
+    if is_asked(Figure::Standby) {
+        standby::measure(arguments, home, &mut measured).await?;
+    }
     Ok(measured)
+}
+
+#[allow(clippy::needless_pass_by_value, reason = "`map_err` passes it so")]
+fn failed(error: annulus_client::Error) -> Error {
+    Error::NotReady(error.to_string())
 }
 
 /// A running cluster and its probe.

@@ -9,7 +9,7 @@ use annulus_client::{Client, Options, Ring, RingChange};
 use super::load::{self, Foreground, Requests, Summary};
 use super::measured::{Measured, Unit};
 use super::probe::{Probe, until};
-use super::{SMALL, quiet_time};
+use super::{SMALL, failed, quiet_time};
 use crate::arguments::Figures;
 use crate::cluster::{Cluster, await_ready, client, name};
 use crate::error::Error;
@@ -127,10 +127,6 @@ async fn add(
         during,
         after: foreground.summary(),
     })
-}
-
-fn failed(error: annulus_client::Error) -> Error {
-    Error::NotReady(error.to_string())
 }
 
 /// The number of copies that have a new owner.
