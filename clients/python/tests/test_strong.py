@@ -134,7 +134,8 @@ def test_feed_has_revisions_and_whole_tokens(client: Client) -> None:
     bucket = strong(client, "followed")
     bucket.put("{t}/old", 0)
     with bucket.changes("beginning", timeout=1) as changes:
-        assert [change.key for change in changes] == ["{t}/old"]
+        # An event may come again, with the same ID.
+        assert list({change.id: change.key for change in changes}.values()) == ["{t}/old"]
         written, _ = bucket.atomic([Put("{t}/new", 1), Delete("{t}/old")])
         seen = {change.key: (change.value, change.revision) for change in changes}
         assert seen == {"{t}/new": (1, written.revision), "{t}/old": (None, written.revision)}
