@@ -46,7 +46,7 @@ impl Runner {
         let has_lost_place = followed.page.is_err() && errand == Errand::Follow;
         // Once the restored nodes are replaced, the source takes the token for an old one.
         if followed.page == Err(NoPage::Restored) || (self.progress.is_source_restored && has_lost_place) {
-            return Verdict::Refuse(self.stop_for_restore());
+            return Verdict::Refuse(self.stop_for_restore(control));
         }
         // A single node that was restored says so until its peers have told it.
         self.progress.is_source_restored &= errand != Errand::Follow;
@@ -104,7 +104,7 @@ impl Runner {
         true
     }
 
-    fn stop_for_restore(&mut self) -> String {
+    fn stop_for_restore(&mut self, control: &mut Control<'_>) -> String {
         let name = &self.progress.name;
         let reason = format!(
             "the source was restored from an old backup, so it may have lost writes that this cluster has; nothing is merged; \
@@ -121,6 +121,10 @@ impl Runner {
             self.finish_order();
         }
         self.progress.checks.difference = Some(reason.clone());
+        if is_news {
+            // An order begins a new runner, which knows only what was published.
+            self.publish(control);
+        }
         reason
     }
 }
