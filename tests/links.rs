@@ -5,6 +5,7 @@ mod bad_input;
 mod differences;
 mod first_year;
 mod played_source;
+mod strong_buckets;
 mod switches;
 
 use std::collections::BTreeMap;

@@ -137,7 +137,7 @@ impl Link {
                 }
                 if let Some(lack) = lack_of(&link) {
                     eprintln!(
-                        "annulus: {lack}; to use one, run `annulus bucket set BUCKET --accept-loss`, and restore it from a backup"
+                        "annulus: {lack}; to use one, run `annulus bucket set BUCKET --consistency strong --accept-loss`, and restore it from a backup"
                     );
                 }
                 match (&link.current_at, link.state) {

@@ -6,12 +6,12 @@ use crate::support::{Cluster, eventually};
 use crate::yesterday::copy_directory;
 
 impl Cluster {
-    fn follow_all(&self, source: &Cluster) {
+    pub(super) fn follow_all(&self, source: &Cluster) {
         self.follow("dr", "*", source, json!({"standby": true}));
         self.await_following("dr");
     }
 
-    fn declaration(&self, bucket: &str) -> Value {
+    pub(super) fn declaration(&self, bucket: &str) -> Value {
         self.get(0, &format!("/v1/buckets/{bucket}")).json()
     }
 
@@ -77,46 +77,6 @@ fn a_standby_gets_present_and_later_buckets_and_is_switched_to() {
     eventually("the consumers to go", || {
         source.link_consumers() + standby.link_consumers() == 0
     });
-}
-
-#[test]
-fn a_standby_that_lacks_a_strong_bucket_says_so_and_does_not_switch() {
-    let (source, mut standby) = (Cluster::start(1), Cluster::start(1));
-    source.command("bucket declare locks --consistency strong");
-    source.write("locks/k", "v");
-    source.write("b/k", "v");
-    standby.follow_all(&source);
-    let link = standby.link("dr");
-    assert_eq!((&link["left_out"], &link["buckets"]), (&json!(["locks"]), &json!(1)));
-    assert!(link["warning"].to_string().contains("incomplete"), "{link}");
-    for command in ["link verify dr", "link switch dr"] {
-        assert!(
-            standby.command_ending(1, command).contains("lacks the keys of locks"),
-            "{command}"
-        );
-    }
-    source.write("b/k", "w");
-    eventually("the declaration", || {
-        standby.declaration("locks")["consistency"] == "strong"
-    });
-    assert_eq!(standby.put(0, "/v1/kv/locks/k", b"v").status, 409);
-    assert!(standby.command("link promote dr").contains("lacks the keys of locks"));
-
-    // Programs repeat their declarations. They must not find the lock free.
-    standby.command("bucket declare locks --consistency strong");
-    standby.restart(0);
-    for response in [standby.get(0, "/v1/kv/locks/k"), standby.put(0, "/v1/kv/locks/k", b"v")] {
-        assert_eq!(response.status, 409);
-        assert!(response.text().contains("annulus bucket set locks --accept-loss"));
-    }
-    assert!(
-        standby
-            .get(0, "/v1/overview")
-            .text()
-            .contains("Bucket locks refuses requests")
-    );
-    standby.command("bucket set locks --accept-loss");
-    standby.write("locks/k", "v");
 }
 
 #[test]
@@ -315,22 +275,6 @@ fn keys_of_another_type_stop_a_bucket_until_a_repair_drops_them() {
 }
 
 #[test]
-fn a_strong_bucket_from_before_the_link_can_be_read_only_until_the_promotion() {
-    let (source, mut standby) = (Cluster::start(1), Cluster::start(3));
-    for (cluster, value) in [(&standby, "old"), (&source, "new")] {
-        cluster.command("bucket declare locks --consistency strong");
-        cluster.write("locks/k", value);
-    }
-    standby.follow_all(&source);
-    assert_eq!(standby.get(0, "/v1/kv/locks/k").text(), "old");
-    standby.command("link promote dr");
-    assert_eq!(standby.get(0, "/v1/kv/locks/k").status, 409);
-    standby.kill(2);
-    standby.command("bucket set locks --accept-loss");
-    eventually("the old value", || standby.get(0, "/v1/kv/locks/k").text() == "old");
-}
-
-#[test]
 fn a_standby_keeps_only_its_own_shape_for_a_bucket_that_its_source_lacks() {
     let (source, standby) = (Cluster::start(1), Cluster::start(1));
     source.command("bucket declare gone --ttl 1h");
@@ -339,7 +283,7 @@ fn a_standby_keeps_only_its_own_shape_for_a_bucket_that_its_source_lacks() {
     standby.command("bucket declare unknown --n 1 --ttl 2s");
     source.command("bucket delete gone");
     eventually("the ttl to go", || standby.declaration("gone")["ttl"].is_null());
-    standby.await_error("dr", "bucket unknown has settings here that the source lacks");
+    standby.await_error("dr", "settings that the source lacks or has lost, for unknown;");
     standby.command("link repair dr --keep source");
     standby.await_following("dr");
     assert!(standby.declaration("unknown")["ttl"].is_null());
@@ -367,4 +311,29 @@ fn a_restored_source_undoes_no_settings_at_its_standby() {
     assert_eq!(standby.declaration("b")["ttl"], "24h");
     source.command("bucket set b --ttl 48h");
     eventually("the new ttl", || standby.declaration("b")["ttl"] == "48h");
+}
+
+#[test]
+fn one_verification_lets_a_bucket_go_on_that_was_failing_when_it_noticed_a_restore() {
+    let (mut source, standby) = (Cluster::start(1), Cluster::start(1));
+    let (data, backup) = (source.path().join("n1/data"), source.path().join("backup"));
+    source.write("b/k", "v");
+    standby.follow_all(&source);
+    source.kill(0);
+    copy_directory(&data, &backup);
+    source.restart(0);
+    // The bucket's part now waits at the source, and so fails with it.
+    source.write("b/gone", "v");
+    standby.await_value("b/gone", Some("v"));
+    source.remove("/v1/kv/b/gone");
+    standby.await_value("b/gone", None);
+    source.kill(0);
+    standby.await_error("dr", "cannot connect");
+    std::fs::remove_dir_all(&data).unwrap();
+    copy_directory(&backup, &data);
+    source.restart(0);
+    standby.await_error("dr", "the source was restored");
+    standby.command("link verify dr");
+    source.write("b/later", "v");
+    standby.await_value("b/later", Some("v"));
 }

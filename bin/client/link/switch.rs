@@ -99,8 +99,13 @@ impl Switch {
 
     /// The source, if it can hand over to this bucket, and no key differs. Writes go on meanwhile.
     async fn verified_source(&self, client: &Client, link: &Link) -> Result<Source, Failure> {
-        check_complete(link).map_err(|failure| failure.and(WITH_STRONG_BUCKETS))?;
         let source = Source::of(client, link, &self.source).await?;
+        // The link may not know yet that the source has deleted such a bucket. After the verification, it does.
+        if let Some(bucket) = link.left_out.first()
+            && source.client.bucket(bucket).await.is_ok()
+        {
+            check_complete(link).map_err(|failure| failure.and(WITH_STRONG_BUCKETS))?;
+        }
         check_can_hand_over(&source).await?;
         let link = finish(client, client.verify_link(&link.name).await?, None).await?;
         self.say(repair::equal(&link)?);

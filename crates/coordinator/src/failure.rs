@@ -195,7 +195,7 @@ pub enum Failure {
     /// `409`: a standby was promoted without the keys of a strong bucket.
     #[error(
         "bucket {bucket} is strong, so this cluster has not got its keys as a standby; stop the programs that use it, run `annulus bucket set \
-         {bucket} --accept-loss`, and restore it from a backup"
+         {bucket} --consistency strong --accept-loss`, and restore it from a backup"
     )]
     KeysLeftOut {
         /// The name of the bucket.

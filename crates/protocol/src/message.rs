@@ -188,7 +188,7 @@ pub struct BucketRecord {
     pub placed: u64,
     /// When an operator last changed the settings that links copy, in any cluster. 0 if they have always been the defaults. `None` means `version`.
     pub authored: Option<u64>,
-    /// Whether the bucket is strong, and a standby's link has left out its keys. After a promotion, it answers only once an operator accepts that.
+    /// Whether a standby's link has left out the bucket's keys, because it is strong on either side. After a promotion, it answers only once an operator accepts that.
     pub lacks_keys: bool,
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_causality::{ConflictPolicy, DecodeError, Era, Reader, put_bytes, put_u8, put_varint};
-use annulus_coordinator::{BucketConfig, Durability, Level, Mode};
+use annulus_coordinator::{BucketConfig, Durability, Failure, Level, Mode};
 use annulus_protocol::{BucketRecord, Message};
 use annulus_ring::{Bucket, NodeId, Placement};
 
@@ -223,8 +223,17 @@ impl Catalog {
     }
 
     /// A standby can still be read: as a former primary, it may have the only copy of the bucket's keys.
-    pub(crate) fn refuses_for_lack(&self, bucket: &Bucket) -> bool {
-        self.lacks_keys(bucket) && self.links().check_no_standby(bucket).is_ok()
+    ///
+    /// # Errors
+    /// [`Failure::KeysLeftOut`] if clients must not use the bucket.
+    pub(crate) fn check_has_keys(&self, bucket: &Bucket) -> Result<(), Failure> {
+        // Most clusters have never had a link, and are spared the search.
+        let was_linked = self.links().records().names() > 0;
+        if was_linked && self.lacks_keys(bucket) && self.links().check_no_standby(bucket).is_ok() {
+            let bucket = bucket.to_string();
+            return Err(Failure::KeysLeftOut { bucket });
+        }
+        Ok(())
     }
 
     /// The placement with the fewest copies that a bucket has.

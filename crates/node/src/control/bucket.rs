@@ -146,12 +146,11 @@ fn start_declare(
     }
     let known = control.catalog.buckets().get(&bucket).cloned();
     let version = control.store.next_version(control.cluster, known.as_ref());
-    let lacks_keys = declaring
-        .as_ref()
-        .and_then(Declaring::lacks_keys)
-        .unwrap_or(control.catalog.lacks_keys(&bucket));
+    let said = declaring.as_ref().and_then(Declaring::lacks_keys);
     let record = BucketRecord {
-        lacks_keys: lacks_keys && config.as_ref().is_some_and(|config| config.placement.is_strong()),
+        lacks_keys: config
+            .as_ref()
+            .is_some_and(|config| said.unwrap_or_else(|| will_lack_keys(control.catalog, &bucket, config))),
         eras: control.catalog.eras_until(
             control.cluster,
             &bucket,
@@ -198,6 +197,11 @@ fn start_declare(
         work,
     );
     check_for_keys(control, task);
+}
+
+/// See [`BucketRecord::lacks_keys`]. No usual declaration ends that, because programs repeat theirs at each start.
+fn will_lack_keys(catalog: &Catalog, bucket: &Bucket, next: &BucketConfig) -> bool {
+    catalog.lacks_keys(bucket) || (next.placement.is_strong() && catalog.links().check_no_standby(bucket).is_err())
 }
 
 fn check_for_keys(control: &mut Control<'_>, task: Box<Task<EmptyCheck>>) {

@@ -337,7 +337,7 @@ fn links(facts: &Facts, items: &mut Items) {
             "Bucket {bucket} refuses requests: it is strong, so this cluster has not got its keys as a standby."
         );
         let advice = format!(
-            "Stop the programs that use it, run `annulus bucket set {bucket} --accept-loss`, and restore it from a backup."
+            "Stop the programs that use it, run `annulus bucket set {bucket} --consistency strong --accept-loss`, and restore it from a backup."
         );
         items.add(Critical, "keys-left-out", &[], what, advice);
     }

@@ -206,7 +206,7 @@ fn overview(control: &Control<'_>, mut findings: BTreeMap<NodeId, Finding>, late
         consumers: consumer_views(cluster, control.catalog, control.store),
         links: link_views(cluster, control.catalog, control.store),
         lacking_keys: (control.catalog.buckets().declared())
-            .filter(|(bucket, _)| control.catalog.refuses_for_lack(bucket))
+            .filter(|(bucket, _)| control.catalog.check_has_keys(bucket).is_err())
             .map(|(bucket, _)| bucket.to_string())
             .collect(),
     };

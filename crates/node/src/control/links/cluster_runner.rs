@@ -104,7 +104,7 @@ impl ClusterRunner {
             circumstances: (0, catalog.links().records().fingerprint()),
             own_buckets: OwnBuckets::Unknown,
             arriving: BTreeSet::new(),
-            declarations: Declarations::default(),
+            declarations: Declarations::new(link.role),
             parts: Parts::new(cluster.now()),
             account_warning: None,
             lacks_consumers: false,
@@ -154,6 +154,11 @@ impl ClusterRunner {
         self.adopt_later_report(&tools.control);
         if !self.is_answering {
             self.parts.adopt(&tools.control, &self.link, &self.progress);
+        }
+        // A standby marks its own strong buckets even if the source never answers.
+        if !self.knows_buckets {
+            self.declarations.compare(&tools.control);
+            self.declarations.advance(tools);
         }
         let cluster = &*tools.control.cluster;
         let (sent, receiver) = (cluster.clocks(), cluster.formed().map(|formed| formed.id.to_string()));

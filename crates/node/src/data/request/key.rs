@@ -64,6 +64,9 @@ impl Requests {
         }
         // The request keeps its `idempotency`, because it begins again if an owner knows that the bucket is strong.
         cx.catalog.check_may_read(cluster, &request.bucket)?;
+        if matches!(requester, Requester::Client(..)) {
+            cx.catalog.check_has_keys(&request.bucket)?;
+        }
         if std::mem::take(&mut request.options.is_stale) {
             request.options.r.get_or_insert(Level::One);
         }

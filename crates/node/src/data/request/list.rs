@@ -130,6 +130,9 @@ impl Requests {
         if !matches!(requester, Requester::Declaration(_)) {
             cx.catalog.check_may_read(cluster, &request.bucket)?;
         }
+        if matches!(requester, Requester::Client(..)) {
+            cx.catalog.check_has_keys(&request.bucket)?;
+        }
         let config = cx.catalog.bucket_config(cluster, &request.bucket);
         if config.placement.is_strong() {
             if matches!(requester, Requester::Client(..)) {

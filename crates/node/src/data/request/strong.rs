@@ -133,11 +133,7 @@ impl Requests {
         if transaction.writes() {
             cx.catalog.links().check_no_standby(&transaction.bucket)?;
         }
-        if cx.catalog.refuses_for_lack(&transaction.bucket) {
-            return Err(Failure::KeysLeftOut {
-                bucket: transaction.bucket.to_string(),
-            });
-        }
+        cx.catalog.check_has_keys(&transaction.bucket)?;
         let deadline = cluster.now() + transaction.timeout.unwrap_or(cluster.settings().timeout);
         // Meanwhile its client may have sent it through another node, and that answer may be forgotten.
         if let (Some(since), Some(idempotency)) = (cluster.paused_since(), transaction.idempotency)

@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::{BucketPatch, Consistency, LinkRole, ListedBucket, Patch, Reply, SharedSettings, SourceLink};
+use annulus_coordinator::{
+    BucketPatch, Consistency, Failure, LinkRole, ListedBucket, Patch, Reply, SharedSettings, SourceLink,
+};
 use annulus_ring::Bucket;
 
+use super::summary::some_names;
 use crate::catalog::{Catalog, ClusterLink, default_config};
 use crate::control::Control;
 use crate::control::declaring::{Asked, Copied, Declaring};
@@ -50,6 +53,8 @@ impl Rule {
 #[derive(Debug, Default)]
 pub(super) struct Declarations {
     rule: Rule,
+    /// Whether the link was a standby.
+    is_promoted: bool,
     /// As of the last listing with which majorities have agreed.
     theirs: BTreeMap<Bucket, ListedBucket>,
     has_listing: bool,
@@ -57,6 +62,8 @@ pub(super) struct Declarations {
     disputed: BTreeSet<Bucket>,
     /// Those of them that a repair has given up.
     given_up: BTreeSet<Bucket>,
+    /// The strong buckets that the source has deleted, but that have keys here. No link brings deletes for these, so they stay.
+    undeletable: BTreeSet<Bucket>,
     /// The fingerprint of this cluster's declarations when they were last compared with these.
     compared: Option<u64>,
     /// The buckets whose declaration has yet to begin.
@@ -75,6 +82,13 @@ struct Failed {
 }
 
 impl Declarations {
+    pub(super) fn new(role: LinkRole) -> Declarations {
+        Declarations {
+            is_promoted: role == LinkRole::Promoted,
+            ..Declarations::default()
+        }
+    }
+
     pub(super) fn set_rule(&mut self, rule: Rule) {
         if std::mem::replace(&mut self.rule, rule) != rule {
             self.compared = None;
@@ -109,8 +123,7 @@ impl Declarations {
     }
 
     pub(super) fn is_strong_on_either_side(&self, catalog: &Catalog, bucket: &Bucket) -> bool {
-        let own = catalog.buckets().config(bucket);
-        self.theirs.get(bucket).is_some_and(is_strong) || own.is_some_and(|config| config.placement.is_strong())
+        self.theirs.get(bucket).is_some_and(is_strong) || is_strong_here(catalog, bucket)
     }
 
     /// Whether the first attempt to declare the bucket has not ended.
@@ -133,10 +146,11 @@ impl Declarations {
 
     /// Why some bucket does not get them.
     pub(super) fn error(&self) -> Option<String> {
-        if let Some(bucket) = self.disputed.first() {
+        if !self.disputed.is_empty() {
             return Some(format!(
-                "bucket {bucket} has settings here that the source lacks or has lost; give them to the source with `annulus bucket set`, or drop \
-                 them with `annulus link repair --keep source`"
+                "this cluster has settings that the source lacks or has lost, for {}; make the source equal with `annulus bucket set` or `delete`, \
+                 or drop all of them with `annulus link repair --keep source`",
+                some_names(&self.disputed)
             ));
         }
         let (bucket, Failed { why, .. }) = self.failed.iter().find(|(_, failed)| failed.attempts >= TOLERATED)?;
@@ -216,7 +230,8 @@ impl Declarations {
             };
             let number = tools.next_number();
             let mut declaring = Declaring::new(tools.control.cluster, Requester::Link(number), bucket.clone(), asked);
-            declaring.copied = Some(Copied {
+            let only_marks = self.new_mark(&tools.control, &bucket).is_some();
+            declaring.copied = (!only_marks).then(|| Copied {
                 authored: self.theirs.get(&bucket).map_or(0, |listed| listed.authored),
                 replaced: tools.control.catalog.authored(&bucket),
             });
@@ -233,8 +248,18 @@ impl Declarations {
         let Some(bucket) = self.running.remove(&number) else {
             return;
         };
+        let catalog = &*tools.control.catalog;
         match reply {
-            Ok(_) => _ = self.failed.remove(&bucket),
+            Ok(_) => {
+                self.failed.remove(&bucket);
+                if catalog.lacks_keys(&bucket) && !is_strong_here(catalog, &bucket) {
+                    self.waiting.insert(bucket);
+                }
+            }
+            Err(Failure::BucketHoldsKeys { .. }) if self.is_deleted(&bucket) && is_strong_here(catalog, &bucket) => {
+                self.failed.remove(&bucket);
+                self.undeletable.insert(bucket);
+            }
             Err(failure) => {
                 let failed = Failed {
                     attempts: self
@@ -259,24 +284,35 @@ impl Declarations {
     /// The request that makes a bucket's declaration like the source's. `None` if it is, or if it must stay as it is.
     fn needed(&self, control: &Control<'_>, bucket: &Bucket) -> Option<Asked> {
         let catalog = &*control.catalog;
+        // The mark comes first, because the bucket cannot become strong while a node is down.
+        if let lacks_keys @ Some(_) = self.new_mark(control, bucket) {
+            return Some(Asked::Patch(BucketPatch {
+                lacks_keys,
+                ..BucketPatch::default()
+            }));
+        }
         let mut asked = self
             .difference(control, bucket)
-            .filter(|_| !self.is_disputed(catalog, bucket));
-        let is_left_out =
-            self.theirs.get(bucket).is_some_and(is_strong) && catalog.links().check_no_standby(bucket).is_err();
-        if is_left_out && !catalog.lacks_keys(bucket) {
-            if catalog
-                .buckets()
-                .config(bucket)
-                .is_some_and(|own| own.placement.is_strong())
-            {
-                asked.get_or_insert(Asked::Patch(BucketPatch::default()));
-            }
-            if let Some(Asked::Patch(patch)) = &mut asked {
-                patch.lacks_keys = Some(true);
-            }
+            .filter(|_| !self.is_disputed(catalog, bucket))?;
+        if let Asked::Patch(patch) = &mut asked {
+            patch.lacks_keys = if !self.theirs.get(bucket).is_some_and(is_strong) {
+                Some(false)
+            } else {
+                (self.is_promoted && !is_strong_here(catalog, bucket)).then_some(true)
+            };
         }
-        asked
+        Some(asked)
+    }
+
+    /// Whether a standby lacks a bucket's keys. `None` if it has noted that already, or cannot know.
+    fn new_mark(&self, control: &Control<'_>, bucket: &Bucket) -> Option<bool> {
+        let catalog = &*control.catalog;
+        // A mark is a declaration, so it must not bring back a bucket that was deleted here later.
+        let becomes_strong =
+            self.theirs.get(bucket).is_some_and(is_strong) && self.difference(control, bucket).is_some();
+        let lacks_keys = becomes_strong || is_strong_here(catalog, bucket);
+        let is_news = lacks_keys != catalog.lacks_keys(bucket) && (lacks_keys || self.has_listing);
+        (is_news && catalog.links().check_no_standby(bucket).is_err()).then_some(lacks_keys)
     }
 
     fn difference(&self, control: &Control<'_>, bucket: &Bucket) -> Option<Asked> {
@@ -290,9 +326,11 @@ impl Declarations {
         if own == theirs || !(is_mirror || (self.rule == Rule::IfLater && is_later)) {
             return None;
         }
-        // The bucket may return, and its copies must then live where this cluster's operator wants them.
-        if self.is_deleted(bucket) && is_later && !(is_mirror && has_own_settings(control, bucket)) {
-            return Some(Asked::Removal);
+        // The bucket may return, and its copies must then live where this cluster's operator wants them. But a strong one would become
+        // eventual, and stay so when it is restored.
+        let keeps_shape = is_mirror && has_own_settings(control, bucket) && !is_strong_here(control.catalog, bucket);
+        if self.is_deleted(bucket) && is_later && !keeps_shape {
+            return (!self.undeletable.contains(bucket)).then_some(Asked::Removal);
         }
         let defaults = || SharedSettings::from(&default_config(control.cluster.usual_placement()));
         let wanted = theirs.unwrap_or_else(defaults);
@@ -322,6 +360,11 @@ fn has_own_settings(control: &Control<'_>, bucket: &Bucket) -> bool {
     cluster.is_regional(own.placement)
         || cluster.copies_of(own.placement) != cluster.replicas()
         || (own.r, own.w) != (usual.r, usual.w)
+}
+
+fn is_strong_here(catalog: &Catalog, bucket: &Bucket) -> bool {
+    let config = catalog.buckets().config(bucket);
+    config.is_some_and(|config| config.placement.is_strong())
 }
 
 fn is_strong(listed: &ListedBucket) -> bool {

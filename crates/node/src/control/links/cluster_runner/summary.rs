@@ -18,11 +18,17 @@ use crate::control::links::view::{link_warning, waits_for};
 use crate::control::merging::merge_cluster_progress;
 use crate::io::Severity;
 
-/// A warning names so many buckets.
+/// A warning or an error names so many buckets.
 const NAMED: usize = 5;
 /// While all parts rest, they are looked at only this often.
 const SUM_AT_REST: Duration = Duration::from_secs(5);
 const TOO_FEW: &str = "too few nodes of the source answer to know all its buckets";
+
+pub(super) fn some_names<'a>(buckets: impl IntoIterator<Item = &'a Bucket>) -> String {
+    let mut buckets = buckets.into_iter();
+    let names: Vec<&str> = buckets.by_ref().take(NAMED).map(Bucket::as_str).collect();
+    names.join(", ") + buckets.next().map_or("", |_| " and others")
+}
 
 impl ClusterRunner {
     /// Tells the other nodes how the link is doing, if there is news or they have not heard for a while.
@@ -171,12 +177,10 @@ impl ClusterRunner {
 
     fn warning(&self, control: &Control<'_>) -> Option<String> {
         let left_out = &self.progress.left_out;
-        let names: Vec<&str> = left_out.iter().take(NAMED).map(Bucket::as_str).collect();
-        let more = if left_out.len() > NAMED { " and others" } else { "" };
-        let incomplete = (!names.is_empty()).then(|| {
+        let incomplete = (!left_out.is_empty()).then(|| {
             format!(
-                "this cluster is incomplete, and cannot be switched to: strong buckets cannot follow a link, so it lacks the keys of {}{more}",
-                names.join(", ")
+                "this cluster is incomplete, and cannot be switched to: strong buckets cannot follow a link, so it lacks the keys of {}",
+                some_names(left_out)
             )
         });
         // What the parts know of a source that does not answer is old.
