@@ -47,6 +47,8 @@ fn a_bucket_refuses_that_the_link_declares_after_the_promotion() {
         standby.declaration("locks")["consistency"] == "strong"
     });
     standby.assert_locks_refuse();
+    standby.command("bucket set locks --consistency eventual");
+    standby.write("locks/k", "bob");
 }
 
 #[test]
@@ -77,6 +79,22 @@ fn a_switch_leaves_no_eventual_bucket_in_the_place_of_a_deleted_one() {
     assert_eq!(standby.get(0, "/v1/buckets/shaped").status, 404);
     assert_eq!(standby.declaration("locks")["consistency"], "strong");
     standby.assert_locks_refuse();
+    eventually("the former source to copy it", || {
+        source.declaration("locks")["consistency"] == "strong"
+    });
+    source.await_following("dr");
+}
+
+#[test]
+fn a_link_notices_keys_of_an_undeclared_bucket_that_is_strong_here() {
+    let (source, standby) = (Cluster::start(1), Cluster::start(1));
+    standby.declare_locks("eve");
+    source.command("bucket declare locks --consistency strong");
+    standby.follow_all(&source);
+    source.command("bucket delete locks");
+    eventually("the deletion", || standby.link("dr")["left_out"].is_null());
+    source.write("locks/k", "bob");
+    eventually("the new key", || standby.link("dr")["left_out"] == json!(["locks"]));
 }
 
 #[test]

@@ -194,8 +194,8 @@ pub enum Failure {
     },
     /// `409`: a standby was promoted without the keys of a strong bucket.
     #[error(
-        "bucket {bucket} is strong, so this cluster has not got its keys as a standby; stop the programs that use it, run `annulus bucket set \
-         {bucket} --consistency strong --accept-loss`, and restore it from a backup"
+        "bucket {bucket} was strong while this cluster was a standby, so no link has brought its keys; stop the programs that use it, run `annulus \
+         bucket set {bucket} --consistency strong --accept-loss`, and restore what it lacks; leave out --consistency to keep it as it is"
     )]
     KeysLeftOut {
         /// The name of the bucket.

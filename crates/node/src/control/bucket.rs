@@ -199,9 +199,16 @@ fn start_declare(
     check_for_keys(control, task);
 }
 
-/// See [`BucketRecord::lacks_keys`]. No usual declaration ends that, because programs repeat theirs at each start.
+/// See [`BucketRecord::lacks_keys`]. A declaration that keeps the bucket strong does not end that, because programs repeat theirs at each start.
 fn will_lack_keys(catalog: &Catalog, bucket: &Bucket, next: &BucketConfig) -> bool {
-    catalog.lacks_keys(bucket) || (next.placement.is_strong() && catalog.links().check_no_standby(bucket).is_err())
+    if next.placement.is_strong() {
+        return catalog.lacks_keys(bucket) || catalog.links().check_no_standby(bucket).is_err();
+    }
+    let was_strong = catalog
+        .buckets()
+        .config(bucket)
+        .is_some_and(|config| config.placement.is_strong());
+    catalog.lacks_keys(bucket) && !was_strong
 }
 
 fn check_for_keys(control: &mut Control<'_>, task: Box<Task<EmptyCheck>>) {

@@ -334,7 +334,7 @@ fn ring(overview: &api::Overview, facts: &Facts, items: &mut Items) {
 fn links(facts: &Facts, items: &mut Items) {
     for bucket in &facts.lacking_keys {
         let what = format!(
-            "Bucket {bucket} refuses requests: it is strong, so this cluster has not got its keys as a standby."
+            "Bucket {bucket} refuses requests: it was strong while this cluster was a standby, so no link has brought its keys."
         );
         let advice = format!(
             "Stop the programs that use it, run `annulus bucket set {bucket} --consistency strong --accept-loss`, and restore it from a backup."

@@ -264,7 +264,13 @@ impl ClusterRunner {
             control.catalog.links().records().fingerprint(),
         );
         let is_as_before = std::mem::replace(&mut self.circumstances, circumstances) == circumstances;
-        self.arriving.extend(inventory.changed.iter().flatten().cloned());
+        for bucket in inventory.changed.iter().flatten() {
+            if self.declarations.is_only_strong_here(control.catalog, bucket) {
+                // Asks for a new listing.
+                self.mark.declarations = None;
+            }
+            self.arriving.insert(bucket.clone());
+        }
         let changed = inventory.changed.filter(|_| is_as_before);
         self.parts
             .on_inventory(control.cluster, changed.as_deref(), sent.wall_millis, self.agreed);

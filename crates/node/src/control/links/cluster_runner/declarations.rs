@@ -117,6 +117,11 @@ impl Declarations {
             .collect()
     }
 
+    /// Whether the bucket is strong here, and the source lacked it at the last listing. No part would notice its keys there.
+    pub(super) fn is_only_strong_here(&self, catalog: &Catalog, bucket: &Bucket) -> bool {
+        is_strong_here(catalog, bucket) && !self.theirs.get(bucket).is_some_and(|listed| listed.exists)
+    }
+
     /// Whether the source had deleted the bucket at the last listing.
     pub(super) fn is_deleted(&self, bucket: &Bucket) -> bool {
         self.theirs.get(bucket).is_some_and(|listed| !listed.exists)
@@ -149,7 +154,7 @@ impl Declarations {
         if !self.disputed.is_empty() {
             return Some(format!(
                 "this cluster has settings that the source lacks or has lost, for {}; make the source equal with `annulus bucket set` or `delete`, \
-                 or drop all of them with `annulus link repair --keep source`",
+                 or drop all these settings with `annulus link repair --keep source`",
                 some_names(&self.disputed)
             ));
         }
@@ -343,10 +348,10 @@ impl Declarations {
             return false;
         };
         let theirs = self.theirs.get(bucket).map_or(0, |listed| listed.authored);
-        // A change of these settings here has no `authored`.
+        // A change of these settings here has no `authored`. A mark has one, but is no copy.
         let is_later_copy = keeps_copies_since.is_some_and(|since| own.version > since && own.authored > Some(theirs));
         let is_only_here = theirs == 0 && own.config.is_some() && catalog.authored(bucket) > 0;
-        (is_only_here || is_later_copy) && !self.given_up.contains(bucket)
+        (is_only_here || (is_later_copy && !own.lacks_keys)) && !self.given_up.contains(bucket)
     }
 }
 
