@@ -95,6 +95,8 @@ struct CoOwner {
     diverged_since: BTreeMap<PartitionId, Instant>,
     wants: Wants,
     pending: BTreeMap<u64, PendingRequest>,
+    /// About so many partitions fit into one of the peer's pages. Asking for more would only make requests larger. `None` if no page was full.
+    fitting: Option<usize>,
     queue: VecDeque<QueuedRequest>,
     /// When the peer last passed on objects of a partition that it fetches from other regions. See [`cross_region`].
     passed_on_at: Option<Instant>,

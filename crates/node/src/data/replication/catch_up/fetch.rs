@@ -117,6 +117,8 @@ impl CatchUp {
         let due: Vec<PartitionId> = due.take(4 * MAX_WANTS).collect();
         let (mut selected, mut writes) = (Vec::new(), 0_u64);
         let is_far = cluster.distance_to(peer) == Distance::OtherRegion;
+        let fitting = self.peers.get(&peer).and_then(|peer| peer.fitting);
+        let most = fitting.filter(|_| !is_far).unwrap_or(MAX_WANTS);
         let gives_back = cluster.topology().is_some_and(Topology::gives_back);
         for partition in due {
             let clock = store.replica.clock(partition);
@@ -144,7 +146,7 @@ impl CatchUp {
                 }
             }
             // Partitions that do not fit into the page would wait a long round trip for nothing, while other peers could send them.
-            if selected.len() == MAX_WANTS || writes >= PAGE_WRITES {
+            if selected.len() == most || writes >= PAGE_WRITES {
                 break;
             }
         }
@@ -191,6 +193,14 @@ impl CatchUp {
         let took = (cx.cluster.now() + REQUEST_TIMEOUT).saturating_duration_since(pending.deadline);
         let delay = took.saturating_sub(cx.cluster.round_trips().to(from).unwrap_or_default());
         co_owner.window.adapt(delay, co_owner.pending.len());
+        co_owner.fitting = if caught.len() < sent.len() {
+            Some(caught.len().max(1))
+        } else {
+            co_owner
+                .fitting
+                .map(|fitting| 2 * fitting)
+                .filter(|fitting| *fitting < MAX_WANTS)
+        };
         for partition in sent.keys() {
             self.reschedule(from, *partition, cx.cluster.now());
         }
