@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use annulus_coordinator::Place;
 use annulus_protocol::{ClockRange, Message, PartitionClock};
-use annulus_ring::{NodeId, PartitionId, Placement};
+use annulus_ring::{NodeId, PartitionId, Placement, Stage, Topology};
 use annulus_storage::clock_hash;
 
 use crate::cluster::distance::Distance;
@@ -15,6 +15,9 @@ use crate::data::store::Store;
 
 /// How often clocks are compared with peers in other regions, in seconds. In a busy cluster, most clocks have changed each time.
 const FAR_SECONDS: u64 = 5;
+/// In the long stages of a change, all partitions are compared at once only this often, in seconds. A new owner needs that: only the node that
+/// receives a hash learns that a range is equal, and slices can hide a quiet partition among busy ones from it for ever.
+const WHOLE_SECONDS: u64 = 5;
 /// A range that differs is divided into this many parts.
 const FAN_OUT: u32 = 16;
 /// Ranges in one message.
@@ -28,7 +31,10 @@ impl CatchUp {
         self.rounds += 1;
         let is_waiting = cluster.is_ring_changing() || !cx.store.confirmation.is_complete();
         let is_far_due = is_waiting || self.rounds.is_multiple_of(FAR_SECONDS);
-        let may_spread = !is_waiting && cx.store.is_busy(cluster);
+        let change = cluster.topology().and_then(Topology::change);
+        let is_long = change.is_some_and(|change| matches!(change.stage, Stage::Announced | Stage::Copying));
+        let is_whole_due = is_waiting && (!is_long || self.rounds.is_multiple_of(WHOLE_SECONDS));
+        let may_spread = !is_whole_due && cx.store.is_busy(cluster);
         let mut peers = cluster.reachable_peers();
         peers.retain(|peer| {
             !cluster.is_quiet(*peer) && (is_far_due || cluster.distance_to(*peer) < Distance::OtherRegion)
