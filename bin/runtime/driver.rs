@@ -115,13 +115,14 @@ impl Driver<'_> {
                 inputs.push(Input::Measured(Box::new(measures)));
                 self.record_if_panicked();
             }
-            if let Err(ended) = self.round(&mut inputs, &mut effects) {
-                return ended;
-            }
+            let ended_at = match self.round(&mut inputs, &mut effects) {
+                Ok(ended_at) => ended_at,
+                Err(ended) => return ended,
+            };
             if stopping && self.requested == self.synced {
                 return Ended::Stopped;
             }
-            self.set(timer.as_mut());
+            let is_overdue = self.set(timer.as_mut()) <= ended_at;
             // An earlier round may have taken the input that caused this wake-up. Then there is nothing to do.
             while inputs.is_empty() && !timer.is_elapsed() {
                 tokio::select! {
@@ -138,6 +139,8 @@ impl Driver<'_> {
                     Some(input) = self.readers.next() => inputs.push(input),
                     reason = self.connections.refused_by_all(), if self.connections.never_connected() => return Ended::Refused(reason),
                     () = timer.as_mut() => {}
+                    // The timer fires only at the next whole millisecond. Background work would take that for the length of its step.
+                    () = tokio::task::yield_now(), if is_overdue => break,
                 }
                 self.readers.take(&mut inputs);
                 self.inbox.take(&mut inputs);
@@ -149,17 +152,19 @@ impl Driver<'_> {
         }
     }
 
-    /// Sets the timer only if it would fire too late. Resetting it in every round costs more than waking up early.
-    fn set(&self, timer: Pin<&mut tokio::time::Sleep>) {
+    /// Sets the timer only if it would fire too late. Resetting it in every round costs more than waking up early. Returns the node's
+    /// next deadline.
+    fn set(&self, timer: Pin<&mut tokio::time::Sleep>) -> Instant {
         let deadline = self.cell.node.borrow().next_deadline().unwrap_or(Instant::FAR_FUTURE);
         let wake_at = self.cell.clock.wake_at(deadline);
         if timer.is_elapsed() || wake_at < timer.deadline() {
             timer.reset(wake_at);
         }
+        deadline
     }
 
-    /// Processes all inputs, commits their writes to the engine, and executes the effects.
-    fn round(&mut self, inputs: &mut Vec<Input>, effects: &mut Vec<Effect>) -> Result<(), Ended> {
+    /// Processes all inputs, commits their writes to the engine, and executes the effects. Returns when it has ended.
+    fn round(&mut self, inputs: &mut Vec<Input>, effects: &mut Vec<Effect>) -> Result<Instant, Ended> {
         let now = self.cell.clock.now();
         let mut node = self.cell.node.borrow_mut();
         let count = inputs.len();
@@ -188,11 +193,12 @@ impl Driver<'_> {
         for effect in effects.drain(..) {
             self.execute(effect)?;
         }
-        let took = self.cell.clock.instant().saturating_duration_since(now.monotonic);
-        self.counters.count_round(count, took);
+        let ended_at = self.cell.clock.instant();
+        self.counters
+            .count_round(count, ended_at.saturating_duration_since(now.monotonic));
         match duplicate {
             Some(address) => Err(Ended::Refused(self.replaced(&address))),
-            None => failure.map_or(Ok(()), Err),
+            None => failure.map_or(Ok(ended_at), Err),
         }
     }
 
