@@ -12,6 +12,8 @@ const browser = await launch();
 const refusals = /40[049].*v1\/(buckets\/|cluster\/plan)/;
 const at = (/** @type {string} */ bucket) => `${nodes.url()}/#/data/${bucket}`;
 const get = async (/** @type {string} */ path) => (await nodes.send("GET", path)).json();
+// A bucket names only a change that moves its copies. A new `home` moves none.
+const settled = () => eventually(async () => (await get("cluster/changes")).changes[0].state === "settled");
 /** @param {Page} page @param {string} name @param {number} n */
 const enter = (page, name, n) => page.getByRole("spinbutton", { name, exact: true }).fill(String(n));
 /** @param {Page} page @param {string} text */
@@ -54,7 +56,7 @@ test("a bucket that was never declared moves to regions, and gives them up with 
     await keep(page, "move-settled");
 
     await nodes.send("PATCH", "buckets/carts", '{"home":"us"}');
-    await eventually(async () => !(await get("buckets/carts")).change);
+    await settled();
     await page.reload();
     await page.getByLabel("Place").selectOption("n");
     await enter(page, "Copies", 4);
@@ -78,7 +80,7 @@ test("a plan is refused after another change, and an empty bucket needs no move"
     await press(page, "Show the plan");
     await see(page, "Nothing has changed yet");
     await nodes.send("PATCH", "buckets/carts", '{"n":3}');
-    await eventually(async () => !(await get("buckets/carts")).change);
+    await settled();
     await press(page, "Start the move");
     await see(page.getByRole("dialog").getByRole("alert"), /epoch/);
     assert.equal((await fetch(`${nodes.url()}/v1/buckets/fresh`)).status, 404);
