@@ -399,10 +399,7 @@ pub(super) fn resolve_options(
     let timeout: Duration = options.timeout.unwrap_or(cluster.settings().timeout);
     let deadline = cluster.now() + timeout;
     let placement = config.placement;
-    let regional = Regional {
-        ring: cluster.is_regional(placement),
-        other_ring: cluster.is_regional_in_other_ring(placement),
-    };
+    let regional = Regional::of(cluster, placement);
     if !regional.ring {
         let owners = u8::try_from(cluster.owner_count(partition)).unwrap_or(u8::MAX);
         return ResolvedOptions::new(config, options, regional, client, |_| owners, deadline);

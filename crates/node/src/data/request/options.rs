@@ -5,7 +5,9 @@ use std::time::Duration;
 use annulus_causality::{ConflictPolicy, Instant};
 use annulus_coordinator::{BucketConfig, Counted, Durability, Failure, Level, Mode, Options, Spread};
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::NodeId;
+use annulus_ring::{NodeId, PartitionId, Placement};
+
+use crate::cluster::Cluster;
 
 /// When a new value expires.
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +22,33 @@ pub(crate) enum Expiry {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Regional {
     pub(crate) ring: bool,
-    pub(crate) other_ring: bool,
+    other_ring: bool,
+    /// The epoch of these rings.
+    epoch: u64,
+}
+
+impl Regional {
+    pub(crate) fn of(cluster: &Cluster, placement: Placement) -> Regional {
+        Regional {
+            ring: cluster.is_regional(placement),
+            other_ring: cluster.is_regional_in_other_ring(placement),
+            epoch: cluster.epoch(),
+        }
+    }
+
+    /// What the level of a write means in the ring, and in the other ring.
+    fn levels(self, w: Level) -> (Level, Level) {
+        let other_ring = if planted(Mutant::OneLevelForBothRings) {
+            self.ring
+        } else {
+            self.other_ring
+        };
+        (in_ring(self.ring, w), in_ring(other_ring, w))
+    }
+}
+
+fn in_ring(is_regional: bool, level: Level) -> Level {
+    if is_regional { level } else { level.without_regions() }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +62,10 @@ pub(crate) struct ResolvedOptions {
     pub(crate) w_level: Level,
     /// The level of a write in the other ring of a change.
     pub(crate) other_w_level: Level,
+    /// The level as the client or the bucket names it.
+    pub(super) named_w: Level,
+    /// The epoch whose rings the numbers and levels are for.
+    pub(super) epoch: u64,
     /// Whose answers count towards `r`.
     pub(crate) reads: Counted,
     /// An owner in the region that serves the request, if the bucket has regions. Otherwise the node that the client reached.
@@ -56,20 +88,17 @@ impl ResolvedOptions {
         owners: impl Fn(Counted) -> u8,
         deadline: Instant,
     ) -> Result<ResolvedOptions, Failure> {
-        let in_ring = |is_regional: bool, level: Level| if is_regional { level } else { level.without_regions() };
         let reads = in_ring(regional.ring, options.r.unwrap_or(config.r)).counted();
         let w = options.w.unwrap_or(config.w);
-        let w_level = in_ring(regional.ring, w);
+        let (w_level, other_w_level) = regional.levels(w);
         Ok(ResolvedOptions {
             r: required("r", options.r, config.r, owners(reads))?,
             least: 0,
             w: required("w", options.w, config.w, owners(w_level.counted()))?,
             w_level,
-            other_w_level: if planted(Mutant::OneLevelForBothRings) {
-                w_level
-            } else {
-                in_ring(regional.other_ring, w)
-            },
+            other_w_level,
+            named_w: w,
+            epoch: regional.epoch,
             reads,
             near,
             mode: options.mode.unwrap_or(config.mode),
@@ -82,6 +111,34 @@ impl ResolvedOptions {
             max_siblings: config.max_siblings,
             deadline,
         })
+    }
+
+    /// The options of a write that begins now. If it has read its key first, the ring may have changed meanwhile.
+    pub(super) fn for_present_rings(self, cluster: &Cluster, partition: PartitionId) -> ResolvedOptions {
+        if self.epoch == cluster.epoch() {
+            return self;
+        }
+        let regional = Regional::of(cluster, partition.placement);
+        let (w_level, other_w_level) = regional.levels(self.named_w);
+        let (near, owners) = match regional
+            .ring
+            .then(|| cluster.serving(partition, self.near, self.mode))
+            .flatten()
+        {
+            Some(near) => (near, cluster.counted_owners(partition, near, w_level.counted())),
+            None => (
+                self.near,
+                u8::try_from(cluster.owner_count(partition)).unwrap_or(u8::MAX),
+            ),
+        };
+        ResolvedOptions {
+            w: w_level.required(owners).unwrap_or(owners).max(1),
+            w_level,
+            other_w_level,
+            epoch: regional.epoch,
+            near,
+            ..self
+        }
     }
 
     /// The options of a request whose session has forgotten what is known to have spread so far.

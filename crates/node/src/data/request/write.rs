@@ -235,6 +235,7 @@ pub(super) fn plan_write(
     stores: Stores,
 ) -> Result<WritePlan, Failure> {
     let cluster = cx.cluster;
+    let options = &options.for_present_rings(cluster, address.partition);
     cx.catalog
         .check_not_held(cluster, &address.bucket, address.partition.placement)?;
     check_each_region(cluster, cx.store, address.partition, options, stores, true)?;
