@@ -126,7 +126,7 @@ async fn send(source: &Source, request: SourceRequest) -> Result<SourceAnswer, S
             let body = client
                 .follow_as_link(None, MEDIA_TYPES, request.encode().into(), SILENCE)
                 .await;
-            // Nobody waits for the answer to a link that leaves.
+            // A link that leaves gets no inventory. That is an error here, but nobody waits for it.
             let inventory = Inventory::decode(body.map_err(|error| reason(&error))?);
             return Ok(SourceAnswer::Inventory(Box::new(inventory.map_err(unreadable)?)));
         }

@@ -89,7 +89,7 @@ pub struct Settings {
     pub split_bytes: usize,
     /// Whether a declared bucket moves even if it is empty. Only the simulator sets this, so that it knows under which number keys are stored.
     pub always_moves: bool,
-    /// A new strong bucket without regions gets groups of its own while strong buckets use fewer placements. Only then can it move.
+    /// While strong buckets use fewer placements than this, a new one without regions gets groups of its own, so that it can move alone.
     pub own_groups: usize,
     /// Interval between heartbeats.
     pub heartbeat: Duration,

@@ -62,7 +62,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// By how often the actor that an entry names is in the record before.
+    /// A record's list of actors may have up to three copies of one. An entry names the first, second or third copy, and so gives its cause.
     const BY_COPY: [Cause; 3] = [Cause::Any, Cause::Incidental, Cause::Merge];
 }
 

@@ -217,12 +217,18 @@ impl Catalog {
             .map_or(0, |record| record.authored.unwrap_or(record.version))
     }
 
+    pub(crate) fn is_declared_strong(&self, bucket: &Bucket) -> bool {
+        let config = self.buckets().config(bucket);
+        config.is_some_and(|config| config.placement.is_strong())
+    }
+
     /// See [`BucketRecord::lacks_keys`].
     pub(crate) fn lacks_keys(&self, bucket: &Bucket) -> bool {
         self.buckets().get(bucket).is_some_and(|record| record.lacks_keys)
     }
 
-    /// A standby can still be read: as a former primary, it may have the only copy of the bucket's keys.
+    /// Refuses a bucket whose keys a link has left out, unless this cluster is still a standby. A standby may be a former primary, with the
+    /// only copy of these keys.
     ///
     /// # Errors
     /// [`Failure::KeysLeftOut`] if clients must not use the bucket.

@@ -204,11 +204,7 @@ fn will_lack_keys(catalog: &Catalog, bucket: &Bucket, next: &BucketConfig) -> bo
     if next.placement.is_strong() {
         return catalog.lacks_keys(bucket) || catalog.links().check_no_standby(bucket).is_err();
     }
-    let was_strong = catalog
-        .buckets()
-        .config(bucket)
-        .is_some_and(|config| config.placement.is_strong());
-    catalog.lacks_keys(bucket) && !was_strong
+    catalog.lacks_keys(bucket) && !catalog.is_declared_strong(bucket)
 }
 
 fn check_for_keys(control: &mut Control<'_>, task: Box<Task<EmptyCheck>>) {

@@ -53,8 +53,6 @@ pub(super) struct ClusterRunner {
     mark: Mark,
     /// About the last listing. `None` before the first one.
     agreed: Option<Agreed>,
-    /// Whether majorities have agreed with some listing.
-    knows_buckets: bool,
     /// This cluster's last certain loss and the fingerprint of its links, when all parts were last woken for that.
     circumstances: (u64, u64),
     own_buckets: OwnBuckets,
@@ -100,7 +98,6 @@ impl ClusterRunner {
             is_answering: false,
             mark: Mark::default(),
             agreed: None,
-            knows_buckets: false,
             circumstances: (0, catalog.links().records().fingerprint()),
             own_buckets: OwnBuckets::Unknown,
             arriving: BTreeSet::new(),
@@ -156,7 +153,7 @@ impl ClusterRunner {
             self.parts.adopt(&tools.control, &self.link, &self.progress);
         }
         // A standby marks its own strong buckets even if the source never answers.
-        if !self.knows_buckets {
+        if !self.declarations.has_listing() {
             self.declarations.compare(&tools.control);
             self.declarations.advance(tools);
         }
@@ -256,7 +253,6 @@ impl ClusterRunner {
                 let existing = listing.buckets.iter().filter(|listed| listed.exists);
                 self.arriving.extend(existing.map(|listed| listed.bucket.clone()));
                 self.declarations.hear(listing.buckets);
-                self.knows_buckets = true;
             }
         }
         let circumstances = (

@@ -32,7 +32,8 @@ pub(super) enum Rule {
     IfLater,
     /// This cluster is a standby of the source, and of no other one.
     Always {
-        /// The [`ClusterLink::created`] of the link, if its source takes writes. Only a restore makes such a source go back to earlier settings.
+        /// If the source takes writes: the [`ClusterLink::created`] of the link. Settings that were copied since then are not replaced by
+        /// earlier ones, because such a source goes back only if it was restored.
         keeps_copies_since: Option<u64>,
     },
 }
@@ -95,6 +96,11 @@ impl Declarations {
         }
     }
 
+    /// Whether the source has said which buckets it has.
+    pub(super) fn has_listing(&self) -> bool {
+        self.has_listing
+    }
+
     pub(super) fn hear(&mut self, listed: Vec<ListedBucket>) {
         self.theirs = listed
             .into_iter()
@@ -119,7 +125,7 @@ impl Declarations {
 
     /// Whether the bucket is strong here, and the source lacked it at the last listing. No part would notice its keys there.
     pub(super) fn is_only_strong_here(&self, catalog: &Catalog, bucket: &Bucket) -> bool {
-        is_strong_here(catalog, bucket) && !self.theirs.get(bucket).is_some_and(|listed| listed.exists)
+        catalog.is_declared_strong(bucket) && !self.theirs.get(bucket).is_some_and(|listed| listed.exists)
     }
 
     /// Whether the source had deleted the bucket at the last listing.
@@ -128,7 +134,7 @@ impl Declarations {
     }
 
     pub(super) fn is_strong_on_either_side(&self, catalog: &Catalog, bucket: &Bucket) -> bool {
-        self.theirs.get(bucket).is_some_and(is_strong) || is_strong_here(catalog, bucket)
+        self.theirs.get(bucket).is_some_and(is_strong) || catalog.is_declared_strong(bucket)
     }
 
     /// Whether the first attempt to declare the bucket has not ended.
@@ -257,11 +263,11 @@ impl Declarations {
         match reply {
             Ok(_) => {
                 self.failed.remove(&bucket);
-                if catalog.lacks_keys(&bucket) && !is_strong_here(catalog, &bucket) {
+                if catalog.lacks_keys(&bucket) && !catalog.is_declared_strong(&bucket) {
                     self.waiting.insert(bucket);
                 }
             }
-            Err(Failure::BucketHoldsKeys { .. }) if self.is_deleted(&bucket) && is_strong_here(catalog, &bucket) => {
+            Err(Failure::BucketHoldsKeys { .. }) if self.is_deleted(&bucket) && catalog.is_declared_strong(&bucket) => {
                 self.failed.remove(&bucket);
                 self.undeletable.insert(bucket);
             }
@@ -303,7 +309,7 @@ impl Declarations {
             patch.lacks_keys = if !self.theirs.get(bucket).is_some_and(is_strong) {
                 Some(false)
             } else {
-                (self.is_promoted && !is_strong_here(catalog, bucket)).then_some(true)
+                (self.is_promoted && !catalog.is_declared_strong(bucket)).then_some(true)
             };
         }
         Some(asked)
@@ -315,7 +321,7 @@ impl Declarations {
         // A mark is a declaration, so it must not bring back a bucket that was deleted here later.
         let becomes_strong =
             self.theirs.get(bucket).is_some_and(is_strong) && self.difference(control, bucket).is_some();
-        let lacks_keys = becomes_strong || is_strong_here(catalog, bucket);
+        let lacks_keys = becomes_strong || catalog.is_declared_strong(bucket);
         let is_news = lacks_keys != catalog.lacks_keys(bucket) && (lacks_keys || self.has_listing);
         (is_news && catalog.links().check_no_standby(bucket).is_err()).then_some(lacks_keys)
     }
@@ -333,7 +339,7 @@ impl Declarations {
         }
         // The bucket may return, and its copies must then live where this cluster's operator wants them. But a strong one would become
         // eventual, and stay so when it is restored.
-        let keeps_shape = is_mirror && has_own_settings(control, bucket) && !is_strong_here(control.catalog, bucket);
+        let keeps_shape = is_mirror && has_own_settings(control, bucket) && !control.catalog.is_declared_strong(bucket);
         if self.is_deleted(bucket) && is_later && !keeps_shape {
             return (!self.undeletable.contains(bucket)).then_some(Asked::Removal);
         }
@@ -365,11 +371,6 @@ fn has_own_settings(control: &Control<'_>, bucket: &Bucket) -> bool {
     cluster.is_regional(own.placement)
         || cluster.copies_of(own.placement) != cluster.replicas()
         || (own.r, own.w) != (usual.r, usual.w)
-}
-
-fn is_strong_here(catalog: &Catalog, bucket: &Bucket) -> bool {
-    let config = catalog.buckets().config(bucket);
-    config.is_some_and(|config| config.placement.is_strong())
 }
 
 fn is_strong(listed: &ListedBucket) -> bool {

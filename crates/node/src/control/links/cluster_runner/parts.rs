@@ -206,15 +206,8 @@ impl Parts {
         agreed: Option<Agreed>,
     ) {
         let now = cluster.now();
-        match changed {
-            Some(buckets) => buckets.iter().for_each(|bucket| self.wake(bucket, now)),
-            None => self
-                .all
-                .keys()
-                .cloned()
-                .collect::<Vec<_>>()
-                .iter()
-                .for_each(|bucket| self.wake(bucket, now)),
+        for bucket in changed.map_or_else(|| self.buckets(), <[Bucket]>::to_vec) {
+            self.wake(&bucket, now);
         }
         if agreed > Some(Agreed::TooFew) {
             self.unchanged_until_ms = Some(asked_ms);
@@ -222,24 +215,30 @@ impl Parts {
         // Nobody has said what changes on the nodes that did not answer.
         self.has_changed_since_sweep |=
             changed.is_some_and(|changed| !changed.is_empty()) || agreed != Some(Agreed::All);
-        // Both sides forget deleted keys only after later pages, and the source forgets consumers that are silent.
+        self.sweep_if_due(cluster);
+    }
+
+    /// Lets each part ask now and then. Both sides forget deleted keys only after later pages, and the source forgets consumers that are silent.
+    fn sweep_if_due(&mut self, cluster: &Cluster) {
+        let now = cluster.now();
         let settings = cluster.settings();
         let longest = settings.link_delete_lifetime.min(settings.consumer_lifetime) / 4;
         let shortest = SWEEP.max(2 * SWEEP_STEP * self.all.len() as u32).min(longest);
-        if self.swept_at
-            + if self.has_changed_since_sweep {
-                shortest
-            } else {
-                longest
-            }
-            <= now
-        {
+        let pause = if self.has_changed_since_sweep {
+            shortest
+        } else {
+            longest
+        };
+        if self.swept_at + pause <= now {
             (self.swept_at, self.has_changed_since_sweep) = (now, false);
-            let all: Vec<Bucket> = self.all.keys().cloned().collect();
-            for (place, bucket) in (0..).zip(&all) {
-                self.enqueue(bucket, now + SWEEP_STEP * place);
+            for (place, bucket) in (0..).zip(self.buckets()) {
+                self.enqueue(&bucket, now + SWEEP_STEP * place);
             }
         }
+    }
+
+    fn buckets(&self) -> Vec<Bucket> {
+        self.all.keys().cloned().collect()
     }
 
     fn wake(&mut self, bucket: &Bucket, now: Instant) {

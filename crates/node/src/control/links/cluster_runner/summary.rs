@@ -120,12 +120,13 @@ impl ClusterRunner {
 
     fn sum_up(&mut self, control: &Control<'_>) {
         let (cluster, catalog) = (&*control.cluster, &*control.catalog);
-        if self.knows_buckets {
+        if self.declarations.has_listing() {
             self.progress.left_out = self.declarations.left_out(catalog);
         }
         let is_left_out = |bucket| self.declarations.is_strong_on_either_side(catalog, bucket);
-        let has_all_parts =
-            self.knows_buckets && self.own_buckets == OwnBuckets::Known && self.arriving.iter().all(is_left_out);
+        let has_all_parts = self.declarations.has_listing()
+            && self.own_buckets == OwnBuckets::Known
+            && self.arriving.iter().all(is_left_out);
         let is_full = !has_all_parts && self.parts.room() == 0;
         let error = self.first(|runner| runner.progress().checks.difference.clone());
         let lacks_values = |runner: &Runner| runner.progress().checks.lacks_values;
@@ -140,7 +141,8 @@ impl ClusterRunner {
             .runners()
             .any(|runner| catalog.is_copying(cluster, runner.link(), runner.progress()));
         // A runner that has just begun goes on with what its predecessor knew.
-        let is_unsure = self.progress.is_copying || (self.knows_buckets && !self.arriving.iter().all(is_left_out));
+        let is_unsure =
+            self.progress.is_copying || (self.declarations.has_listing() && !self.arriving.iter().all(is_left_out));
         let times = self.followed().map(|part| self.parts.current_at_ms(part));
         let current_at_ms = times
             .chain([self.parts.unchanged_until_ms()])

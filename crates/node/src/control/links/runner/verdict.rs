@@ -160,27 +160,22 @@ fn misfit(control: &Control<'_>, progress: &LinkProgress, followed: &Followed) -
         .as_ref()
         .map(|facts| facts.origin)
         .filter(|origin| progress.source.origin != Some(*origin));
-    Some(
-        if progress.is_part
-            && new_origin.is_some_and(|origin| is_strong_origin(&followed.cluster, source_bucket, origin))
-        {
-            "the bucket has just become strong there".to_owned()
-        } else if theirs != ours && !takes_deletes {
-            format!(
-                "bucket {source_bucket} has `conflicts` {theirs} there, but bucket {bucket} has {ours} here; declare the same `conflicts` for both"
-            )
-        } else if followed
-            .witnessed
-            .as_ref()
-            // If both were restored, one of them must be repaired first.
-            .filter(|_| progress.checks.lost_token.is_none())
-            .and_then(|token| cluster.open_feed_token(bucket, token).ok())
-            .is_some_and(|position| control.store.is_position_ahead_of_log(cluster, &position))
-        {
-            "this cluster was restored from an old backup: the source has writes that it has lost; nothing is merged, because that would delete \
+    if progress.is_part && new_origin.is_some_and(|origin| is_strong_origin(&followed.cluster, source_bucket, origin)) {
+        return Some("the bucket has just become strong there".to_owned());
+    }
+    if theirs != ours && !takes_deletes {
+        return Some(format!(
+            "bucket {source_bucket} has `conflicts` {theirs} there, but bucket {bucket} has {ours} here; declare the same `conflicts` for both"
+        ));
+    }
+    // If both were restored, one of them must be repaired first.
+    let witnessed = followed
+        .witnessed
+        .as_ref()
+        .filter(|_| progress.checks.lost_token.is_none())?;
+    let position = cluster.open_feed_token(bucket, witnessed).ok()?;
+    control.store.is_position_ahead_of_log(cluster, &position).then(|| {
+        "this cluster was restored from an old backup: the source has writes that it has lost; nothing is merged, because that would delete \
          keys; run `annulus link verify` and, if keys differ, `annulus link repair` at the source, for its link from this bucket".to_owned()
-        } else {
-            return None;
-        },
-    )
+    })
 }

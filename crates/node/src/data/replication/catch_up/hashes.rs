@@ -15,8 +15,9 @@ use crate::data::store::Store;
 
 /// How often clocks are compared with peers in other regions, in seconds. In a busy cluster, most clocks have changed each time.
 const FAR_SECONDS: u64 = 5;
-/// In the long stages of a change, all partitions are compared at once only this often, in seconds. A new owner needs that: only the node that
-/// receives a hash learns that a range is equal, and slices can hide a quiet partition among busy ones from it for ever.
+/// How often all partitions are compared at once in the long stages of a change, in seconds. In between, slices of them are compared.
+/// Slices alone do not do: a new owner learns that a range is equal only from a hash that it receives, and in each slice, busy partitions could
+/// hide a quiet one.
 const WHOLE_SECONDS: u64 = 5;
 /// A range that differs is divided into this many parts.
 const FAN_OUT: u32 = 16;
