@@ -490,7 +490,15 @@ impl CatchUp {
         adopt_closed(cluster, store, partition, &clock);
         let is_behind = !clock.is_subset(store.replica.clock(partition));
         let due = self.due_from(peer, cluster.now());
+        let epoch = cluster
+            .membership()
+            .advertised_by(peer)
+            .map_or(0, |advertised| advertised.epoch);
         let co_owner = self.peers.entry(peer).or_default();
+        if co_owner.heard_in.insert(partition, epoch) < Some(epoch) {
+            // Until it knew this epoch, the peer may have acknowledged writes without this node.
+            co_owner.wants.set_clock(partition, &clock);
+        }
         if is_behind && co_owner.wants.get(partition).is_none() {
             co_owner.wants.insert(partition, Wanted::from_log(clock.clone(), due));
         }
@@ -501,11 +509,6 @@ impl CatchUp {
             covers.cover(store, partition);
         }
         self.released.remove(partition);
-        let epoch = cluster
-            .membership()
-            .advertised_by(peer)
-            .map_or(0, |advertised| advertised.epoch);
-        co_owner.heard_in.insert(partition, epoch);
         self.release_log(cluster, store, partition);
         if !is_behind {
             self.on_nothing_missing(cluster, store, peer, partition);

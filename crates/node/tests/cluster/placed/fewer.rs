@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::ring_changes::{begin, cancel, latest, names, remove};
+use crate::testbed::keys_beside;
 
 const KEYS: usize = 40;
 /// Without these messages, a node neither catches up nor gets hints.
@@ -62,6 +63,32 @@ fn the_only_owner_that_stays_gets_what_a_majority_has() {
         world.ask(id("n1"), listing).expect("owners that catch up still count");
     });
     assert_all_keys(&mut world, "n3");
+}
+
+#[test]
+fn what_was_missing_before_the_change_does_not_end_it() {
+    let (mut world, [first, staying]) = (World::formed(3), ["n1", "n3"].map(id));
+    declare(&mut world, "b", regions(&[("default", 3)], None)).unwrap();
+    world.advance(5 * SECOND);
+    world.watch.deaf = CATCHING_UP.map(|kind| (staying, kind)).into();
+    world.watch.deaf.extend([(staying, "Write"), (staying, "Forward")]);
+    // The owner that stays notices that it lacks the first key, and then misses another one of the partition.
+    let later = keys_beside("k").next().unwrap();
+    for key in ["k", &later] {
+        world.put(first, key, "v", None, strict()).unwrap();
+        world.advance(3 * SECOND);
+    }
+    declare(&mut world, "b", regions(&[("default", 1)], None)).unwrap();
+    world.advance(15 * SECOND);
+    // A read repair brings the first one.
+    world.watch.deaf.retain(|(_, kind)| CATCHING_UP.contains(kind));
+    world.get(first, "k", level(Level::All)).unwrap();
+    world.advance(30 * SECOND);
+    world.watch.deaf.clear();
+    await_stage(&mut world, "n1", None);
+    world.advance(15 * SECOND);
+    assert_eq!(world.preference("k").0, [staying]);
+    assert_eq!(values(&world.get(staying, &later, strict()).unwrap()), ["v"]);
 }
 
 #[test]

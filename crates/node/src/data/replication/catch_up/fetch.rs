@@ -313,7 +313,7 @@ impl CatchUp {
         }
     }
 
-    /// Everything that was wanted of a partition has arrived. Dots that the peer has reported since may be on their way, so they
+    /// A partition has been fetched, or what was wanted of it has arrived otherwise. Dots that the peer has reported since may be on their way, so they
     /// are requested only after [`GRACE`].
     fn on_fetched(&mut self, cluster: &Cluster, store: &mut Store, peer: NodeId, partition: PartitionId) {
         let ours = store.replica.clock(partition);
@@ -326,9 +326,12 @@ impl CatchUp {
         };
         match store.heard.beyond(peer, partition, ours) {
             Some(clock) => {
+                // A stream brings only what the peer had when it began, which may have been in an earlier epoch.
+                let wanted = co_owner.wants.get(partition);
+                let has_wanted = wanted.is_some_and(|wanted| wanted.clock.is_subset(ours));
                 let wanted = Wanted::from_log(clock, cluster.now() + GRACE);
                 co_owner.wants.insert(partition, wanted);
-                if is_fresh {
+                if is_fresh && has_wanted {
                     store.record_caught_up(cluster, peer, partition);
                 }
             }

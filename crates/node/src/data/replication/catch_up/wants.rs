@@ -9,7 +9,7 @@ use annulus_ring::PartitionId;
 /// A partition of which the peer has something that this node lacks.
 #[derive(Debug)]
 pub(super) struct Wanted {
-    /// The peer's clock when this node noticed that.
+    /// The peer's clock when this node noticed that, or the first one of a later epoch. A node that has all of it has caught up with the peer.
     pub(super) clock: CausalContext,
     /// When to request it.
     pub(super) due: Instant,
@@ -71,6 +71,13 @@ impl Wants {
             self.by_due.remove(&(wanted.due, partition));
             wanted.due = due;
             self.by_due.insert((due, partition));
+        }
+    }
+
+    /// Does nothing if the partition is not wanted.
+    pub(super) fn set_clock(&mut self, partition: PartitionId, clock: &CausalContext) {
+        if let Some(wanted) = self.by_partition.get_mut(&partition) {
+            wanted.clock.clone_from(clock);
         }
     }
 
