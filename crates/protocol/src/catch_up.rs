@@ -8,6 +8,9 @@ use bytes::Bytes;
 /// Each partition is divided into this many equal sub-ranges, each with its own fingerprint.
 pub const SUB_RANGES: usize = 16;
 
+/// The first protocol version whose nodes ignore the clock of a request that [continues a stream](Want::continues_stream).
+pub const BARE_STREAMS_SINCE: u16 = 11;
+
 /// One hash for the clocks and contents of a range of partitions. Only partitions that both nodes own are included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockRange {
@@ -35,10 +38,17 @@ pub struct PartitionClock {
 pub struct Want {
     /// The partition.
     pub partition: PartitionId,
-    /// The requester's clock.
+    /// The requester's clock. It may be empty if the request continues a stream.
     pub clock: CausalContext,
     /// Streams the whole partition, piece by piece. Used if the log no longer covers all missing writes.
     pub stream: Option<StreamWant>,
+}
+
+impl Want {
+    /// Such a request needs no clock. That saves much: in the middle of a stream, the clock has a gap for about every other key.
+    pub fn continues_stream(&self) -> bool {
+        self.stream.as_ref().is_some_and(|stream| stream.from.is_some())
+    }
 }
 
 /// The next piece of a partition to stream.

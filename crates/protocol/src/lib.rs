@@ -28,7 +28,9 @@ mod peer;
 mod regions;
 
 pub use access::{ACCESS_SINCE, AccessRecord, Account, AccountRecord, Edit};
-pub use catch_up::{Caught, CaughtObject, CaughtPart, ClockRange, PartitionClock, SUB_RANGES, StreamWant, Want};
+pub use catch_up::{
+    BARE_STREAMS_SINCE, Caught, CaughtObject, CaughtPart, ClockRange, PartitionClock, SUB_RANGES, StreamWant, Want,
+};
 pub use changes::{BACKUPS_SINCE, Pull, PullFrom, Pulled};
 pub use closing::{ClosingStep, PartitionDots};
 pub use codec::MessageError;

@@ -34,6 +34,7 @@ mod ring_changes;
 mod scripted;
 mod sessions;
 mod slow_reads;
+mod streams;
 mod strong;
 mod testbed;
 mod traffic;

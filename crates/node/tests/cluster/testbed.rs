@@ -10,7 +10,7 @@ use annulus_coordinator::{
     Request, Written,
 };
 use annulus_node::{Effect, Input, Settings};
-use annulus_protocol::{Message, PeerWrite};
+use annulus_protocol::{Message, PeerWrite, Want};
 use annulus_ring::{Address, Bucket, Key, NodeId, NodeName, Partitions, Placement};
 use annulus_storage::Engine;
 use annulus_storage::engine::{Batch, Space};
@@ -35,6 +35,8 @@ pub(crate) struct Traffic {
     pub(crate) sent: BTreeMap<&'static str, usize>,
     /// The kind and request number of each write, forward and request for changes that was sent.
     pub(crate) requests: Vec<(&'static str, u64)>,
+    /// What was requested to catch up.
+    pub(crate) wants: Vec<Want>,
     pub(crate) log: Vec<String>,
 }
 
@@ -52,6 +54,7 @@ impl Watch for Traffic {
                             self.requests.push((kind, *request))
                         }
                         Message::Forward(forward) => self.requests.push((kind, forward.id.number)),
+                        Message::CatchUp { wants, .. } => self.wants.extend_from_slice(wants),
                         _ => {}
                     }
                 }

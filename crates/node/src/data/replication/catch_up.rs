@@ -246,7 +246,7 @@ impl CatchUp {
     /// A stream goes on only while it is wanted. It may never reach its end, for example if the peer turns out to have nothing more.
     fn is_busy(&self, partition: PartitionId, peer: NodeId) -> bool {
         let mut pending = self.peers.values().flat_map(|peer| peer.pending.values());
-        let goes_on = |from: NodeId| self.wanted(from, partition).is_some_and(|wanted| wanted.streamed);
+        let goes_on = |from: NodeId| self.wanted(from, partition).is_some_and(Wanted::is_streamed);
         self.streams
             .get(&partition)
             .is_some_and(|&from| from != peer && goes_on(from))
@@ -403,7 +403,7 @@ impl CatchUp {
     fn on_nothing_missing(&mut self, cluster: &Cluster, store: &mut Store, peer: NodeId, partition: PartitionId) {
         if let Some(co_owner) = self.peers.get_mut(&peer) {
             // Diverged contents still have to be streamed, although no dot is missing.
-            let is_streamed = co_owner.wants.get(partition).is_some_and(|wanted| wanted.streamed);
+            let is_streamed = co_owner.wants.get(partition).is_some_and(Wanted::is_streamed);
             if !(is_streamed && co_owner.diverged_since.contains_key(&partition)) {
                 co_owner.wants.remove(partition);
             }

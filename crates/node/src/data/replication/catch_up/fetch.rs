@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use annulus_causality::Instant;
-use annulus_protocol::{Caught, CaughtObject, CaughtPart, Message, SUB_RANGES, StreamWant, Want};
+use annulus_causality::{CausalContext, Instant};
+use annulus_protocol::{BARE_STREAMS_SINCE, Caught, CaughtObject, CaughtPart, Message, SUB_RANGES, StreamWant, Want};
 use annulus_ring::{NodeId, PartitionId, Placement, Topology};
 use annulus_storage::{ApplyError, StreamRequest, Streamed, StreamedPart, Supplied};
 
@@ -55,7 +55,7 @@ impl CatchUp {
             let mut partitions = BTreeMap::new();
             let mut wants = Vec::new();
             for partition in self.select_due(cluster, cx.store, peer) {
-                let want = self.prepare_want(cx.store, partition, peer);
+                let want = self.prepare_want(cluster, cx.store, partition, peer);
                 let fingerprints = want.stream.as_ref().map(|stream| stream.fingerprints);
                 partitions.insert(partition, fingerprints.unwrap_or_default());
                 wants.push(want);
@@ -90,9 +90,9 @@ impl CatchUp {
     }
 
     /// What to request of a partition. If it has to be streamed, the stream from this peer begins or goes on.
-    fn prepare_want(&mut self, store: &mut Store, partition: PartitionId, peer: NodeId) -> Want {
+    fn prepare_want(&mut self, cluster: &Cluster, store: &mut Store, partition: PartitionId, peer: NodeId) -> Want {
         let wanted = self.wanted(peer, partition);
-        let stream = wanted.is_some_and(|wanted| wanted.streamed).then(|| {
+        let stream = wanted.is_some_and(Wanted::is_streamed).then(|| {
             self.streams.insert(partition, peer);
             if self.begun_from.insert(partition, peer) != Some(peer) {
                 store.replica.abandon_stream(partition);
@@ -100,11 +100,15 @@ impl CatchUp {
             let StreamRequest { from, fingerprints } = store.replica.stream_request(partition);
             StreamWant { from, fingerprints }
         });
-        Want {
+        let mut want = Want {
             partition,
-            clock: store.replica.clock(partition).clone(),
+            clock: CausalContext::new(),
             stream,
+        };
+        if !(want.continues_stream() && cluster.speaks(peer, BARE_STREAMS_SINCE)) {
+            want.clock.clone_from(store.replica.clock(partition));
         }
+        want
     }
 
     /// Selects partitions for one request to a peer. Due partitions that lack nothing any more are dropped, and busy ones are
@@ -123,7 +127,7 @@ impl CatchUp {
         for partition in due {
             let clock = store.replica.clock(partition);
             let wanted = self.wanted(peer, partition);
-            if !wanted.is_some_and(|wanted| wanted.streamed || !wanted.clock.is_subset(clock)) {
+            if !wanted.is_some_and(|wanted| wanted.is_streamed() || !wanted.clock.is_subset(clock)) {
                 self.on_fetched(cluster, store, peer, partition);
             } else if gives_back && cluster.gains(partition) {
                 // The change was cancelled. Copying more would only delay its end.
@@ -137,7 +141,7 @@ impl CatchUp {
                 if let Some(wanted) = wanted.filter(|_| is_far) {
                     let missing = wanted.clock.difference(clock);
                     // A stream also brings the writes of closed incarnations, whose number is unknown.
-                    let more = if wanted.streamed {
+                    let more = if wanted.is_streamed() {
                         missing.count()
                     } else {
                         count_writes(&missing)
@@ -256,7 +260,7 @@ impl CatchUp {
             }
             CaughtPart::LogShort => {
                 if let Some(co_owner) = self.peers.get_mut(&from) {
-                    co_owner.wants.set_streamed(partition);
+                    co_owner.wants.on_log_short(partition);
                 }
                 return;
             }
@@ -278,6 +282,10 @@ impl CatchUp {
                     objects: addressed(cluster, cx.outbox, partition.placement, objects),
                 };
                 let taken = cx.store.replica.apply_streamed(partition, sent, part);
+                if matches!(taken, Ok(StreamedPart::Done)) {
+                    let others = self.peers.iter_mut().filter(|(peer, _)| **peer != from);
+                    others.for_each(|(_, co_owner)| co_owner.wants.on_streamed_by_another(partition));
+                }
                 taken.map(|part| matches!(part, StreamedPart::Done))
             }
         };

@@ -84,7 +84,9 @@ impl CatchUp {
             }
             let partition = want.partition;
             let part = if self.shared.contains(from, partition) {
-                self.record_clock(cx.cluster, cx.store, from, partition, want.clock.clone());
+                if !want.continues_stream() {
+                    self.record_clock(cx.cluster, cx.store, from, partition, want.clock.clone());
+                }
                 // The request has the peer's clock, but not its contents.
                 if let Some(co_owner) = self.peers.get_mut(&from) {
                     co_owner.contents.remove(&partition);

@@ -13,10 +13,20 @@ pub(super) struct Wanted {
     pub(super) clock: CausalContext,
     /// When to request it.
     pub(super) due: Instant,
-    /// Whether to stream the whole partition instead of fetching single dots from the peer's log.
-    pub(super) streamed: bool,
+    means: Means,
     /// When it was first due.
     pub(super) since: Instant,
+}
+
+/// How a partition is fetched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Means {
+    /// Single dots, from the peer's log.
+    Log,
+    /// All of it, because the peer's log does not reach back far enough.
+    StreamInsteadOfLog,
+    /// All of it, because the contents differ in ways that no dot shows.
+    Stream,
 }
 
 impl Wanted {
@@ -24,16 +34,20 @@ impl Wanted {
         Wanted {
             clock,
             due,
-            streamed: false,
+            means: Means::Log,
             since: due,
         }
     }
 
     pub(super) fn streamed(clock: CausalContext, due: Instant) -> Wanted {
         Wanted {
-            streamed: true,
+            means: Means::Stream,
             ..Wanted::from_log(clock, due)
         }
+    }
+
+    pub(super) fn is_streamed(&self) -> bool {
+        self.means != Means::Log
     }
 }
 
@@ -81,10 +95,20 @@ impl Wants {
         }
     }
 
-    /// Does nothing if the partition is not wanted.
-    pub(super) fn set_streamed(&mut self, partition: PartitionId) {
-        if let Some(wanted) = self.by_partition.get_mut(&partition) {
-            wanted.streamed = true;
+    pub(super) fn on_log_short(&mut self, partition: PartitionId) {
+        self.change_means(partition, Means::Log, Means::StreamInsteadOfLog);
+    }
+
+    /// Another peer has streamed the partition, so this one's log may now reach back far enough. A second stream would bring each sub-range
+    /// again that has a single write more.
+    pub(super) fn on_streamed_by_another(&mut self, partition: PartitionId) {
+        self.change_means(partition, Means::StreamInsteadOfLog, Means::Log);
+    }
+
+    fn change_means(&mut self, partition: PartitionId, from: Means, to: Means) {
+        let wanted = self.by_partition.get_mut(&partition);
+        if let Some(wanted) = wanted.filter(|wanted| wanted.means == from) {
+            wanted.means = to;
         }
     }
 
