@@ -92,6 +92,35 @@ fn what_was_missing_before_the_change_does_not_end_it() {
 }
 
 #[test]
+fn a_request_that_has_waited_does_not_show_what_its_sender_has() {
+    let mut world = World::with(3, |settings| settings.catch_up_bytes_per_second = 24 << 10);
+    let [first, staying] = ["n1", "n3"].map(id);
+    declare(&mut world, "b", regions(&[("default", 3)], None)).unwrap();
+    world.advance(5 * SECOND);
+    // The others fetch these keys from the owner that stays. Their requests wait there for seconds.
+    world.watch.lose = vec!["Write", "Forward", "HintsWait", "Hint", "Clocks"];
+    for key in keys_beside("k").take(12) {
+        world
+            .put(staying, &key, &"v".repeat(60 << 10), None, level(Level::One))
+            .unwrap();
+    }
+    world.watch.lose.pop();
+    while world.metric(staying, "catch_up_objects_sent_total") == 0 {
+        world.advance(SECOND / 10);
+    }
+    world.advance(SECOND / 2);
+    world.watch.deaf = vec![(staying, "CaughtUp")];
+    world.put(first, "k", "v", None, level(Level::One)).unwrap();
+    declare(&mut world, "b", regions(&[("default", 1)], None)).unwrap();
+    world.advance(90 * SECOND);
+    world.watch.deaf.clear();
+    await_stage(&mut world, "n1", None);
+    world.advance(15 * SECOND);
+    assert_eq!(world.preference("k").0, [staying]);
+    assert_eq!(values(&world.get(staying, "k", strict()).unwrap()), ["v"]);
+}
+
+#[test]
 fn an_owner_that_restarts_during_the_change_still_catches_up() {
     let mut world = three_copies();
     change_to(&mut world, &[("default", 1)], |world| {

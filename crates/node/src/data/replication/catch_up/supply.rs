@@ -19,6 +19,7 @@ impl CatchUp {
         if !cx.cluster.is_reachable(from) {
             return;
         }
+        self.record_clocks_of(cx, from, &wants);
         let co_owner = self.peers.entry(from).or_default();
         if co_owner.queue.len() < MAX_QUEUED {
             let readahead = Readahead::default();
@@ -29,6 +30,21 @@ impl CatchUp {
             });
         }
         self.send_answers(cx);
+    }
+
+    /// Must run when a request arrives. By the time of its answer, the peer may have more writes and a later epoch.
+    fn record_clocks_of(&mut self, cx: &mut Context<'_>, peer: NodeId, wants: &[Want]) {
+        if cx.store.failed.is_some() {
+            return;
+        }
+        self.refresh_shared(cx.cluster, cx.store);
+        for want in wants.iter().take(MAX_WANTS) {
+            if self.shared.contains(peer, want.partition) && !want.continues_stream() {
+                self.record_clock(cx.cluster, cx.store, peer, want.partition, want.clock.clone());
+                // The request has the peer's clock, but not its contents.
+                self.peers.entry(peer).or_default().contents.remove(&want.partition);
+            }
+        }
     }
 
     /// Answers a few requests, and leaves the others for later. Many pages at once would delay all other work.
@@ -84,13 +100,6 @@ impl CatchUp {
             }
             let partition = want.partition;
             let part = if self.shared.contains(from, partition) {
-                if !want.continues_stream() {
-                    self.record_clock(cx.cluster, cx.store, from, partition, want.clock.clone());
-                }
-                // The request has the peer's clock, but not its contents.
-                if let Some(co_owner) = self.peers.get_mut(&from) {
-                    co_owner.contents.remove(&partition);
-                }
                 self.supply(cx, &want, &mut left)
             } else {
                 CaughtPart::Refused
