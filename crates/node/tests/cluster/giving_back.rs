@@ -3,8 +3,8 @@
 use annulus_api as api;
 use annulus_coordinator::{Answer, Failure, Request};
 
-use crate::ring_changes::{add, await_state, begin, change, join, latest, names, read_all, remove, write_all};
-use crate::testbed::{MINUTE, SECOND, World, id};
+use crate::ring_changes::{KEYS, add, await_state, begin, change, join, latest, names, read_all, remove, write_all};
+use crate::testbed::{MINUTE, SECOND, World, id, strict};
 
 /// Each key has one copy. `n4` has copied all keys of `n1`, and the change waits for `n5`, which is down.
 fn copied_from_n1() -> World {
@@ -85,6 +85,22 @@ fn the_last_copies_return_to_an_old_owner_that_has_lost_its_disk() {
         world.kill(id("n4"));
         read_all(&mut world, "v");
     }
+}
+
+#[test]
+fn a_clock_from_before_the_damage_does_not_end_it() {
+    let mut world = copied_from_n1();
+    let mut keys = (0..KEYS).map(|number| format!("k{number}"));
+    let key = keys.find(|key| world.preference(key).0 == [id("n1")]).unwrap();
+    world.watch.deaf = ["Clocks", "ClockHashes", "CatchUp"].map(|kind| (id("n4"), kind)).into();
+    world.damage(id("n1"), &key);
+    let _ = world.get(id("n1"), &key, strict());
+    assert!(cancel(&mut world).unwrap().contains(&"n4".to_owned()));
+    world.watch.deaf.clear();
+    world.advance(MINUTE);
+    assert_eq!(world.node(id("n2")).topology().unwrap().change(), None);
+    world.kill(id("n4"));
+    read_all(&mut world, "v");
 }
 
 #[test]

@@ -85,8 +85,6 @@ struct QueuedRequest {
 /// What this node knows about a co-owner while their connection is up.
 #[derive(Debug, Default)]
 struct CoOwner {
-    /// The peer's epoch when it sent each of its clocks, or an earlier one.
-    heard_in: BTreeMap<PartitionId, u64>,
     /// The sums of the peer's fingerprints.
     contents: BTreeMap<PartitionId, u64>,
     /// The [`state_hash`] of each partition when this node last sent the peer its clock.
@@ -107,7 +105,6 @@ struct CoOwner {
 impl CoOwner {
     /// Forgets the partitions that the two nodes no longer share.
     fn keep_only(&mut self, is_shared: impl Fn(PartitionId) -> bool) {
-        self.heard_in.retain(|partition, _| is_shared(*partition));
         self.contents.retain(|partition, _| is_shared(*partition));
         self.sent_states.retain(|partition, _| is_shared(*partition));
         self.diverged_since.retain(|partition, _| is_shared(*partition));
@@ -384,6 +381,7 @@ impl CatchUp {
             let clock = store.replica.clock(partition);
             if !clock.is_empty() {
                 let co_owner = self.peers.entry(peer).or_default();
+                store.heard.note_epoch(cluster, peer, partition);
                 if store.heard.get(peer, partition) != Some(clock) {
                     store.heard.replace(peer, partition, clock.clone());
                     self.released.remove(partition);
@@ -490,12 +488,8 @@ impl CatchUp {
         adopt_closed(cluster, store, partition, &clock);
         let is_behind = !clock.is_subset(store.replica.clock(partition));
         let due = self.due_from(peer, cluster.now());
-        let epoch = cluster
-            .membership()
-            .advertised_by(peer)
-            .map_or(0, |advertised| advertised.epoch);
         let co_owner = self.peers.entry(peer).or_default();
-        if co_owner.heard_in.insert(partition, epoch) < Some(epoch) {
+        if store.heard.note_epoch(cluster, peer, partition) {
             // Until it knew this epoch, the peer may have acknowledged writes without this node.
             co_owner.wants.set_clock(partition, &clock);
         }

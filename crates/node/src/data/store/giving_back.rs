@@ -52,7 +52,9 @@ impl Store {
         };
         let must_give = |partition| {
             let old = cluster.other_owners(partition).into_iter();
-            let heard = old.filter_map(|old| self.heard.get(old, partition));
+            // An earlier clock may be from before the loss of data for which the change was cancelled.
+            let fresh = old.filter(|old| self.heard.is_fresh(cluster, *old, partition));
+            let heard = fresh.filter_map(|old| self.heard.get(old, partition));
             let lacking = heard.fold(self.replica.clock(partition).clone(), |ours, theirs| {
                 ours.difference(theirs)
             });

@@ -17,6 +17,8 @@ type Clocks = BTreeMap<NodeId, BTreeMap<PartitionId, CausalContext>>;
 pub(crate) struct HeardClocks {
     /// For each co-owner whose connection is up. They are about a second old.
     present: Clocks,
+    /// The co-owner's epoch when it sent each of these, or an earlier one.
+    epochs: BTreeMap<NodeId, BTreeMap<PartitionId, u64>>,
     /// What owners had when their connections broke. Only for reports: nothing may rely on them.
     past: Clocks,
 }
@@ -24,6 +26,19 @@ pub(crate) struct HeardClocks {
 impl HeardClocks {
     pub(crate) fn get(&self, peer: NodeId, partition: PartitionId) -> Option<&CausalContext> {
         self.present.get(&peer)?.get(&partition)
+    }
+
+    /// Whether a peer knew this node's epoch when it last showed its clock of a partition.
+    pub(crate) fn is_fresh(&self, cluster: &Cluster, peer: NodeId, partition: PartitionId) -> bool {
+        let epoch = self.epochs.get(&peer).and_then(|epochs| epochs.get(&partition));
+        epoch.is_some_and(|epoch| *epoch >= cluster.epoch())
+    }
+
+    /// A peer has just shown its clock of a partition. Returns whether that is the first time in the peer's present epoch.
+    pub(crate) fn note_epoch(&mut self, cluster: &Cluster, peer: NodeId, partition: PartitionId) -> bool {
+        let advertised = cluster.membership().advertised_by(peer);
+        let epoch = advertised.map_or(0, |advertised| advertised.epoch);
+        self.epochs.entry(peer).or_default().insert(partition, epoch) < Some(epoch)
     }
 
     /// Returns the clock that was heard before.
@@ -83,6 +98,7 @@ impl HeardClocks {
 
     /// The connection to a peer is down.
     pub(crate) fn forget(&mut self, peer: NodeId) {
+        self.epochs.remove(&peer);
         if let Some(clocks) = self.present.remove(&peer) {
             self.past.entry(peer).or_default().extend(clocks);
         }
@@ -92,6 +108,9 @@ impl HeardClocks {
     pub(crate) fn keep_only(&mut self, is_shared: impl Fn(NodeId, PartitionId) -> bool) {
         for (peer, clocks) in self.present.iter_mut().chain(&mut self.past) {
             clocks.retain(|partition, _| is_shared(*peer, *partition));
+        }
+        for (peer, epochs) in &mut self.epochs {
+            epochs.retain(|partition, _| is_shared(*peer, *partition));
         }
         self.past.retain(|_, clocks| !clocks.is_empty());
     }

@@ -327,8 +327,7 @@ impl CatchUp {
         let ours = store.replica.clock(partition);
         // In an earlier epoch, the peer may have acknowledged writes after it sent its clock, without this node. The next comparison shows
         // them.
-        let heard_in = self.peers.get(&peer).and_then(|peer| peer.heard_in.get(&partition));
-        let is_fresh = heard_in.is_some_and(|epoch| *epoch >= cluster.epoch());
+        let is_fresh = store.heard.is_fresh(cluster, peer, partition);
         let Some(co_owner) = self.peers.get_mut(&peer) else {
             return;
         };
