@@ -47,6 +47,14 @@ impl Store {
             .is_some_and(|since| since > before.epoch());
         let stage = |topology: &Topology| topology.change().map(|change| change.stage);
         let writes_begin = stage(topology) == Some(Stage::WritingBoth) && stage(before) == Some(Stage::Copying);
+        let reads_move = stage(topology) == Some(Stage::ReadingNew) && stage(before) != Some(Stage::ReadingNew);
+        // The log of a strong bucket has brought its writes.
+        let inherits = |partition: PartitionId| {
+            reads_move
+                && !partition.placement.is_strong()
+                && cluster.owns(partition)
+                && !topology.leaving_owners(partition).is_empty()
+        };
         // A cancelled change may have left writes on nodes that this one has never asked.
         let change = topology.change();
         let has_new_sources = change.is_some_and(|change| !change.cancelled.is_empty() && before.epoch() < change.id);
@@ -113,6 +121,10 @@ impl Store {
                 self.unconfirm(cluster, partition);
             } else if taken_over.binary_search(&partition).is_ok() {
                 // Owners that leave may have acknowledged writes without this one until they knew this epoch.
+                self.take_back(cluster, partition);
+            } else if inherits(partition) {
+                // Until now, owners that leave have also taken writes from coordinators that were still in the stage `Copying`. If such a
+                // coordinator has crashed, it had no copy for this node to catch up with.
                 self.take_back(cluster, partition);
             }
         }

@@ -1,5 +1,7 @@
 //! Buckets lose copies while the owners that stay are behind, and no acknowledged write is lost.
 
+use annulus_coordinator::Durability;
+
 use super::*;
 use crate::ring_changes::{begin, cancel, latest, names, remove};
 use crate::testbed::keys_beside;
@@ -113,6 +115,45 @@ fn a_request_that_has_waited_does_not_show_what_its_sender_has() {
     world.put(first, "k", "v", None, level(Level::One)).unwrap();
     declare(&mut world, "b", regions(&[("default", 1)], None)).unwrap();
     world.advance(90 * SECOND);
+    world.watch.deaf.clear();
+    await_stage(&mut world, "n1", None);
+    world.advance(15 * SECOND);
+    assert_eq!(world.preference("k").0, [staying]);
+    assert_eq!(values(&world.get(staying, "k", strict()).unwrap()), ["v"]);
+}
+
+/// The last node that knows only the stage `Copying` coordinates a write, and loses its own copy.
+#[test]
+fn a_write_of_the_stage_before_is_not_left_behind() {
+    let mut world = World::formed(3);
+    let [first, late, staying] = ["n1", "n2", "n3"].map(id);
+    declare(&mut world, "b", regions(&[("default", 3)], None)).unwrap();
+    world.advance(5 * SECOND);
+    let one_copy = regions(&[("default", 1)], None);
+    world.send(first, Request::DeclareBucket(Bucket::parse("b").unwrap(), one_copy));
+    while stage(&world, "n2") != Some(Stage::Copying) {
+        if !world.deliver(None) {
+            world.advance(SECOND / 1000);
+        }
+    }
+    world.watch.deaf = vec![(late, "Topology"), (late, "Ballot")];
+    world.advance(5 * SECOND);
+    let stages = ["n2", "n3"].map(|node| stage(&world, node));
+    assert_eq!(stages, [Stage::Copying, Stage::WritingBoth].map(Some));
+    world.watch.lose = vec!["Forward", "HintsWait", "Hint", "CaughtUp"];
+    world.watch.deaf.push((staying, "Write"));
+    let in_memory = Options {
+        durability: Some(Durability::Memory),
+        ..strict()
+    };
+    let sync_time = std::mem::replace(&mut world.sync_time, 5 * SECOND);
+    world.put(late, "k", "v", None, in_memory).unwrap();
+    world.kill(late);
+    (world.sync_time, world.watch.deaf) = (sync_time, vec![(staying, "CaughtUp")]);
+    world.start(late);
+    world.advance(15 * SECOND);
+    world.watch.lose.clear();
+    world.advance(45 * SECOND);
     world.watch.deaf.clear();
     await_stage(&mut world, "n1", None);
     world.advance(15 * SECOND);
