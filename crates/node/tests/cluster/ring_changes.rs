@@ -165,6 +165,17 @@ fn writes_continue_during_a_change() {
 }
 
 #[test]
+fn an_owner_that_is_full_and_behind_does_not_delay_its_relief() {
+    let mut world = World::formed(3);
+    join(&mut world, &["n4"]);
+    world.free_space(id("n3"), 0);
+    world.advance(3 * SECOND);
+    write_all(&mut world, id("n1"), "v");
+    change(&mut world, &add(&["n4"]));
+    read_all(&mut world, "v");
+}
+
+#[test]
 fn partitions_are_halved_while_clients_write() {
     let mut world = World::formed(3);
     write_all(&mut world, id("n1"), "0");

@@ -48,12 +48,16 @@ impl Store {
         let stage = |topology: &Topology| topology.change().map(|change| change.stage);
         let writes_begin = stage(topology) == Some(Stage::WritingBoth) && stage(before) == Some(Stage::Copying);
         let reads_move = stage(topology) == Some(Stage::ReadingNew) && stage(before) != Some(Stage::ReadingNew);
-        // The log of a strong bucket has brought its writes.
+        // Only those that make up for an owner that leaves: another one may have a full disk. The log of a strong group has brought its writes.
         let inherits = |partition: PartitionId| {
-            reads_move
-                && !partition.placement.is_strong()
-                && cluster.owns(partition)
-                && !topology.leaving_owners(partition).is_empty()
+            let is_heir = || cluster.gains(partition) || before.takes_over(cluster.me(), partition);
+            let has_leaver = || {
+                topology
+                    .leaving_owners(partition)
+                    .iter()
+                    .any(|owner| !topology.is_lost(*owner))
+            };
+            reads_move && !partition.placement.is_strong() && is_heir() && has_leaver()
         };
         // A cancelled change may have left writes on nodes that this one has never asked.
         let change = topology.change();
