@@ -143,6 +143,8 @@ pub struct Usage {
     pub largest_hint_bytes: u64,
     /// Partitions that are recovering.
     pub partitions_recovering: usize,
+    /// Partitions in which this node has yet to catch up with some owner.
+    pub partitions_unconfirmed: usize,
     /// Log entries that some owner may still lack.
     pub log_entries: usize,
     /// Requests of change feeds that wait for a change.
@@ -171,6 +173,7 @@ pub(super) fn usage(node: &Node) -> Usage {
         hints: waiting.values().map(|waiting| waiting.hints).sum(),
         largest_hint_bytes: waiting.values().map(|waiting| waiting.bytes).max().unwrap_or(0),
         partitions_recovering: node.store.recovering(&node.cluster).len(),
+        partitions_unconfirmed: node.store.confirmation().unconfirmed_count(),
         log_entries: node.store.replica().log_entries(),
         waiting_feeds: node.data.feeds.waiting(),
         ring_change: node
@@ -287,7 +290,7 @@ fn gauges(node: &Node) -> Gauges {
         hint_bytes: waiting.values().map(|waiting| waiting.bytes).sum(),
         under_replicated: count_under_replicated(&node.cluster, &node.store),
         recovering: usage.partitions_recovering as u64,
-        unconfirmed: node.store.confirmation().unconfirmed_count() as u64,
+        unconfirmed: usage.partitions_unconfirmed as u64,
         incarnations_open: (!node.data.closing.is_over()).into(),
         log_entries: usage.log_entries as u64,
         groups_led: groups.led,

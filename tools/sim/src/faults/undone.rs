@@ -3,7 +3,7 @@
 
 use annulus_api as api;
 use annulus_coordinator::Request;
-use annulus_ring::Stage;
+use annulus_ring::{Stage, Topology};
 use rand::RngExt as _;
 
 use super::{Dice, Fault, between, cut, mend};
@@ -66,7 +66,7 @@ impl Fault for Undone {
                 }
             }
             RETURNS_AT if is_cut => mend(world, pairs),
-            ..CANCELS_AT if !is_cut && change.is_some_and(|change| change.stage == Stage::ReadingNew) => {
+            ..CANCELS_AT if !is_cut && staying.iter().all(|&node| is_about_to_settle(world, node)) => {
                 for &(from, to) in &pairs {
                     world.connection_mut(from, to).without_catch_up += 1;
                 }
@@ -87,6 +87,14 @@ impl Fault for Undone {
             }
         }
     }
+}
+
+/// Whether a node reads from the new owners, and has caught up. Before that, a cancellation would wait for this node anyway.
+fn is_about_to_settle(world: &World, node: usize) -> bool {
+    world.processes[node].node.as_ref().is_some_and(|node| {
+        let change = node.topology().and_then(Topology::change);
+        change.is_some_and(|change| change.stage == Stage::ReadingNew) && node.usage().partitions_unconfirmed == 0
+    })
 }
 
 /// The nodes that leave and those that stay. Half of the nodes can be all owners of some keys.

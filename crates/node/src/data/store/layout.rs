@@ -50,7 +50,10 @@ impl Store {
         let reads_move = stage(topology) == Some(Stage::ReadingNew) && stage(before) != Some(Stage::ReadingNew);
         // Only those that make up for an owner that leaves: another one may have a full disk. The log of a strong group has brought its writes.
         let inherits = |partition: PartitionId| {
-            let is_heir = || cluster.gains(partition) || before.takes_over(cluster.me(), partition);
+            let is_heir = || {
+                cluster.gains(partition)
+                    || (before.takes_over(cluster.me(), partition) && !planted(Mutant::StayingTrusted))
+            };
             let has_leaver = || {
                 topology
                     .leaving_owners(partition)
