@@ -45,7 +45,8 @@ pub struct Want {
 }
 
 impl Want {
-    /// Such a request needs no clock. That saves much: in the middle of a stream, the clock has a gap for about every other key.
+    /// Whether this asks for a later piece of a stream. Such a request needs no clock, which would be large: in the middle of a stream,
+    /// it has a gap for about every other key.
     pub fn continues_stream(&self) -> bool {
         self.stream.as_ref().is_some_and(|stream| stream.from.is_some())
     }

@@ -48,7 +48,8 @@ impl Store {
         let stage = |topology: &Topology| topology.change().map(|change| change.stage);
         let writes_begin = stage(topology) == Some(Stage::WritingBoth) && stage(before) == Some(Stage::Copying);
         let reads_move = stage(topology) == Some(Stage::ReadingNew) && stage(before) != Some(Stage::ReadingNew);
-        // Only those that make up for an owner that leaves: another one may have a full disk. The log of a strong group has brought its writes.
+        // An heir makes up for an owner that leaves. The change must not wait for other owners, because their disks may be full.
+        // Strong buckets need no heirs: their logs bring all writes.
         let inherits = |partition: PartitionId| {
             let is_heir = || {
                 cluster.gains(partition)

@@ -1,6 +1,7 @@
 //! Buckets lose copies while the owners that stay are behind, and no acknowledged write is lost.
 
 use annulus_coordinator::Durability;
+use annulus_ring::NodeId;
 
 use super::*;
 use crate::ring_changes::{begin, cancel, latest, names, remove};
@@ -39,6 +40,16 @@ fn change_to(world: &mut World, copies: &[(&str, u8)], meanwhile: impl FnOnce(&m
     world.watch.deaf.clear();
     await_stage(world, "n1", None);
     world.advance(5 * SECOND);
+}
+
+/// Lets the change end. Then `staying` must be the only owner of the key, and have it.
+#[track_caller]
+fn assert_kept(world: &mut World, staying: NodeId, key: &str) {
+    world.watch.deaf.clear();
+    await_stage(world, "n1", None);
+    world.advance(15 * SECOND);
+    assert_eq!(world.preference(key).0, [staying]);
+    assert_eq!(values(&world.get(staying, key, strict()).unwrap()), ["v"]);
 }
 
 fn three_copies() -> World {
@@ -86,11 +97,7 @@ fn what_was_missing_before_the_change_does_not_end_it() {
     world.watch.deaf.retain(|(_, kind)| CATCHING_UP.contains(kind));
     world.get(first, "k", level(Level::All)).unwrap();
     world.advance(30 * SECOND);
-    world.watch.deaf.clear();
-    await_stage(&mut world, "n1", None);
-    world.advance(15 * SECOND);
-    assert_eq!(world.preference("k").0, [staying]);
-    assert_eq!(values(&world.get(staying, &later, strict()).unwrap()), ["v"]);
+    assert_kept(&mut world, staying, &later);
 }
 
 #[test]
@@ -115,11 +122,7 @@ fn a_request_that_has_waited_does_not_show_what_its_sender_has() {
     world.put(first, "k", "v", None, level(Level::One)).unwrap();
     declare(&mut world, "b", regions(&[("default", 1)], None)).unwrap();
     world.advance(90 * SECOND);
-    world.watch.deaf.clear();
-    await_stage(&mut world, "n1", None);
-    world.advance(15 * SECOND);
-    assert_eq!(world.preference("k").0, [staying]);
-    assert_eq!(values(&world.get(staying, "k", strict()).unwrap()), ["v"]);
+    assert_kept(&mut world, staying, "k");
 }
 
 /// The last node that knows only the stage `Copying` coordinates a write, and loses its own copy.
@@ -154,11 +157,7 @@ fn a_write_of_the_stage_before_is_not_left_behind() {
     world.advance(15 * SECOND);
     world.watch.lose.clear();
     world.advance(45 * SECOND);
-    world.watch.deaf.clear();
-    await_stage(&mut world, "n1", None);
-    world.advance(15 * SECOND);
-    assert_eq!(world.preference("k").0, [staying]);
-    assert_eq!(values(&world.get(staying, "k", strict()).unwrap()), ["v"]);
+    assert_kept(&mut world, staying, "k");
 }
 
 #[test]
