@@ -157,7 +157,8 @@ class BaseClient:
         return build(Groups, members) if members else None
 
     def _change_ring(self, operation: str, change: Mapping[str, Any]) -> Plan[str]:
-        request = Request(operation, "POST", "/v1/cluster/changes", is_write=True, content=json.dumps(change).encode())
+        content = json.dumps(change).encode()
+        request = Request(operation, "POST", "/v1/cluster/changes", is_write=True, content=content, attempt_share=1.0)
         response = yield from self._cluster.send(request, self._cluster.end())
         return str(response.json()["id"])
 
@@ -298,7 +299,8 @@ class BaseBucket:
 
     def _configure(self, operation: str, verb: str, content: bytes = b"") -> Plan[None]:
         path = f"/v1/buckets/{self.name}"
-        request = Request(f"{operation} {self.name}", verb, path, is_write=True, content=content)
+        # The node may wait for a change of the ring, and no second attempt follows one without an answer.
+        request = Request(f"{operation} {self.name}", verb, path, is_write=True, content=content, attempt_share=1.0)
         response = yield from self._cluster.send(request, self._cluster.end())
         self._cluster.consistencies.learn_from_declaration(self.name, response)
 

@@ -326,3 +326,9 @@ def test_answers_of_a_region_that_is_behind_are_accepted() -> None:
     changes = bucket_of().changes("t1", timeout=0)
     changes._pool = Script([behind({"token": "t2"})])  # A feed does not use the pool of its client.
     assert (list(changes), changes.token) == ([], "t2")
+
+
+def test_declaration_may_take_all_the_time_of_the_call() -> None:
+    seen: list[Attempt] = []
+    bucket_of(written(seen)).declare(n=2)
+    assert seen[0].timeout > 9

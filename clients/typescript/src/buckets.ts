@@ -293,7 +293,8 @@ abstract class Keys {
   async #configure(operation: string, method: string, options: CallOptions, body?: Uint8Array): Promise<void> {
     const path = `/v1/buckets/${this.name}`;
     const request: Request = { operation: `${operation} ${this.name}`, method, path, isWrite: true, body };
-    const answer = await this.cluster.send(request, this.cluster.beginTolerant(options));
+    // The node may wait for a change of the ring, and no second attempt follows one without an answer.
+    const answer = await this.cluster.send({ ...request, attemptShare: 1 }, this.cluster.beginTolerant(options));
     this.cluster.consistencies.learnFromDeclaration(this.name, answer);
   }
 

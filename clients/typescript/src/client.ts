@@ -213,7 +213,7 @@ export class Client extends Buckets {
 
   async #changeRing(operation: string, change: object, options: CallOptions): Promise<string> {
     const body = toBytes(JSON.stringify(change));
-    const request = { operation, method: "POST", path: "/v1/cluster/changes", isWrite: true, body };
+    const request = { operation, method: "POST", path: "/v1/cluster/changes", isWrite: true, body, attemptShare: 1 };
     return JSON.parse(toText((await this.cluster.send(request, this.cluster.begin(options))).body)).id;
   }
 

@@ -118,6 +118,12 @@ test("a node that hangs leaves time for the others", async (t) => {
   assert.equal(clock.time, 5000);
 });
 
+test("a declaration may take all the time of the call", async (t) => {
+  const { bucket, clock } = world(t, (request, clock) => clock.hang(request));
+  await assert.rejects(bucket.declare({ n: 2 }), OutcomeUnknownError);
+  assert.equal(clock.time, 10_000);
+});
+
 test("the client waits as long as the nodes ask", async (t) => {
   const busy = failure(503, { outcome: "none" }, { "retry-after": "3" });
   const { bucket, clock } = world(t, answers(busy, busy, busy, ok));
