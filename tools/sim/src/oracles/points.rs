@@ -151,7 +151,10 @@ impl Facts {
                     ));
                 }
                 // A key that was deleted before a snapshot leaves no record.
-                let may_be_replaced = object.is_none_or(|object| has_replaced(object, *dot))
+                let is_shown_replaced = object.is_none_or(|object| has_replaced(object, *dot));
+                // After damage, an only owner no longer knows what its values have replaced.
+                let is_forgotten = fate.replaced.is_some_and(|(_, losses)| losses > 0);
+                let may_be_replaced = (is_shown_replaced || is_forgotten)
                     && (fate.alive_until < point.time || lost_by(fate.alive_until) != lost_by(point.time));
                 if let Some((at, _)) = fate.known.filter(|seen| !has_it && !may_be_replaced && binds(seen)) {
                     return Err(point.broken(

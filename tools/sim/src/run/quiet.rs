@@ -9,6 +9,8 @@ use crate::queue::{MILLISECOND, Nanos};
 
 /// After this silence a node is suspect, if its heartbeats were regular.
 const SUSPECT_AFTER: Nanos = 1500 * MILLISECOND;
+/// For so long, a failure detector remembers that heartbeats were late, and is more patient.
+const DETECTOR_MEMORY: Nanos = 32_000 * MILLISECOND;
 
 impl Run<'_> {
     /// This is the last stage, because it leaves a node frozen.
@@ -20,6 +22,7 @@ impl Run<'_> {
             return Ok(());
         }
         self.with_strong(|strong, _| strong.have_readers_stopped = true);
+        self.advance(DETECTOR_MEMORY);
         self.wait_until(CONVERGES_WITHIN, "idle nodes become quiet", |run| {
             run.world.all_nodes(|usage| usage.quiet_peers > 0)
         })?;
