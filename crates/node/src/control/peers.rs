@@ -59,6 +59,8 @@ impl ControlPlane {
             gossip.pace = Pace::Regular;
         }
         let theirs = gossip.advertised;
+        let has_finished = |cluster: &Cluster| cluster.advertised_now(from).is_some_and(|said| said.unfinished == 0);
+        let had_finished = has_finished(control.cluster);
         self.membership_event(control, |membership, now, actions| {
             membership.on_gossip(now, from, gossip, actions)
         });
@@ -78,6 +80,10 @@ impl ControlPlane {
         }
         compare_records::<BucketRecord>(control, from, theirs.buckets_fingerprint);
         hear_declarations(control.cluster, control.catalog);
+        if !had_finished && has_finished(control.cluster) && control.store.failure().is_none() {
+            control.cluster.note_absent();
+            self.ring_changes.advance_if_done(control);
+        }
     }
 
     /// Passes an event to membership, and carries out the resulting actions.

@@ -88,6 +88,8 @@ pub(crate) struct RingChanges {
     done: Option<(u64, Instant)>,
     /// Declarations of buckets that wait for the end of a change.
     placing: Vec<Declaring>,
+    /// The epoch in which they were last looked at.
+    placed_in: u64,
     /// Cancellations whose clients wait until the new owners have given their copies back.
     cancelling: Vec<Cancelling>,
 }
@@ -380,6 +382,9 @@ impl RingChanges {
         self.end_if_decided(control);
         self.answer_cancellations(control);
         self.place_released(control);
+        if self.attempt.is_none() && self.placed_in != control.cluster.epoch() {
+            self.place_waiting(control);
+        }
         while let Some(declaring) = control.resumed.pop_front() {
             self.declare(control, declaring);
         }
@@ -478,6 +483,12 @@ impl RingChanges {
         {
             self.propose(control, Wish::Advance, &next);
         }
+        self.advance_if_done(control);
+    }
+
+    /// Proposes the next stage of a change if all members have finished their work, and it is this node's turn.
+    pub(super) fn advance_if_done(&mut self, control: &mut Control<'_>) {
+        let now = control.cluster.now();
         let is_done = || awaited(control.cluster, control.store).is_empty() || planted(Mutant::StageTooEarly);
         if self.attempt.is_some() || !control.cluster.is_ring_changing() || !is_done() {
             return;

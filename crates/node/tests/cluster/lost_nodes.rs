@@ -146,6 +146,8 @@ fn a_lost_node_that_returns_during_the_change_takes_no_requests() {
     world.put(id("n2"), "k0", "v", None, strict()).unwrap_err();
     world.start(id("n3"));
     await_state(&mut world, "settled");
+    // The lost node gets the ring in answer to its next heartbeat.
+    world.advance(SECOND);
     write_all(&mut world, id("n1"), "after");
     read_all(&mut world, "after");
 }

@@ -85,7 +85,7 @@ pub(crate) fn read_all(world: &mut World, value: &str) {
 fn write_until_settled(world: &mut World, mut before_round: impl FnMut(&mut World, usize)) -> String {
     let nodes = world.nodes();
     let mut last = String::new();
-    for round in 1..120 {
+    for round in 1..100 {
         before_round(world, round);
         last = round.to_string();
         write_all(world, nodes[round % nodes.len()], &last);

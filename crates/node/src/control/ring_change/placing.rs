@@ -20,7 +20,7 @@ use crate::control::ring_change::moving::{Move, Planned, is_alone, plan_moves};
 use crate::control::ring_change::plan::{describe_plan, moves};
 use crate::control::ring_change::{RingChanges, Wish, busy, check_voters};
 
-/// A declaration that waits for the end of a change looks once a second. It gives up so long before its deadline, or its client would do so first.
+/// A declaration that waits for the end of a change looks at the time once a second. It gives up so long before its deadline, or its client would do so first.
 const ANSWER_BEFORE: Duration = Duration::from_millis(1500);
 
 const GROUPS_ARE_CLOSED: &str =
@@ -105,6 +105,7 @@ impl RingChanges {
 
     /// Goes on with declarations that wait for the end of a change.
     pub(super) fn place_waiting(&mut self, control: &mut Control<'_>) {
+        self.placed_in = control.cluster.epoch();
         for placing in std::mem::take(&mut self.placing) {
             self.place(control, placing);
         }

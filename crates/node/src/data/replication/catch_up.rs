@@ -143,7 +143,7 @@ pub(crate) struct CatchUp {
     needed_since: BTreeMap<PartitionId, Instant>,
     /// How many writes this node had stored at the last round.
     stored_writes: u64,
-    /// How often this node has compared its clocks with those of its peers.
+    /// How often this node has compared its clocks with those of its peers in this epoch.
     rounds: u64,
 }
 
@@ -303,6 +303,7 @@ impl CatchUp {
             held,
         };
         let before = std::mem::replace(&mut self.shared, shared);
+        self.rounds = 0;
         self.released = PartitionMap::default();
         self.streams
             .retain(|partition, _| partition.is_one_of(self.shared.partitions));

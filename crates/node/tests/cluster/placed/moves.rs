@@ -307,3 +307,18 @@ fn only_one_of_two_declarations_gets_the_last_placement() {
         assert_eq!(view_of(&mut world, home).regions.unwrap().home(), Some(home));
     }
 }
+
+#[test]
+fn a_move_waits_for_the_ring_only_until_the_next_heartbeats() {
+    let mut world = World::formed(3);
+    store(&mut world, "n1", "k", "apple", Options::default()).unwrap();
+    declare(&mut world, "other", regions(&[("default", 3)], None)).unwrap();
+    assert!(stage(&world, "n1").is_some());
+    let carts = Bucket::parse("carts").unwrap();
+    let client = world.send(
+        id("n1"),
+        Request::DeclareBucket(carts, regions(&[("default", 2)], None)),
+    );
+    world.advance(Duration::from_millis(600));
+    assert!(matches!(world.reply(client), Some(Ok(Answer::Bucket(view))) if view.change.is_some()));
+}

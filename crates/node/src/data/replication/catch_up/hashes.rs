@@ -19,6 +19,8 @@ const FAR_SECONDS: u64 = 5;
 /// Slices alone do not do: a new owner learns that a range is equal only from a hash that it receives, and in each slice, busy partitions could
 /// hide a quiet one.
 const WHOLE_SECONDS: u64 = 5;
+/// Neither pause applies to the first rounds of an epoch. A small change then ends soon, and feeds soon know where new owners could continue.
+const FIRST_ROUNDS: u64 = 3;
 /// A range that differs is divided into this many parts.
 const FAN_OUT: u32 = 16;
 /// Ranges in one message.
@@ -31,10 +33,11 @@ impl CatchUp {
         self.refresh_shared(cluster, cx.store);
         self.rounds += 1;
         let is_waiting = cluster.is_ring_changing() || !cx.store.confirmation.is_complete();
-        let is_far_due = is_waiting || self.rounds.is_multiple_of(FAR_SECONDS);
+        let is_turn = |seconds| self.rounds <= FIRST_ROUNDS || self.rounds.is_multiple_of(seconds);
+        let is_far_due = is_waiting || is_turn(FAR_SECONDS);
         let change = cluster.topology().and_then(Topology::change);
         let is_long = change.is_some_and(|change| matches!(change.stage, Stage::Announced | Stage::Copying));
-        let is_whole_due = is_waiting && (!is_long || self.rounds.is_multiple_of(WHOLE_SECONDS));
+        let is_whole_due = is_waiting && (!is_long || is_turn(WHOLE_SECONDS));
         let may_spread = !is_whole_due && cx.store.is_busy(cluster);
         let mut peers = cluster.reachable_peers();
         peers.retain(|peer| {
