@@ -109,6 +109,7 @@ fn adopt(control: &mut Control<'_>, (id, key): (ClusterId, Secret), topology: To
     control.catalog.note_reservations(control.cluster, &topology);
     let is_member = topology.member(control.cluster.me()).is_some();
     let before = control.cluster.set_topology(control.store, (id, key), topology);
+    control.cluster.note_absent();
     match &before {
         None if control.store.replica().is_any_recovering() => control.store.unconfirm_all(control.cluster),
         None => {}
