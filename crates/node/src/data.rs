@@ -94,7 +94,7 @@ impl DataPath {
 
     /// Begins to check all stored data, without waiting for the next time.
     pub(crate) fn scrub_now(&mut self, now: Instant) {
-        self.scrub = Scrub::starting(now);
+        self.scrub = Scrub::urgent(now);
     }
 
     /// Lets the parts react to what has changed in the store or the cluster, which cannot call them.

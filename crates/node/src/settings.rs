@@ -75,7 +75,7 @@ pub struct Settings {
     pub hint_lifetime: Duration,
     /// Expired versions are deleted after this delay, because correct clocks may differ by as much.
     pub expiry_margin: Duration,
-    /// Rate at which the scrub checks stored data; 0 turns it off.
+    /// Highest rate at which the scrub checks stored data; 0 turns it off.
     pub scrub_bytes_per_second: u64,
     /// Minimum time between the starts of two scrubs. Without it, a small data set would be read all the time.
     pub scrub_interval: Duration,

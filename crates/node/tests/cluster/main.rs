@@ -32,6 +32,7 @@ mod restored;
 mod review;
 mod ring_changes;
 mod scripted;
+mod scrub;
 mod sessions;
 mod slow_reads;
 mod streams;

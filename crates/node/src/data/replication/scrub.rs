@@ -16,8 +16,23 @@ pub(crate) struct Scrub {
     /// Where the pass continues. `None` between two passes.
     at: Option<(PartitionId, u8)>,
     next_pass: Instant,
+    /// Whether an operator has asked for this pass.
+    is_urgent: bool,
+    /// The size of the stored data, and when it must be looked up again.
+    size: (u64, Instant),
     pace: Pace,
     readahead: Readahead,
+}
+
+/// On average, a node with little data checks it at its rate divided by this.
+const LEISURE: u32 = 16;
+/// A node with more data is faster, so that it checks all of it within this time, if its rate allows that.
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// The bytes per second that the scrub must reach on average, if `rate` is its limit.
+fn needed_rate(rate: u64, stored_bytes: u64) -> f64 {
+    let daily = stored_bytes as f64 / DAY.as_secs_f64();
+    daily.clamp(rate as f64 / f64::from(LEISURE), rate as f64)
 }
 
 /// How much one step reads. With small records, that takes about a millisecond.
@@ -37,8 +52,18 @@ impl Scrub {
         Scrub {
             at: None,
             next_pass: at,
+            is_urgent: false,
+            size: (0, at),
             pace: Pace::starting(at),
             readahead: Readahead::default(),
+        }
+    }
+
+    /// Begins a pass that does not slow down for clients.
+    pub(crate) fn urgent(now: Instant) -> Scrub {
+        Scrub {
+            is_urgent: true,
+            ..Scrub::starting(now)
         }
     }
 
@@ -47,7 +72,7 @@ impl Scrub {
         self.pace.next_deadline(self.at.is_some() || self.readahead.has_begun())
     }
 
-    /// Checks some of the stored data against its fingerprints, at the configured rate.
+    /// Checks some of the stored data against its fingerprints. While clients are active, it keeps to the [`needed_rate`].
     pub(crate) fn scrub(&mut self, cx: &mut Context<'_>) {
         let cluster = cx.cluster;
         let (rate, now) = (cluster.settings().scrub_bytes_per_second, cluster.now());
@@ -67,14 +92,23 @@ impl Scrub {
         if !self.readahead.is_done(cluster, cx.store, cx.outbox, needed) {
             return self.pace.rest(now, LOOK_FOR_FETCHES);
         }
-        if begins {
-            self.next_pass = now + cluster.settings().scrub_interval;
+        let interval = cluster.settings().scrub_interval;
+        if self.size.1 <= now {
+            self.size = (cx.store.replica.stored_size().bytes, now + interval);
         }
+        let needed = needed_rate(rate, self.size.0);
+        if begins {
+            self.next_pass =
+                now + Duration::from_secs_f64((self.size.0 as f64 / needed).min(DAY.as_secs_f64())).max(interval);
+        }
+        let gives_way = cx.store.is_busy(cluster) && !self.is_urgent;
+        let rate = if gives_way { needed } else { rate as f64 };
         match cx.store.replica.scrub(self.at, SCRUB_BYTES) {
             Ok(scrubbed) => {
                 self.at = scrubbed.next;
+                self.is_urgent &= scrubbed.next.is_some();
                 self.pace
-                    .rest(now, Duration::from_secs_f64(scrubbed.bytes as f64 / rate as f64));
+                    .rest(now, Duration::from_secs_f64(scrubbed.bytes as f64 / rate));
                 cx.outbox.counters.scrubbed_bytes += scrubbed.bytes as u64;
                 cx.outbox.counters.scrubs += u64::from(scrubbed.next.is_none());
                 rewrite_endangered(cx);
@@ -138,5 +172,16 @@ impl IndexCheck {
         if let Err(error) = checked {
             cx.store.on_unreadable(cx.outbox, "index", &error);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_data_is_checked_daily_if_the_rate_allows_it() {
+        let hours = |bytes: u64| (bytes as f64 / needed_rate(4 << 20, bytes) / 3600.0).round() as u64;
+        assert_eq!([1 << 30, 100 << 30, 1 << 40].map(hours), [1, 24, 73]);
     }
 }
