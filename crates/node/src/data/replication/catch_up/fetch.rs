@@ -116,9 +116,8 @@ impl CatchUp {
     fn select_due(&mut self, cluster: &Cluster, store: &mut Store, peer: NodeId) -> Vec<PartitionId> {
         let now = cluster.now();
         let co_owner = self.peers.get(&peer).into_iter();
-        let due = co_owner.flat_map(|peer| peer.wants.due(now));
         // More than fit in a request, because some of them will be dropped or postponed.
-        let due: Vec<PartitionId> = due.take(4 * MAX_WANTS).collect();
+        let due: Vec<PartitionId> = co_owner.flat_map(|peer| peer.wants.due(now, 4 * MAX_WANTS)).collect();
         let (mut selected, mut writes) = (Vec::new(), 0_u64);
         let is_far = cluster.distance_to(peer) == Distance::OtherRegion;
         let fitting = self.peers.get(&peer).and_then(|peer| peer.fitting);
@@ -282,6 +281,9 @@ impl CatchUp {
                     objects: addressed(cluster, cx.outbox, partition.placement, objects),
                 };
                 let taken = cx.store.replica.apply_streamed(partition, sent, part);
+                if let Some(co_owner) = self.peers.get_mut(&from) {
+                    co_owner.wants.on_piece(partition);
+                }
                 if matches!(taken, Ok(StreamedPart::Done)) {
                     let others = self.peers.iter_mut().filter(|(peer, _)| **peer != from);
                     others.for_each(|(_, co_owner)| co_owner.wants.on_streamed_by_another(partition));

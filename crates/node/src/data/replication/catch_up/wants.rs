@@ -14,6 +14,8 @@ pub(super) struct Wanted {
     /// When to request it.
     pub(super) due: Instant,
     means: Means,
+    /// Whether a piece of its stream has arrived.
+    has_begun: bool,
     /// When it was first due.
     pub(super) since: Instant,
 }
@@ -35,6 +37,7 @@ impl Wanted {
             clock,
             due,
             means: Means::Log,
+            has_begun: false,
             since: due,
         }
     }
@@ -49,12 +52,19 @@ impl Wanted {
     pub(super) fn is_streamed(&self) -> bool {
         self.means != Means::Log
     }
+
+    /// Its queue in [`Wants::by_due`].
+    fn queue(&self) -> usize {
+        usize::from(self.is_streamed() && !self.has_begun)
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Wants {
     by_partition: BTreeMap<PartitionId, Wanted>,
-    by_due: BTreeSet<(Instant, PartitionId)>,
+    /// The second queue has the streams that have not begun. They come last, so that few partitions are half streamed at a time: their
+    /// clocks are large, and they serve nothing.
+    by_due: [BTreeSet<(Instant, PartitionId)>; 2],
 }
 
 impl Wants {
@@ -64,35 +74,42 @@ impl Wants {
 
     pub(super) fn insert(&mut self, partition: PartitionId, wanted: Wanted) {
         self.remove(partition);
-        self.by_due.insert((wanted.due, partition));
+        self.by_due[wanted.queue()].insert((wanted.due, partition));
         self.by_partition.insert(partition, wanted);
     }
 
     pub(super) fn remove(&mut self, partition: PartitionId) {
         if let Some(wanted) = self.by_partition.remove(&partition) {
-            self.by_due.remove(&(wanted.due, partition));
+            self.by_due[wanted.queue()].remove(&(wanted.due, partition));
         }
     }
 
     pub(super) fn keep_only(&mut self, is_wanted: impl Fn(PartitionId) -> bool) {
         self.by_partition.retain(|partition, _| is_wanted(*partition));
-        self.by_due.retain(|(_, partition)| is_wanted(*partition));
+        for queue in &mut self.by_due {
+            queue.retain(|(_, partition)| is_wanted(*partition));
+        }
     }
 
     /// Does nothing if the partition is not wanted.
+    fn update(&mut self, partition: PartitionId, change: impl FnOnce(&mut Wanted)) {
+        if let Some(wanted) = self.by_partition.get_mut(&partition) {
+            self.by_due[wanted.queue()].remove(&(wanted.due, partition));
+            change(wanted);
+            self.by_due[wanted.queue()].insert((wanted.due, partition));
+        }
+    }
+
     pub(super) fn reschedule(&mut self, partition: PartitionId, due: Instant) {
-        if let Some(wanted) = self.by_partition.get_mut(&partition) {
-            self.by_due.remove(&(wanted.due, partition));
-            wanted.due = due;
-            self.by_due.insert((due, partition));
-        }
+        self.update(partition, |wanted| wanted.due = due);
     }
 
-    /// Does nothing if the partition is not wanted.
     pub(super) fn set_clock(&mut self, partition: PartitionId, clock: &CausalContext) {
-        if let Some(wanted) = self.by_partition.get_mut(&partition) {
-            wanted.clock.clone_from(clock);
-        }
+        self.update(partition, |wanted| wanted.clock.clone_from(clock));
+    }
+
+    pub(super) fn on_piece(&mut self, partition: PartitionId) {
+        self.update(partition, |wanted| wanted.has_begun = true);
     }
 
     pub(super) fn on_log_short(&mut self, partition: PartitionId) {
@@ -106,19 +123,23 @@ impl Wants {
     }
 
     fn change_means(&mut self, partition: PartitionId, from: Means, to: Means) {
-        let wanted = self.by_partition.get_mut(&partition);
-        if let Some(wanted) = wanted.filter(|wanted| wanted.means == from) {
-            wanted.means = to;
+        if self.get(partition).is_some_and(|wanted| wanted.means == from) {
+            self.update(partition, |wanted| wanted.means = to);
         }
     }
 
     pub(super) fn next_due(&self) -> Option<Instant> {
-        self.by_due.first().map(|(due, _)| *due)
+        self.by_due
+            .iter()
+            .filter_map(BTreeSet::first)
+            .map(|(due, _)| *due)
+            .min()
     }
 
-    /// The partitions that are due, the longest overdue first.
-    pub(super) fn due(&self, now: Instant) -> impl Iterator<Item = PartitionId> + '_ {
-        let due = self.by_due.iter().take_while(move |(due, _)| *due <= now);
+    /// Up to `most` partitions that are due from each queue, the longest overdue first.
+    pub(super) fn due(&self, now: Instant, most: usize) -> impl Iterator<Item = PartitionId> + '_ {
+        let queues = self.by_due.iter();
+        let due = queues.flat_map(move |queue| queue.iter().take(most).take_while(move |(due, _)| *due <= now));
         due.map(|(_, partition)| *partition)
     }
 }
