@@ -61,7 +61,8 @@ pub(crate) struct DataPath {
 }
 
 impl DataPath {
-    pub(crate) fn starting(now: Now, rng: &mut StdRng) -> DataPath {
+    /// `has_old_data`: whether the node has run before. Its data is checked at once then.
+    pub(crate) fn starting(now: Now, rng: &mut StdRng, has_old_data: bool) -> DataPath {
         DataPath {
             requests: Requests::numbered_from(rng.random()),
             feeds: Feeds::default(),
@@ -72,7 +73,7 @@ impl DataPath {
             forgetting: Forgetting::default(),
             leftovers: Leftovers::starting(now.monotonic),
             splitting: Splitting::starting(now.monotonic),
-            scrub: Scrub::starting(now.monotonic + Duration::from_secs(1)),
+            scrub: Scrub::starting(now.monotonic + Duration::from_secs(1), has_old_data),
             index_check: IndexCheck::starting(now.monotonic),
             epoch: 0,
         }
@@ -94,7 +95,7 @@ impl DataPath {
 
     /// Begins to check all stored data, without waiting for the next time.
     pub(crate) fn scrub_now(&mut self, now: Instant) {
-        self.scrub = Scrub::urgent(now);
+        self.scrub = Scrub::starting(now, true);
     }
 
     /// Lets the parts react to what has changed in the store or the cluster, which cannot call them.

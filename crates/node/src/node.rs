@@ -67,11 +67,12 @@ impl Node {
     pub fn open(settings: Settings, mut replica: Replica, now: Now, seed: [u8; 32]) -> Result<Self, OpenError> {
         let mut rng = StdRng::from_seed(seed);
         let mut outbox = Outbox::new(&settings, now.monotonic);
+        let has_old_data = replica.last_batch() > 0;
         let catalog = Catalog::load(&|name| replica.get(name))?;
         let (cluster, last_incarnation) = Cluster::open(settings, &mut replica, &mut outbox, &mut rng, now)?;
         let mut node = Node {
             store: Store::open(replica, &cluster, &catalog, last_incarnation)?,
-            data: DataPath::starting(now, &mut rng),
+            data: DataPath::starting(now, &mut rng, has_old_data),
             cluster,
             catalog,
             outbox,

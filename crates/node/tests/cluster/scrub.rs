@@ -19,29 +19,26 @@ fn filled() -> World {
 }
 
 /// The MiB that the node checks in so many seconds.
-fn scrubbed(world: &mut World, seconds: u32, has_clients: bool) -> u64 {
+fn scrubbed(world: &mut World, seconds: u32) -> u64 {
     let before = world.metric(id("n1"), "scrubbed_bytes_total");
-    for _ in 0..20 * seconds {
-        if has_clients {
-            world.get(id("n1"), "k0", Options::default()).unwrap();
-        }
-        world.advance(SECOND / 20);
-    }
+    world.advance(seconds * SECOND);
     (world.metric(id("n1"), "scrubbed_bytes_total") - before) / MIB
 }
 
 #[test]
-fn a_node_with_little_data_rests_between_passes() {
+fn a_node_with_little_data_checks_it_slowly() {
     let mut world = filled();
-    assert_eq!(scrubbed(&mut world, 70, false), 8);
-    assert_eq!(scrubbed(&mut world, 90, false), 0);
-    assert_eq!(scrubbed(&mut world, 50, false), 8);
+    world.advance(60 * SECOND);
+    assert_eq!(scrubbed(&mut world, 330), 20);
 }
 
 #[test]
-fn clients_slow_a_pass_down_unless_an_operator_has_asked_for_it() {
+fn one_pass_is_fast_after_a_restart_and_if_an_operator_asks() {
     let mut world = filled();
-    assert_eq!(scrubbed(&mut world, 90, true), 2);
     world.ask(id("n1"), Request::Repair).unwrap();
-    assert_eq!(scrubbed(&mut world, 10, true), 8);
+    assert_eq!(scrubbed(&mut world, 10), 8);
+    assert_eq!(scrubbed(&mut world, 90), 2);
+    world.kill(id("n1"));
+    world.start(id("n1"));
+    assert_eq!(scrubbed(&mut world, 10), 8);
 }

@@ -16,7 +16,7 @@ pub(crate) struct Scrub {
     /// Where the pass continues. `None` between two passes.
     at: Option<(PartitionId, u8)>,
     next_pass: Instant,
-    /// Whether an operator has asked for this pass.
+    /// Whether this pass goes at the highest rate.
     is_urgent: bool,
     /// The size of the stored data, and when it must be looked up again.
     size: (u64, Instant),
@@ -24,12 +24,12 @@ pub(crate) struct Scrub {
     readahead: Readahead,
 }
 
-/// On average, a node with little data checks it at its rate divided by this.
+/// A node with little data checks it at its rate divided by this.
 const LEISURE: u32 = 16;
 /// A node with more data is faster, so that it checks all of it within this time, if its rate allows that.
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// The bytes per second that the scrub must reach on average, if `rate` is its limit.
+/// The bytes per second of a pass that is not urgent, if `rate` is its limit.
 fn needed_rate(rate: u64, stored_bytes: u64) -> f64 {
     let daily = stored_bytes as f64 / DAY.as_secs_f64();
     daily.clamp(rate as f64 / f64::from(LEISURE), rate as f64)
@@ -48,22 +48,14 @@ pub(crate) struct IndexCheck {
 const CHECKED_KEYS: usize = 1024;
 
 impl Scrub {
-    pub(crate) fn starting(at: Instant) -> Scrub {
+    pub(crate) fn starting(at: Instant, is_urgent: bool) -> Scrub {
         Scrub {
             at: None,
             next_pass: at,
-            is_urgent: false,
+            is_urgent,
             size: (0, at),
             pace: Pace::starting(at),
             readahead: Readahead::default(),
-        }
-    }
-
-    /// Begins a pass that does not slow down for clients.
-    pub(crate) fn urgent(now: Instant) -> Scrub {
-        Scrub {
-            is_urgent: true,
-            ..Scrub::starting(now)
         }
     }
 
@@ -72,7 +64,7 @@ impl Scrub {
         self.pace.next_deadline(self.at.is_some() || self.readahead.has_begun())
     }
 
-    /// Checks some of the stored data against its fingerprints. While clients are active, it keeps to the [`needed_rate`].
+    /// Checks some of the stored data against its fingerprints.
     pub(crate) fn scrub(&mut self, cx: &mut Context<'_>) {
         let cluster = cx.cluster;
         let (rate, now) = (cluster.settings().scrub_bytes_per_second, cluster.now());
@@ -96,13 +88,14 @@ impl Scrub {
         if self.size.1 <= now {
             self.size = (cx.store.replica.stored_size().bytes, now + interval);
         }
-        let needed = needed_rate(rate, self.size.0);
         if begins {
-            self.next_pass =
-                now + Duration::from_secs_f64((self.size.0 as f64 / needed).min(DAY.as_secs_f64())).max(interval);
+            self.next_pass = now + interval;
         }
-        let gives_way = cx.store.is_busy(cluster) && !self.is_urgent;
-        let rate = if gives_way { needed } else { rate as f64 };
+        let rate = if self.is_urgent {
+            rate as f64
+        } else {
+            needed_rate(rate, self.size.0)
+        };
         match cx.store.replica.scrub(self.at, SCRUB_BYTES) {
             Ok(scrubbed) => {
                 self.at = scrubbed.next;
