@@ -10,7 +10,7 @@ use crate::campaign::run_safely;
 use crate::faults::{self, Dice};
 use crate::oracles::Violation;
 use crate::plan::linked::{Mishap, Shape};
-use crate::plan::{Plan, Scope};
+use crate::plan::{Plan, PlannedFault, Scope};
 use crate::queue::SECOND;
 use crate::run::Readable;
 use crate::strong::Work;
@@ -83,6 +83,7 @@ fn can_show(mutant: Mutant, plan: &Plan) -> bool {
         Mutant::RestartForgetsLag => plan.only_regions_go_away() && !plan.is_quiet(),
         Mutant::ClosedSpanBelieved => has(Mishap::LossWhileUnlinked) && plan.replicas == 1,
         Mutant::OldEpochAccepted => pauses_joiner_during_change(plan),
+        Mutant::OldEpochTrusted => copies_disk_during_halving(plan),
         Mutant::UnboundedLanes => plan.has_cold_reads && plan.max_tasks < 100,
         Mutant::FallbackOnSameMachine => plan.has_machines && plan.nodes > 4,
         Mutant::AlarmIgnored => plan.has_quiet_nodes && plan.nodes > 6,
@@ -94,19 +95,26 @@ fn can_show(mutant: Mutant, plan: &Plan) -> bool {
     }
 }
 
+fn named<'a>(plan: &'a Plan, name: &'a str) -> impl Iterator<Item = &'a PlannedFault> {
+    let planned = plan.faults.iter();
+    planned.filter(move |planned| faults::ALL[planned.fault].name() == name)
+}
+
+/// Whether the old copy of a disk is from the first stages of a halving.
+fn copies_disk_during_halving(plan: &Plan) -> bool {
+    named(plan, "old-copy-alone")
+        .any(|copy| named(plan, "halving").any(|halving| (halving.at..halving.at + SECOND).contains(&copy.at)))
+}
+
 /// Whether a node outside the ring sleeps through a change of it.
 fn pauses_joiner_during_change(plan: &Plan) -> bool {
-    let named = |name| {
-        plan.faults
-            .iter()
-            .filter(move |planned| faults::ALL[planned.fault].name() == name)
-    };
-    named("pause").any(|pause| {
+    named(plan, "pause").any(|pause| {
         let (node, end) = (
             Dice::of(pause.dice).index(plan.nodes + plan.joiners),
             pause.at + pause.lasts,
         );
-        node >= plan.nodes && named("ring-change").any(|change| pause.at < change.at && change.at + 2 * SECOND < end)
+        node >= plan.nodes
+            && named(plan, "ring-change").any(|change| pause.at < change.at && change.at + 2 * SECOND < end)
     })
 }
 
