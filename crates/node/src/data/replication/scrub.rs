@@ -16,7 +16,7 @@ pub(crate) struct Scrub {
     /// Where the pass continues. `None` between two passes.
     at: Option<(PartitionId, u8)>,
     next_pass: Instant,
-    /// Whether this pass goes at the highest rate.
+    /// Whether this pass keeps to the highest rate even if it must read from the disk.
     is_urgent: bool,
     /// The size of the stored data, and when it must be looked up again.
     size: (u64, Instant),
@@ -29,7 +29,8 @@ const LEISURE: u32 = 16;
 /// A node with more data is faster, so that it checks all of it within this time, if its rate allows that.
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// The bytes per second of a pass that is not urgent, if `rate` is its limit.
+/// The bytes per second of a pass that reads from the disk, if `rate` is its limit. Each record is a random read, and
+/// clients need the disk too.
 fn needed_rate(rate: u64, stored_bytes: u64) -> f64 {
     let daily = stored_bytes as f64 / DAY.as_secs_f64();
     daily.clamp(rate as f64 / f64::from(LEISURE), rate as f64)
@@ -91,7 +92,7 @@ impl Scrub {
         if begins {
             self.next_pass = now + interval;
         }
-        let rate = if self.is_urgent {
+        let rate = if self.is_urgent || !cx.store.replica.reads_wait() {
             rate as f64
         } else {
             needed_rate(rate, self.size.0)
