@@ -49,6 +49,8 @@ struct Fate {
     replaced: Option<(Nanos, usize)>,
     /// The last time that all owners ran, and had not replaced it.
     alive_until: Nanos,
+    /// Whether its key has ever had a single owner.
+    had_one_owner: bool,
 }
 
 /// What the owners had at some moments.
@@ -111,6 +113,7 @@ impl Facts {
         };
         let now = (world.now, world.losses.count());
         for (dot, fate) in fates {
+            fate.had_one_owner |= owners.len() == 1;
             let is_news = |known: Option<(Nanos, usize)>| known.is_none_or(|(_, losses)| losses < now.1);
             if is_news(fate.known) && is_majority(&|object| has_received(object, *dot)) {
                 fate.known = Some(now);
@@ -153,7 +156,10 @@ impl Facts {
                 // A key that was deleted before a snapshot leaves no record.
                 let is_shown_replaced = object.is_none_or(|object| has_replaced(object, *dot));
                 // After damage, an only owner no longer knows what its values have replaced.
-                let is_forgotten = fate.replaced.is_some_and(|(_, losses)| losses > 0);
+                let is_forgotten = fate.had_one_owner
+                    && fate.replaced.is_some()
+                    && lost_by(point.time) > Some(0)
+                    && fate.alive_until < point.time;
                 let may_be_replaced = (is_shown_replaced || is_forgotten)
                     && (fate.alive_until < point.time || lost_by(fate.alive_until) != lost_by(point.time));
                 if let Some((at, _)) = fate.known.filter(|seen| !has_it && !may_be_replaced && binds(seen)) {

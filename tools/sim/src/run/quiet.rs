@@ -22,10 +22,12 @@ impl Run<'_> {
             return Ok(());
         }
         self.with_strong(|strong, _| strong.have_readers_stopped = true);
-        self.advance(DETECTOR_MEMORY);
-        self.wait_until(CONVERGES_WITHIN, "idle nodes become quiet", |run| {
-            run.world.all_nodes(|usage| usage.quiet_peers > 0)
-        })?;
+        for pause in [0, DETECTOR_MEMORY] {
+            self.advance(pause);
+            self.wait_until(CONVERGES_WITHIN, "idle nodes become quiet", |run| {
+                run.world.all_nodes(|usage| usage.quiet_peers > 0)
+            })?;
+        }
         let frozen = self.plan.seed as usize % self.world.count();
         self.world.pause(frozen);
         self.advance(SUSPECT_AFTER + 2 * self.plan.network.delay.1 + MILLISECOND);
