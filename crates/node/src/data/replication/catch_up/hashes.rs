@@ -19,7 +19,7 @@ const FAR_SECONDS: u64 = 5;
 /// Slices alone do not do: a new owner learns that a range is equal only from a hash that it receives, and in each slice, busy partitions could
 /// hide a quiet one.
 const WHOLE_SECONDS: u64 = 5;
-/// Neither pause applies to the first rounds of an epoch. A small change then ends soon, and feeds soon know where new owners could continue.
+/// So many rounds at the start of an epoch are never skipped. A small change then ends soon, and feeds soon know where new owners could continue.
 const FIRST_ROUNDS: u64 = 3;
 /// A range that differs is divided into this many parts.
 const FAN_OUT: u32 = 16;

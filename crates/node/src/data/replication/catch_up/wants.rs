@@ -6,6 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulus_causality::{CausalContext, Instant};
 use annulus_ring::PartitionId;
 
+/// While fewer streams have begun, a new one goes first. Otherwise it would never begin if other requests fill a slow connection.
+const FEWEST_STREAMS: usize = 4;
+
 /// A partition of which the peer has something that this node lacks.
 #[derive(Debug)]
 pub(super) struct Wanted {
@@ -14,8 +17,6 @@ pub(super) struct Wanted {
     /// When to request it.
     pub(super) due: Instant,
     means: Means,
-    /// Whether a piece of its stream has arrived.
-    has_begun: bool,
     /// When it was first due.
     pub(super) since: Instant,
 }
@@ -37,7 +38,6 @@ impl Wanted {
             clock,
             due,
             means: Means::Log,
-            has_begun: false,
             since: due,
         }
     }
@@ -54,8 +54,8 @@ impl Wanted {
     }
 
     /// Its queue in [`Wants::by_due`].
-    fn queue(&self) -> usize {
-        usize::from(self.is_streamed() && !self.has_begun)
+    fn queue(&self, has_begun: bool) -> usize {
+        usize::from(self.is_streamed() && !has_begun)
     }
 }
 
@@ -65,6 +65,8 @@ pub(super) struct Wants {
     /// The second queue has the streams that have not begun. They come last, so that few partitions are half streamed at a time: their
     /// clocks are large, and they serve nothing.
     by_due: [BTreeSet<(Instant, PartitionId)>; 2],
+    /// The partitions of which a piece has arrived.
+    begun: BTreeSet<PartitionId>,
 }
 
 impl Wants {
@@ -74,18 +76,19 @@ impl Wants {
 
     pub(super) fn insert(&mut self, partition: PartitionId, wanted: Wanted) {
         self.remove(partition);
-        self.by_due[wanted.queue()].insert((wanted.due, partition));
+        self.by_due[wanted.queue(false)].insert((wanted.due, partition));
         self.by_partition.insert(partition, wanted);
     }
 
     pub(super) fn remove(&mut self, partition: PartitionId) {
         if let Some(wanted) = self.by_partition.remove(&partition) {
-            self.by_due[wanted.queue()].remove(&(wanted.due, partition));
+            self.by_due[wanted.queue(self.begun.remove(&partition))].remove(&(wanted.due, partition));
         }
     }
 
     pub(super) fn keep_only(&mut self, is_wanted: impl Fn(PartitionId) -> bool) {
         self.by_partition.retain(|partition, _| is_wanted(*partition));
+        self.begun.retain(|partition| is_wanted(*partition));
         for queue in &mut self.by_due {
             queue.retain(|(_, partition)| is_wanted(*partition));
         }
@@ -94,9 +97,10 @@ impl Wants {
     /// Does nothing if the partition is not wanted.
     fn update(&mut self, partition: PartitionId, change: impl FnOnce(&mut Wanted)) {
         if let Some(wanted) = self.by_partition.get_mut(&partition) {
-            self.by_due[wanted.queue()].remove(&(wanted.due, partition));
+            let has_begun = self.begun.contains(&partition);
+            self.by_due[wanted.queue(has_begun)].remove(&(wanted.due, partition));
             change(wanted);
-            self.by_due[wanted.queue()].insert((wanted.due, partition));
+            self.by_due[wanted.queue(has_begun)].insert((wanted.due, partition));
         }
     }
 
@@ -109,7 +113,12 @@ impl Wants {
     }
 
     pub(super) fn on_piece(&mut self, partition: PartitionId) {
-        self.update(partition, |wanted| wanted.has_begun = true);
+        if let Some(wanted) = self.by_partition.get(&partition)
+            && self.begun.insert(partition)
+        {
+            self.by_due[wanted.queue(false)].remove(&(wanted.due, partition));
+            self.by_due[wanted.queue(true)].insert((wanted.due, partition));
+        }
     }
 
     pub(super) fn on_log_short(&mut self, partition: PartitionId) {
@@ -138,8 +147,35 @@ impl Wants {
 
     /// Up to `most` partitions that are due from each queue, the longest overdue first.
     pub(super) fn due(&self, now: Instant, most: usize) -> impl Iterator<Item = PartitionId> + '_ {
-        let queues = self.by_due.iter();
-        let due = queues.flat_map(move |queue| queue.iter().take(most).take_while(move |(due, _)| *due <= now));
+        let due = |queue: usize| {
+            self.by_due[queue]
+                .iter()
+                .take(most)
+                .take_while(move |(due, _)| *due <= now)
+        };
+        let ahead = usize::from(self.begun.len() < FEWEST_STREAMS);
+        let due = due(1).take(ahead).chain(due(0)).chain(due(1).skip(ahead));
         due.map(|(_, partition)| *partition)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use annulus_ring::{Partitions, Placement};
+
+    use super::*;
+
+    #[test]
+    fn a_new_stream_goes_first_only_while_few_have_begun() {
+        let id = |index| Partitions::default().id(Placement::anywhere(3), index);
+        let (mut wants, now) = (Wants::default(), Instant::ZERO);
+        wants.insert(id(0), Wanted::from_log(CausalContext::new(), now));
+        (1..=6).for_each(|index| wants.insert(id(index), Wanted::streamed(CausalContext::new(), now)));
+        let order = |wants: &Wants| wants.due(now, 10).map(|partition| partition.index).collect::<Vec<_>>();
+        assert_eq!(order(&wants), [1, 0, 2, 3, 4, 5, 6]);
+        (3..=6).for_each(|index| wants.on_piece(id(index)));
+        assert_eq!(order(&wants), [0, 3, 4, 5, 6, 1, 2]);
+        wants.remove(id(3));
+        assert_eq!(order(&wants), [1, 0, 4, 5, 6, 2]);
     }
 }
