@@ -247,7 +247,7 @@ options! {
         kafka_brokers: Endpoints = "",
         /// Whether each record in Kafka contains its schema
         kafka_schema: Schema = "none",
-        /// Most stored data to check for damage per second, in the background; 0 turns the check off
+        /// Limit of the stored data to check for damage per second, in the background; 0 turns the check off
         #[arg(value_name = "SIZE")]
         scrub_rate: Size = Size(node().scrub_bytes_per_second),
         /// Data sent per second to owners that catch up; 0 sends as much as client requests leave room for

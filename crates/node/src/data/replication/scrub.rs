@@ -18,8 +18,9 @@ pub(crate) struct Scrub {
     next_pass: Instant,
     /// Whether this pass keeps to the highest rate even if it must read from the disk.
     is_urgent: bool,
-    /// The size of the stored data, and when it must be looked up again.
-    size: (u64, Instant),
+    stored_bytes: u64,
+    /// When `stored_bytes` must be looked up again. With sled, that reads a directory.
+    size_due: Instant,
     pace: Pace,
     readahead: Readahead,
 }
@@ -54,7 +55,8 @@ impl Scrub {
             at: None,
             next_pass: at,
             is_urgent,
-            size: (0, at),
+            stored_bytes: 0,
+            size_due: at,
             pace: Pace::starting(at),
             readahead: Readahead::default(),
         }
@@ -86,16 +88,16 @@ impl Scrub {
             return self.pace.rest(now, LOOK_FOR_FETCHES);
         }
         let interval = cluster.settings().scrub_interval;
-        if self.size.1 <= now {
-            self.size = (cx.store.replica.stored_size().bytes, now + interval);
-        }
         if begins {
             self.next_pass = now + interval;
         }
         let rate = if self.is_urgent || !cx.store.replica.reads_wait() {
             rate as f64
         } else {
-            needed_rate(rate, self.size.0)
+            if self.size_due <= now {
+                (self.stored_bytes, self.size_due) = (cx.store.replica.stored_size().bytes, now + interval);
+            }
+            needed_rate(rate, self.stored_bytes)
         };
         match cx.store.replica.scrub(self.at, SCRUB_BYTES) {
             Ok(scrubbed) => {
