@@ -196,7 +196,8 @@ impl CatchUp {
         let took = (cx.cluster.now() + REQUEST_TIMEOUT).saturating_duration_since(pending.deadline);
         let delay = took.saturating_sub(cx.cluster.round_trips().to(from).unwrap_or_default());
         co_owner.window.adapt(delay, co_owner.pending.len());
-        co_owner.fitting = if caught.len() < sent.len() {
+        let is_cut = |last: &Caught| matches!(last.part, CaughtPart::Streamed { until: Some(_), .. });
+        co_owner.fitting = if caught.len() < sent.len() || caught.last().is_some_and(is_cut) {
             Some(caught.len().max(1))
         } else {
             co_owner
