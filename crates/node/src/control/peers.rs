@@ -80,7 +80,7 @@ impl ControlPlane {
         }
         compare_records::<BucketRecord>(control, from, theirs.buckets_fingerprint);
         hear_declarations(control.cluster, control.catalog);
-        // Nodes of protocol 10 can say that they have finished before they have the last writes, so their stages are not cut short.
+        // A node of protocol 10 can report that too early. So with such nodes, the change still waits for the next round.
         let is_news = !had_finished && has_finished(control.cluster) && control.cluster.all_nodes_know_moves();
         if is_news && control.store.failure().is_none() {
             control.cluster.note_absent();

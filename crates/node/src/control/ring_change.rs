@@ -88,7 +88,7 @@ pub(crate) struct RingChanges {
     done: Option<(u64, Instant)>,
     /// Declarations of buckets that wait for the end of a change.
     placing: Vec<Declaring>,
-    /// The epoch in which they were last looked at.
+    /// The epoch in which `placing` was last tried.
     placed_in: u64,
     /// Cancellations whose clients wait until the new owners have given their copies back.
     cancelling: Vec<Cancelling>,

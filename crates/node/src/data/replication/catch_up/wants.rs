@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulus_causality::{CausalContext, Instant};
 use annulus_ring::PartitionId;
 
-/// While fewer streams have begun, a new one goes first. Otherwise it would never begin if other requests fill a slow connection.
+/// A new stream goes first until this many have begun. Otherwise, other requests could keep it waiting for ever.
 const FEWEST_STREAMS: usize = 4;
 
 /// A partition of which the peer has something that this node lacks.
