@@ -51,6 +51,8 @@ struct Fate {
     alive_until: Nanos,
     /// Whether its key has ever had a single owner.
     had_one_owner: bool,
+    /// The number of disks that had been lost when an owner was first seen with it.
+    losses_before: usize,
 }
 
 /// What the owners had at some moments.
@@ -95,7 +97,10 @@ impl Facts {
         // Each owner drops an expired version by itself, at its own time.
         let versions = copies.iter().flatten().flat_map(|(object, _)| object.versions());
         for (dot, _) in versions.filter(|(_, version)| version.expires.is_none()) {
-            fates.entry(*dot).or_default();
+            fates.entry(*dot).or_insert_with(|| Fate {
+                losses_before: world.losses.count(),
+                ..Fate::default()
+            });
         }
         let region_of = |at: usize| topology.member(owners[at]).map(|member| &member.region);
         let is_majority = |has: &dyn Fn(&Object) -> bool| {
@@ -160,8 +165,12 @@ impl Facts {
                     && fate.replaced.is_some()
                     && lost_by(point.time) > Some(0)
                     && fate.alive_until < point.time;
-                let may_be_replaced = (is_shown_replaced || is_forgotten)
-                    && (fate.alive_until < point.time || lost_by(fate.alive_until) != lost_by(point.time));
+                // The backup may have read a later write from the only disk that had it, before that disk was lost.
+                let may_have_lost_write = lost_by(point.time) > Some(fate.losses_before)
+                    && object.is_some_and(|object| has_replaced(object, *dot));
+                let may_be_replaced = may_have_lost_write
+                    || ((is_shown_replaced || is_forgotten)
+                        && (fate.alive_until < point.time || lost_by(fate.alive_until) != lost_by(point.time)));
                 if let Some((at, _)) = fate.known.filter(|seen| !has_it && !may_be_replaced && binds(seen)) {
                     return Err(point.broken(
                         COMPLETE,

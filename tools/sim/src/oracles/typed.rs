@@ -223,10 +223,12 @@ fn bounds<'a>(
     let (mut least, mut most) = (0, 0);
     for done in known {
         let is_over = done.window_end_us(given).is_some_and(|(_, latest)| latest < from_us);
-        // Another increment may have begun the window.
+        // Another increment may have begun the window. One without a `ttl` joins a window that is open, and otherwise stays.
         let may_be_over = || {
-            let mut ends = all.iter().filter_map(|first| first.window_end_us(given));
-            done.ttl_us.is_some() && ends.any(|(earliest, latest)| latest >= done.start_us && earliest <= until_us)
+            let may_join = |first: &&Done| done.ttl_us.is_some() || first.start_us <= done.begins_by_us;
+            let firsts = all.iter().filter(may_join);
+            let mut ends = firsts.filter_map(|first| first.window_end_us(given));
+            ends.any(|(earliest, latest)| latest >= done.start_us && earliest <= until_us)
         };
         let may_be_cleared = || all.iter().any(|other| other.clears() && other.may_have_seen(done));
         let by = done.amount();
