@@ -7,12 +7,15 @@ use annulus_membership::MACHINES_SINCE;
 use annulus_protocol::{
     BACKUPS_SINCE, CHECKS_SINCE, CLUSTER_LINKS_SINCE, GROUPS_SINCE, LINKS_SINCE, MOVES_SINCE, PINS_SINCE, RANKS_SINCE,
 };
-use annulus_ring::{Member, NodeId, Topology};
+use annulus_ring::{Member, NodeId, PartitionId, Topology};
 
 use crate::cluster::Cluster;
 
 /// The first protocol whose nodes say that a cancelled change would lose nothing.
 const GIVING_BACK_SINCE: u16 = 11;
+
+/// The first protocol whose new owners fetch the last writes of those that leave before they let a change end.
+const INHERITING_SINCE: u16 = 11;
 
 impl Cluster {
     /// Whether a peer speaks this protocol version, or a later one.
@@ -173,6 +176,13 @@ impl Cluster {
             return Err(Failure::NotReady { reason });
         }
         Ok(())
+    }
+
+    /// The new owners of a partition that could let the change end before they have the last writes of the owners that leave.
+    pub(crate) fn outdated_new_owners(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> + '_ {
+        let new = self.topology().into_iter();
+        let new = new.flat_map(move |topology| topology.gaining_owners(partition));
+        new.filter(|owner| *owner != self.me && !self.speaks(*owner, INHERITING_SINCE))
     }
 
     /// Whether a peer must [take over](Topology::takes_over) from owners that leave, and runs a version that does not. The change then waits

@@ -79,6 +79,7 @@ fn act_in_epoch(cluster: &mut Cluster, store: &mut Store) {
     cluster.trust_epoch();
     store.forget_loss_outside_ring(cluster);
     store.doubt_data(cluster);
+    store.note_last_writes(cluster);
     // Hints may have been waiting for this.
     store.check_hints_now(cluster);
 }
@@ -119,6 +120,7 @@ fn adopt(control: &mut Control<'_>, (id, key): (ClusterId, Secret), topology: To
             control.store.gain_partitions(control.cluster, control.outbox, before);
         }
     }
+    control.store.note_last_writes(control.cluster);
     if must_recover {
         control.store.recover_all(control.cluster, control.outbox);
     }

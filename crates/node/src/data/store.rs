@@ -10,6 +10,7 @@ pub(crate) mod fetches;
 mod frontiers;
 mod frozen;
 mod giving_back;
+mod handing_over;
 pub(crate) mod heard;
 pub(crate) mod history;
 pub(crate) mod late;
@@ -37,6 +38,7 @@ use self::durable::{Completion, Durable};
 use self::fetches::Fetches;
 use self::frozen::Frozen;
 use self::giving_back::Doubt;
+use self::handing_over::LastWrites;
 use self::heard::HeardClocks;
 use self::losses::{KnownLosses, Loss};
 use self::objects::HANDOFF_INTERVAL;
@@ -70,6 +72,7 @@ pub(crate) struct Store {
     pub(super) confirmation: Confirmation,
     pub(super) recovery: Recovery,
     doubt: Doubt,
+    last_writes: LastWrites,
     pub(super) witness: Witness,
     assumed_ring: Option<AssumedRing>,
     pub(super) losses: KnownLosses,
@@ -135,6 +138,7 @@ impl Store {
             confirmation: Confirmation::default(),
             recovery: Recovery::default(),
             doubt: Doubt::default(),
+            last_writes: LastWrites::default(),
             witness,
             assumed_ring,
             losses,

@@ -15,6 +15,7 @@ mod feeds;
 mod forged;
 mod full_disks;
 mod giving_back;
+mod handing_over;
 mod handoff;
 mod identity;
 mod interleavings;

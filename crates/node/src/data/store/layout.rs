@@ -49,10 +49,14 @@ impl Store {
         let writes_begin = stage(topology) == Some(Stage::WritingBoth) && stage(before) == Some(Stage::Copying);
         let reads_move = stage(topology) == Some(Stage::ReadingNew) && stage(before) != Some(Stage::ReadingNew);
         // An heir makes up for an owner that leaves. The change must not wait for other owners, because their disks may be full.
+        // They stand in only for a new owner of the last release.
         // Strong buckets need no heirs: their logs bring all writes.
         let inherits = |partition: PartitionId| {
             let is_heir = || {
+                let stands_in = !topology.leaving_owners(partition).contains(&cluster.me())
+                    && cluster.outdated_new_owners(partition).next().is_some();
                 cluster.gains(partition)
+                    || stands_in
                     || (before.takes_over(cluster.me(), partition) && !planted(Mutant::StayingTrusted))
             };
             let has_leaver = || {
@@ -160,7 +164,7 @@ impl Store {
             cluster.holds(partition) && is_open && !self.has_caught_up_without_absent(cluster, partition)
         };
         let mut unfinished = cluster.partitions_where(is_open).len() as u64 + self.unmoved_groups(cluster);
-        unfinished += self.replica.unprepared_partitions() as u64;
+        unfinished += self.replica.unprepared_partitions() as u64 + self.not_handed_over(cluster);
         unfinished += topology
             .members()
             .into_iter()
