@@ -5,7 +5,7 @@ mod endpoint;
 mod spans;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use annulus_http::{Finished, Telemetry};
 use bytes::Bytes;
@@ -122,21 +122,21 @@ impl Exporter {
         })?;
         let (head, body) = response.into_parts();
         let body = Limited::new(body, MAX_ANSWER_BYTES).collect().await;
-        let answer = body.ok().and_then(|body| serde_json::from_slice(&body.to_bytes()).ok());
+        let body = body.ok().map(http_body_util::Collected::to_bytes);
+        let answer = body.as_ref().and_then(|body| serde_json::from_slice(body).ok());
         let answer: Value = answer.unwrap_or_default();
         let why = format!("answers {}{}", head.status, reason(&answer["message"]));
         match head.status {
+            status if status.is_success() && !is_from_collector(&head.headers, body.as_deref(), &answer) => {
+                Err(Refusal::ForGood(format!(
+                    "{why}, but not as a collector does; it must be the collector's port for HTTP, usually 4318"
+                )))
+            }
             status if status.is_success() => check_partial_success(&answer["partialSuccess"]),
             StatusCode::TOO_MANY_REQUESTS
             | StatusCode::BAD_GATEWAY
             | StatusCode::SERVICE_UNAVAILABLE
-            | StatusCode::GATEWAY_TIMEOUT => {
-                let seconds = head
-                    .headers
-                    .get(header::RETRY_AFTER)
-                    .and_then(|text| text.to_str().ok()?.parse().ok());
-                Err(Refusal::ForNow(why, seconds.map(Duration::from_secs)))
-            }
+            | StatusCode::GATEWAY_TIMEOUT => Err(Refusal::ForNow(why, retry_after(&head.headers))),
             _ => Err(Refusal::ForGood(why)),
         }
     }
@@ -150,6 +150,24 @@ impl Exporter {
         };
         Ok(outgoing::connections(authorities))
     }
+}
+
+/// Whether a success is the answer of a collector, and not of a web server that answers every path. OTLP asks for a JSON object. Some
+/// collectors send nothing, or Protobuf.
+fn is_from_collector(headers: &HeaderMap, body: Option<&[u8]>, answer: &Value) -> bool {
+    let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
+    let kind = kind.unwrap_or_default().to_ascii_lowercase();
+    let is_empty = body.is_some_and(<[u8]>::is_empty) && !kind.starts_with("text/html");
+    answer.is_object() || is_empty || kind.starts_with("application/x-protobuf")
+}
+
+/// The pause that a collector asks for, in seconds or as a date. A date is compared with the collector's own clock, if it says its time.
+fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let text = |name| headers.get(name)?.to_str().ok();
+    let date = |name| httpdate::parse_http_date(text(name)?).ok();
+    let seconds = text(header::RETRY_AFTER)?.parse().ok().map(Duration::from_secs);
+    let now = date(header::DATE).unwrap_or_else(SystemTime::now);
+    seconds.or_else(|| date(header::RETRY_AFTER)?.duration_since(now).ok())
 }
 
 /// A collector can answer `200` although it has rejected spans. It does not say which, so the whole batch counts as dropped.
@@ -175,6 +193,41 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn headers(all: &[(&'static str, &'static str)]) -> HeaderMap {
+        let parse = |(name, value): &(&str, &str)| (name.parse().expect("a name"), value.parse().expect("a value"));
+        all.iter().map(parse).collect()
+    }
+
+    #[test]
+    fn a_web_page_has_taken_no_traces() {
+        for (kind, body, is_collector) in [
+            ("application/json", "{}", true),
+            ("application/json", "", true),
+            ("application/x-protobuf", "\n\0", true),
+            ("text/html; charset=utf-8", "<!doctype html>", false),
+            ("text/html", "", false),
+            ("text/plain", "OK", false),
+        ] {
+            let answer = serde_json::from_str(body).unwrap_or_default();
+            let found = is_from_collector(&headers(&[("content-type", kind)]), Some(body.as_bytes()), &answer);
+            assert_eq!(found, is_collector, "{kind} {body}");
+        }
+    }
+
+    #[test]
+    fn a_pause_is_seconds_or_a_date() {
+        let now = ("date", "Wed, 21 Oct 2015 07:28:00 GMT");
+        for (text, seconds) in [
+            ("7", Some(7)),
+            ("Wed, 21 Oct 2015 07:28:15 GMT", Some(15)),
+            ("Wed, 21 Oct 2015 07:27:00 GMT", None),
+            ("soon", None),
+        ] {
+            let pause = retry_after(&headers(&[now, ("retry-after", text)]));
+            assert_eq!(pause, seconds.map(Duration::from_secs), "{text}");
+        }
+    }
 
     #[test]
     fn rejected_spans_are_a_failure_that_is_not_retried() {
