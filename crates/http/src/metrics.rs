@@ -90,6 +90,19 @@ fn is_failure(status: u16) -> bool {
     status >= 500 || status == 429
 }
 
+fn is_for_data(route: usize) -> bool {
+    FOR_DATA.iter().any(|data| *data as usize == route)
+}
+
+/// Whether an alert or the dashboard shows these responses. Their series begin at 0, because `rate` in Prometheus misses the first value.
+fn is_watched(route: usize, status: u16) -> bool {
+    match status {
+        500 | 503 | 504 => is_for_data(route),
+        401 | 403 | 429 => is_for_data(route) || route == Route::None as usize,
+        _ => false,
+    }
+}
+
 /// Counts one more event, and returns its number.
 pub(crate) fn increment(counter: &AtomicU64) -> u64 {
     counter.fetch_add(1, Relaxed) + 1
@@ -193,10 +206,13 @@ impl Metrics {
 
     fn render_requests(&self, text: &mut Text) {
         let mut requests = text.counter("http_requests_total", "Requests answered.");
-        let statuses = || STATUSES.iter().map(u16::to_string).chain(["other".to_owned()]);
-        for (route, counts) in ROUTES.iter().zip(&self.requests) {
-            for (status, count) in statuses().zip(counts).filter(|(_, count)| count.load(Relaxed) > 0) {
-                requests.labelled(&[("route", route), ("status", &status)], count.load(Relaxed));
+        for (at, (route, counts)) in ROUTES.iter().zip(&self.requests).enumerate() {
+            let statuses = STATUSES.into_iter().map(Some).chain([None]);
+            for (status, count) in statuses.zip(counts.iter().map(|count| count.load(Relaxed))) {
+                if count > 0 || status.is_some_and(|status| is_watched(at, status)) {
+                    let status = status.map_or("other".to_owned(), |status| status.to_string());
+                    requests.labelled(&[("route", route), ("status", &status)], count);
+                }
             }
         }
     }
@@ -205,8 +221,8 @@ impl Metrics {
         let help = "Time from the head of a request to its response.";
         let mut durations = text.histogram("http_request_duration_seconds", help);
         let seconds = |micros: u64| micros as f64 / 1e6;
-        for (route, histogram) in ROUTES.iter().zip(&self.durations) {
-            if histogram.counts.iter().any(|count| count.load(Relaxed) > 0) {
+        for (at, (route, histogram)) in ROUTES.iter().zip(&self.durations).enumerate() {
+            if is_for_data(at) || histogram.counts.iter().any(|count| count.load(Relaxed) > 0) {
                 let bounds = BOUNDS.map(seconds).into_iter().chain([f64::INFINITY]);
                 let buckets = bounds.zip(histogram.counts.iter().map(|count| count.load(Relaxed)));
                 durations.buckets(

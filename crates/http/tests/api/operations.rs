@@ -33,6 +33,9 @@ fn metrics_include_the_node_and_the_http_server() {
             "fake_up 1",
             "annulus_http_requests_total{route=\"write_key\",status=\"204\"} 1",
             "annulus_http_request_duration_seconds_count{route=\"write_key\"} 1",
+            "annulus_http_requests_total{route=\"write_key\",status=\"503\"} 0",
+            "annulus_http_requests_total{route=\"none\",status=\"429\"} 0",
+            "annulus_http_request_duration_seconds_count{route=\"read_key\"} 0",
             "annulus_http_accepted_total 2",
             "annulus_http_overdue_total{what=\"idle\"} 0",
         ] {
