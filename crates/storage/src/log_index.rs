@@ -68,6 +68,8 @@ impl Needed {
 #[derive(Debug, Default)]
 pub(crate) struct LogIndex {
     partitions: PartitionMap<Places>,
+    /// About how many entries of each partition are not the first one of their write. Only for reports.
+    further: PartitionMap<usize>,
     needed: Needed,
     /// Batches whose records no owner needs. Change feeds may still need them.
     superfluous: BatchSet,
@@ -86,6 +88,18 @@ impl LogIndex {
         if let Some(former) = places.insert((entry.actor, *entry.counters.start()), place) {
             self.needed.release(former.batch);
         }
+    }
+
+    /// The entry that was inserted last belongs to the same write as the one before it. A forwarded write can have two dots (ADR 16).
+    pub(crate) fn note_further_entry(&mut self, partition: PartitionId) {
+        *self.further.get_or_default(partition) += 1;
+    }
+
+    /// About how many writes so many of a partition's recent dots are.
+    pub(crate) fn writes_among(&self, partition: PartitionId, dots: u64) -> u64 {
+        let further = self.further.get(partition).copied().unwrap_or(0);
+        let share = (u128::from(dots) * further as u128).checked_div(self.length(partition) as u128);
+        (dots - share.unwrap_or(0).min(dots.into()) as u64).max(dots.min(1))
     }
 
     /// Call this after the last entry of a batch. If none of its entries is needed, its record can be deleted.
@@ -108,6 +122,9 @@ impl LogIndex {
     /// Gives each part of a divided partition all entries of the whole one. The clock of each part contains all these dots, so its owners
     /// may lack any of them.
     pub(crate) fn divide(&mut self, layout: &Layout) {
+        for (whole, further) in self.further.take_all() {
+            self.further.extend(layout.parts_of(whole).map(|part| (part, further)));
+        }
         for (whole, places) in self.partitions.take_all() {
             let parts: Vec<PartitionId> = layout.parts_of(whole).collect();
             for (_, place) in places.range(..) {
@@ -119,6 +136,7 @@ impl LogIndex {
     }
 
     pub(crate) fn forget(&mut self, partition: PartitionId) {
+        self.further.remove(partition);
         for (_, place) in self.partitions.remove(partition).unwrap_or_default().range(..) {
             self.needed.release(place.batch);
         }
@@ -135,7 +153,11 @@ impl LogIndex {
         matches: impl Fn(&Place) -> bool,
     ) {
         if let Some(places) = self.partitions.get_mut(partition) {
+            let before = places.len();
             places.remove_if(starts, matches, |place| self.needed.release(place.batch));
+            if let Some(further) = self.further.get_mut(partition) {
+                *further = (*further * places.len()).div_ceil(before.max(1));
+            }
             if places.is_empty() {
                 self.partitions.remove(partition);
             }

@@ -343,11 +343,15 @@ impl<E: Engine> Replica<E> {
         let batch_times = &mut self.batch_times;
         *batch_times = BatchTimes::default();
         log::read_since(&self.engine, first.saturating_sub(1), &mut |batch| {
-            for entry in &batch.entries {
+            for (at, entry) in batch.entries.iter().enumerate() {
+                let is_further = at > 0 && batch.entries[at - 1].scope == entry.scope;
                 for partition in layout.parts_of(entry.partition) {
                     // A partition without a clock was forgotten. No owner would release its entries.
                     if batch.number > checkpoint || !clocks.get(partition).is_empty() {
                         log_index.insert(partition, entry, batch.number);
+                        if is_further {
+                            log_index.note_further_entry(partition);
+                        }
                     }
                 }
             }

@@ -156,3 +156,22 @@ fn a_damaged_hint_is_reported_and_does_not_prevent_a_start() {
             .any(|line| line.contains("is lost, unless another fallback"))
     );
 }
+
+#[test]
+fn the_lag_of_an_owner_counts_a_forwarded_overwrite_once() {
+    let mut world = World::formed(3);
+    let (owners, _) = world.preference("k");
+    world.put(owners[1], "k", "v", None, Options::default()).unwrap();
+    world.advance(MINUTE);
+    let lag = format!(
+        "replication_behind_writes{{peer=\"{}\"}}",
+        world.settings(owners[2]).name.as_str()
+    );
+    world.kill(owners[2]);
+    world.advance(MINUTE);
+    for _ in 0..20 {
+        world.put(owners[1], "k", "v", None, Options::default()).unwrap();
+        world.advance(MINUTE / 60);
+    }
+    assert_eq!([0, 1].map(|at| world.metric(owners[at], &lag)), [20, 20]);
+}

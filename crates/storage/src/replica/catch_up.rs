@@ -151,6 +151,11 @@ impl<E: Engine> Replica<E> {
         self.log_index.length(partition)
     }
 
+    /// About how many writes so many of a partition's recent dots, or log entries, are. Some writes have two.
+    pub fn writes_among(&self, partition: PartitionId, dots: u64) -> u64 {
+        self.log_index.writes_among(partition, dots)
+    }
+
     /// Releases log entries for these dots, which every owner has incorporated.
     pub fn release_log(&mut self, partition: PartitionId, everywhere: &CausalContext) {
         self.log_index.release(partition, everywhere);

@@ -279,6 +279,11 @@ impl<E: Engine> Replica<E> {
                     *counters.end(),
                 );
             }
+            for _ in new.open_ranges().skip(1) {
+                self.layout
+                    .parts_of(whole)
+                    .for_each(|part| self.log_index.note_further_entry(part));
+            }
             received.add(brought.volume(&new));
             all.union(&new);
         }

@@ -19,8 +19,8 @@ impl CatchUp {
             .collect();
     }
 
-    /// How far this node and each peer that shares partitions with it are apart. The clocks of a peer that is away are unknown, so each log
-    /// entry of a shared partition counts as a write that it lacks.
+    /// How far this node and each peer that shares partitions with it are apart. The clocks of a peer that is away are unknown, so it
+    /// is taken to lack all writes in the log of a shared partition.
     pub(crate) fn lags(&self, cluster: &Cluster, store: &Store) -> BTreeMap<NodeId, api::PeerLag> {
         let is_away = |peer: &NodeId| !self.peers.contains_key(peer) && !cluster.is_reachable(*peer);
         let mut lags: BTreeMap<NodeId, api::PeerLag> = BTreeMap::new();
@@ -30,7 +30,8 @@ impl CatchUp {
         for (peer, lag) in lags.iter_mut().filter(|(peer, _)| is_away(peer)) {
             for partition in store.replica.logged_partitions() {
                 if self.shared.contains(*peer, partition) {
-                    lag.behind += store.replica.log_length(partition) as u64;
+                    let entries = store.replica.log_length(partition) as u64;
+                    lag.behind += store.replica.writes_among(partition, entries);
                     lag.partitions += 1;
                 }
             }
@@ -79,8 +80,8 @@ fn lag_to(store: &Store, peer: NodeId, mut visit: impl FnMut(PartitionId, u64, u
     let mut sum = api::PeerLag::default();
     for (partition, theirs) in store.heard.of(peer) {
         let clock = store.replica.clock(partition);
-        let behind = count_writes(&clock.difference(theirs));
-        let ahead = count_writes(&theirs.difference(clock));
+        let [behind, ahead] = [clock.difference(theirs), theirs.difference(clock)]
+            .map(|dots| store.replica.writes_among(partition, count_writes(&dots)));
         if behind > 0 || ahead > 0 {
             sum.behind = sum.behind.saturating_add(behind);
             sum.ahead = sum.ahead.saturating_add(ahead);
