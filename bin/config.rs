@@ -2,6 +2,7 @@
 
 mod instance;
 mod layers;
+mod memory;
 mod units;
 
 use std::collections::BTreeSet;
@@ -24,6 +25,7 @@ use crate::otlp::OtlpEndpoint;
 use crate::security::Plain;
 
 pub(crate) use layers::Arguments;
+pub(crate) use memory::memory_limit;
 pub(crate) use units::{Endpoint, Size, Span};
 
 /// Why a configuration is invalid. `place` is the option, variable or file that is wrong.
@@ -286,15 +288,16 @@ impl Config {
     /// # Errors
     /// [`ConfigError`] names the place and the option.
     pub(crate) fn load(arguments: Arguments) -> Result<Config, ConfigError> {
-        Config::load_with(arguments, |variable| std::env::var_os(variable))
+        Config::load_with(arguments, |variable| std::env::var_os(variable), memory_limit())
     }
 
     pub(crate) fn load_with(
         arguments: Arguments,
         environment: impl Fn(&str) -> Option<OsString>,
+        memory: Option<Size>,
     ) -> Result<Config, ConfigError> {
         let instance = arguments.instance;
-        let config = Config::try_from(arguments.layered(environment)?)?;
+        let config = Config::try_from(arguments.layered(environment, memory)?)?;
         match instance {
             Some(number) => config.of_instance(number),
             None => Ok(config),
@@ -537,11 +540,19 @@ mod tests {
     use clap::{Args, Command, FromArgMatches};
 
     pub(super) fn load(flags: &str) -> Result<Config, ConfigError> {
+        load_within(flags, None)
+    }
+
+    pub(super) fn load_within(flags: &str, memory: Option<Size>) -> Result<Config, ConfigError> {
         let command = Arguments::augment_args(Command::new("test").no_binary_name(true));
         let matches = command
             .try_get_matches_from(flags.split_whitespace())
             .expect("valid flags");
-        Config::load_with(Arguments::from_arg_matches(&matches).expect("valid flags"), |_| None)
+        Config::load_with(
+            Arguments::from_arg_matches(&matches).expect("valid flags"),
+            |_| None,
+            memory,
+        )
     }
 
     #[test]

@@ -84,7 +84,6 @@ fn configuration(http: &Endpoint, directory: &Path) -> Result<Config, ConfigErro
     let quiet = ["--log", "warn", "--drain-delay", "0s"].map(std::ffi::OsStr::new);
     let serve = Serve::parse_from(own.into_iter().chain(options).chain(quiet));
     // In a shell for client commands, this variable names an administrator's certificate.
-    Config::load_with(serve.arguments, |variable| {
-        std::env::var_os(variable).filter(|_| variable != "ANNULUS_CERTIFICATE")
-    })
+    let environment = |variable: &str| std::env::var_os(variable).filter(|_| variable != "ANNULUS_CERTIFICATE");
+    Config::load_with(serve.arguments, environment, crate::config::memory_limit())
 }

@@ -23,7 +23,7 @@ use tokio::net::{TcpListener, TcpSocket, lookup_host};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, LocalSet};
 
-use crate::config::{Config, ConfigError, Endpoint};
+use crate::config::{Config, ConfigError, Endpoint, memory_limit};
 use crate::engine::{EngineKind, EngineSizes};
 use crate::kafka::Copying;
 use crate::logs;
@@ -314,6 +314,9 @@ impl<'a> Server<'a> {
             version = self.settings.version,
             "starting"
         );
+        if let Some(warning) = memory_limit().and_then(|limit| self.config.exceeds(limit)) {
+            tracing::warn!(node = %self.config.name, "{warning}");
+        }
     }
 
     /// Runs one incarnation after the other, until one is stopped or refused.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Command, FromArgMatches};
 
-use super::{ConfigError, Options, default_texts};
+use super::{ConfigError, Options, Size, default_texts};
 
 /// The command-line arguments of `annulus serve` and `annulus config check`.
 #[derive(Args, Clone, Debug, Default)]
@@ -21,14 +21,20 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    /// Merges all layers. `environment` returns the value of a variable.
-    pub(super) fn layered(self, environment: impl Fn(&str) -> Option<OsString>) -> Result<Options, ConfigError> {
+    /// Merges all layers. `environment` returns the value of a variable. `memory` is what the process may use.
+    pub(super) fn layered(
+        self,
+        environment: impl Fn(&str) -> Option<OsString>,
+        memory: Option<Size>,
+    ) -> Result<Options, ConfigError> {
         let from_environment = read_environment(environment)?;
         let from_file = match self.config.or(from_environment.config) {
             Some(path) => read_file(&path)?,
             None => Options::default(),
         };
-        Ok(self.options.or(from_environment.options).or(from_file).or(defaults()))
+        let chosen = self.options.or(from_environment.options).or(from_file);
+        let defaults = memory.map_or_else(defaults, |limit| defaults().within(limit, &chosen));
+        Ok(chosen.or(defaults))
     }
 }
 
@@ -154,7 +160,7 @@ fn parse(option: &str, value: &str) -> Result<Options, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, units::Size};
+    use crate::config::Config;
 
     fn arguments(flags: &[&str]) -> Arguments {
         let command = Arguments::augment_args(Command::new("test").no_binary_name(true));
@@ -324,7 +330,7 @@ mod tests {
             "--capacity=2.5",
             "--restored",
         ];
-        let config = Config::load_with(arguments(&flags), nothing).expect("a valid configuration");
+        let config = Config::load_with(arguments(&flags), nothing, None).expect("a valid configuration");
         let printed = config.to_toml();
         let read = parse_file("printed", &printed).expect("a valid configuration");
         let again = Config::try_from(read.or(defaults())).expect("a valid configuration");

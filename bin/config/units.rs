@@ -6,22 +6,21 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A number of bytes, written as `512`, `64KiB`, `1.5GiB` or `10MB`.
+/// A number of bytes, written as `512`, `64KiB`, `1.5GiB` or `10MB`. As in Kubernetes, the `B` may be left out: `512Mi`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "Written", into = "String")]
 pub(crate) struct Size(pub(crate) u64);
 
-const UNITS: [(&str, u64); 10] = [
-    ("TiB", 1 << 40),
-    ("GiB", 1 << 30),
-    ("MiB", 1 << 20),
-    ("KiB", 1 << 10),
-    ("TB", 1_000_000_000_000),
-    ("GB", 1_000_000_000),
-    ("MB", 1_000_000),
-    ("KB", 1_000),
-    ("kB", 1_000),
-    ("B", 1),
+const UNITS: [(&str, u64); 9] = [
+    ("Ti", 1 << 40),
+    ("Gi", 1 << 30),
+    ("Mi", 1 << 20),
+    ("Ki", 1 << 10),
+    ("T", 1_000_000_000_000),
+    ("G", 1_000_000_000),
+    ("M", 1_000_000),
+    ("K", 1_000),
+    ("k", 1_000),
 ];
 
 impl FromStr for Size {
@@ -29,10 +28,12 @@ impl FromStr for Size {
 
     fn from_str(text: &str) -> Result<Size, String> {
         let refuse = || format!("{text:?} is not a size: write a number and B, KiB, MiB, GiB or TiB, such as 64MiB");
+        let short = text.strip_suffix('B').unwrap_or(text);
         let (number, unit) = UNITS
             .iter()
-            .find_map(|(name, bytes)| text.strip_suffix(name).map(|number| (number.trim_end(), *bytes)))
-            .unwrap_or((text, 1));
+            .find_map(|(name, bytes)| Some((short.strip_suffix(name)?, *bytes)))
+            .unwrap_or((short, 1));
+        let number = number.trim_end();
         if let Ok(whole) = number.parse::<u64>() {
             return whole.checked_mul(unit).map(Size).ok_or_else(refuse);
         }
@@ -57,7 +58,7 @@ impl fmt::Display for Size {
             .iter()
             .find(|(_, bytes)| self.0 >= *bytes && self.0.is_multiple_of(*bytes))
         {
-            Some((name, bytes)) => write!(f, "{}{name}", self.0 / bytes),
+            Some((name, bytes)) => write!(f, "{}{name}B", self.0 / bytes),
             None => write!(f, "{}B", self.0),
         }
     }
@@ -207,10 +208,22 @@ mod tests {
             ("1MiB", 1 << 20),
             ("1.5 KiB", 1536),
             ("10MB", 10_000_000),
+            ("512Mi", 512 << 20),
+            ("2G", 2_000_000_000),
         ] {
             assert_eq!(text.parse::<Size>(), Ok(Size(bytes)), "{text}");
         }
-        for text in ["", "MiB", "-1", "1 parsec", "99999999999TiB", "1e9", "nan", "infB"] {
+        for text in [
+            "",
+            "MiB",
+            "-1",
+            "1 parsec",
+            "99999999999TiB",
+            "1e9",
+            "nan",
+            "infB",
+            "512m",
+        ] {
             assert!(text.parse::<Size>().is_err(), "{text}");
         }
     }
