@@ -235,6 +235,7 @@ async fn restore(backup: &Backup<InMemory>, time_ms: Option<u64>) -> Result<Rest
         // The point may not be later than it was asked for, whatever it says.
         time: time_of(point.time_ms.min(time_ms.unwrap_or(u64::MAX))),
         complete_until: time_of(point.complete_until_ms.unwrap_or(0)),
+        knows_of_loss: (point.buckets.values()).any(|generation| generation.facts.losses().certain > 0),
         keys,
     })
 }

@@ -135,6 +135,14 @@ impl Losses {
         dots.is_subset(&abandoned)
     }
 
+    /// Whether no disk has kept some of these writes to a key.
+    pub(crate) fn has_lost_any(&self, address: &Address, layout: &Layout, mut dots: impl Iterator<Item = Dot>) -> bool {
+        let mut address = address.clone();
+        address.relocate(&smallest(layout));
+        let lost = lost_in(&self.everywhere, layout, address.partition);
+        dots.any(|dot| lost.contains(dot))
+    }
+
     /// Where the write with this number and this token has survived.
     pub(crate) fn left(
         &self,

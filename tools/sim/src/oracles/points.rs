@@ -27,6 +27,8 @@ pub(crate) type Name = (String, Vec<u8>);
 pub(crate) struct Restored {
     pub(crate) time: Nanos,
     pub(crate) complete_until: Nanos,
+    /// Whether the cluster has told the backup of a loss.
+    pub(crate) knows_of_loss: bool,
     pub(crate) keys: BTreeMap<Name, Object>,
 }
 
@@ -247,7 +249,16 @@ pub(crate) fn check_equal(point: &Restored, world: &World, keys: &[(Address, Vec
         };
         let name = name_of(address);
         let (restored, stored) = (lasting(point.keys.get(&name)), lasting(Some(&stored)));
-        if restored != stored {
+        // Nobody notices the loss of a write that no peer has heard of. A backup that has read it keeps it.
+        let has_lost_write = || {
+            let node = world.processes.iter().find_map(|process| process.node.as_ref());
+            node.is_some_and(|node| {
+                world
+                    .losses
+                    .has_lost_any(address, node.replica().layout(), restored.iter().copied())
+            })
+        };
+        if restored != stored && (point.knows_of_loss || !has_lost_write()) {
             return Err(format!(
                 "{}: the backup has {restored:?}, and the owners have {stored:?}",
                 shown(&name)
