@@ -26,6 +26,20 @@ fn a_standby_of_a_standby_does_not_switch() {
 }
 
 #[test]
+fn a_repair_that_is_ordered_before_the_source_answers_empties_no_bucket_that_it_lacks() {
+    let (mut source, standby) = (Cluster::start(1), Cluster::start(1));
+    standby.write("b/k", "v");
+    source.kill(0);
+    standby.follow("dr", "b", &source, json!({"standby": true}));
+    let repair = standby.request(0, "POST", "/v1/links/dr?op=repair&keep=source", &[], b"");
+    assert_eq!(repair.status, 202, "{}", repair.text());
+    source.restart(0);
+    eventually("the result", || !standby.link("dr")["verified"].is_null());
+    assert_eq!(standby.link("dr")["verified"]["different"], 1);
+    assert_eq!(standby.get(0, "/v1/kv/b/k").text(), "v");
+}
+
+#[test]
 fn a_link_to_a_bucket_that_does_not_exist_warns_and_does_not_switch() {
     let (source, standby) = (Cluster::start(1), Cluster::start(1));
     source.write("carts/eve", "bread");

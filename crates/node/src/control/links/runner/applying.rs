@@ -107,6 +107,9 @@ impl Runner {
         let reach = facts.map(|facts| facts.reach.clone()).unwrap_or_default();
         let has_changes = errand == Errand::Follow && matches!(self.progress.position, LinkPosition::Following(_));
         let mut caution = self.caution(tools.control.cluster, tools.control.catalog, !has_changes, &reach);
+        if errand == Errand::Review {
+            self.spare_bucket_without_source(tools.control.outbox);
+        }
         if let Some(Aim::Repair(keep)) = self.check.as_ref().map(|check| check.aim) {
             caution.keep = (errand == Errand::Review && !is_partial).then_some(keep);
         }

@@ -1,6 +1,6 @@
 //! Decides when a link compares its bucket with the source, what it requires of each key, and what follows from the result (ADR 37).
 
-use annulus_causality::{Caution, Demand, Difference, Doubt, Origin, Reach};
+use annulus_causality::{Caution, Demand, Difference, Doubt, Keep, Origin, Reach};
 use annulus_coordinator::{LinkRole, LinkTask, Verified};
 use annulus_protocol::{CheckBasis, LinkPosition};
 use annulus_ring::Key;
@@ -12,6 +12,7 @@ use crate::control::links::runner::check::{Aim, Check, Pass};
 use crate::control::links::runner::{Errand, Runner};
 use crate::data::store::Store;
 use crate::io::Severity;
+use crate::outbox::Outbox;
 
 impl Runner {
     /// The order that is not finished.
@@ -91,6 +92,22 @@ impl Runner {
                 self.basis(control.catalog, control.store),
                 Pass::WithCopy,
             ));
+        }
+    }
+
+    /// A repair that would empty a bucket which the source does not have only counts the differences. Such an order is refused, unless it is
+    /// given before the link has heard its source.
+    pub(super) fn spare_bucket_without_source(&mut self, outbox: &mut Outbox) {
+        let would_empty = |check: &&mut Check| check.aim == Aim::Repair(Keep::Source);
+        if self.progress.source.lacks_bucket
+            && let Some(check) = self.check.as_mut().filter(would_empty)
+        {
+            check.aim = Aim::Verify;
+            let (link, bucket) = (self.title(), &self.progress.source_bucket);
+            let text = format!(
+                "Link {link} repairs nothing, because its source has no bucket {bucket}. To delete all keys, declare the bucket there first."
+            );
+            outbox.log(Severity::Warn, text);
         }
     }
 
