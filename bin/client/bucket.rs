@@ -188,6 +188,7 @@ impl Settings {
             consistency: self.consistency,
             survives: None,
             accept_loss: None,
+            lacks_keys: None,
             change: None,
             n: self.n,
             regions: (!self.regions.is_empty()).then(|| self.regions.into_iter().collect()),
@@ -341,6 +342,13 @@ pub(crate) async fn declaration_of(client: &Client, bucket: &str) -> Result<Opti
 /// Whether a bucket is strong. `None` stands for one that is not declared.
 pub(crate) fn is_strong(declaration: Option<&Declaration>) -> bool {
     declaration.is_some_and(|bucket| bucket.consistency == Some(Consistency::Strong))
+}
+
+/// For commands that save a bucket whose keys a link has left out. What they save must not look complete.
+pub(crate) fn warn_of_lacking_keys(bucket: &str) {
+    eprintln!(
+        "warning: bucket {bucket} is strong, and a standby gets no keys of such buckets; save it from the primary"
+    );
 }
 
 /// A declaration without the settings that have no meaning in it. Nodes show them, but refuse them.

@@ -187,6 +187,25 @@ fn a_key_is_read_as_it_was() {
 }
 
 #[test]
+fn a_backup_of_a_standby_deletes_no_keys_of_strong_buckets() {
+    let (primary, standby, place) = (Cluster::start(1), Cluster::start(1), Place::new());
+    send(&primary, "PUT buckets/locks", &[], r#"{"consistency":"strong"}"#);
+    put(&primary, "locks/k", "eve");
+    let link = serde_json::json!({"from": [primary.urls()], "bucket": "*", "standby": true});
+    send(&standby, "PUT links/dr", &[], &link.to_string());
+    eventually("the strong bucket", || {
+        let declaration = standby.get(0, "/v1/buckets/locks").json();
+        declaration["consistency"] == "strong" && declaration["lacks_keys"] == true
+    });
+    let _backup = place.back_up(&standby, "");
+    place.next_point();
+    assert!(place.log().contains("bucket locks is strong"), "{}", place.log());
+    let restore = format!("restore PLACE --replace --url {}", primary.urls());
+    place.fails(&restore, 1, "a backup of a standby");
+    assert_eq!(value(&primary, "locks/k").as_deref(), Some("eve"));
+}
+
+#[test]
 fn a_restore_that_does_not_fit_writes_nothing() {
     let (cluster, place) = (Cluster::start(1), Place::new());
     ["a/k", "z/k"].iter().for_each(|key| put(&cluster, key, "v"));

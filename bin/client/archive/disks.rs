@@ -438,6 +438,7 @@ impl KnownRing {
             name: String::new(),
             consistency: config.placement.is_strong().then_some(Consistency::Strong),
             survives: None,
+            lacks_keys: None,
             accept_loss: None,
             change: None,
             n: shape.as_ref().map(Shape::copies),

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::client::{
     absent::Absent,
-    bucket::{declarable, declaration_of, is_strong},
+    bucket::{declarable, declaration_of, is_strong, warn_of_lacking_keys},
     each::each,
     etag,
     failure::Failure,
@@ -68,6 +68,9 @@ impl Save<'_> {
         let mut report = Report::new("export", "written", None);
         let patience = Arc::new(Patience::new(self.deadline));
         for (bucket, declaration) in buckets {
+            if declaration.as_ref().is_some_and(|known| known.lacks_keys == Some(true)) {
+                warn_of_lacking_keys(&bucket);
+            }
             let is_strong = is_strong(declaration.as_ref());
             let options = if is_strong {
                 without_quorums(&self.options)

@@ -188,6 +188,15 @@ impl Restore {
             .await
             .map_err(|why| location.failed(why))?;
         declarations.retain(|bucket, _| buckets.contains_key(bucket));
+        for (bucket, _) in declarations.iter().filter(|(_, known)| known.lacks_keys == Some(true)) {
+            let why = format!("this is a backup of a standby, which gets no keys of the strong bucket {bucket}");
+            if self.replace {
+                return Err(location.failed(format!(
+                    "{why}; --replace would delete them; use a backup of the primary, or name another bucket with --bucket"
+                )));
+            }
+            eprintln!("warning: {why}");
+        }
         let access = if self.accounts {
             Some(self.missing_access(client, backup, access).await?)
         } else {

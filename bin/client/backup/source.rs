@@ -52,6 +52,10 @@ impl Source for Cluster {
             .map_err(classify)?;
         let known = &mut *self.known();
         if survey.access.is_some() || survey.buckets != known.buckets {
+            let lacking = survey.buckets.iter().filter(|bucket| bucket.lacks_keys == Some(true));
+            for bucket in lacking.filter(|bucket| !known.buckets.contains(bucket)) {
+                crate::client::bucket::warn_of_lacking_keys(&bucket.bucket);
+            }
             (known.buckets, known.access_tag) = (survey.buckets, Some(survey.access_tag));
             if let Some(access) = survey.access {
                 known.access = access;

@@ -107,6 +107,9 @@ pub struct Bucket {
     /// Lets a strong bucket serve again after a standby was promoted without its keys. Ignored when a bucket is declared: only a patch does that.
     #[serde(default, skip_serializing)]
     pub accept_loss: Option<bool>,
+    /// `true` if a link has left out the keys of this strong bucket. Ignored when a bucket is declared.
+    #[serde(default, skip_serializing)]
+    pub lacks_keys: Option<bool>,
     /// Whether the bucket is declared. Others are listed because they hold keys, and have the defaults. Ignored when a bucket is declared.
     #[serde(default = "yes", skip_serializing)]
     pub declared: bool,
@@ -157,6 +160,9 @@ pub struct Declaration {
     /// Maximum number of siblings of a key.
     #[cfg_attr(feature = "openapi", schemars(range(min = 1, max = 1024)))]
     pub max_siblings: u16,
+    /// `true` if the bucket is strong, and this cluster is or was a standby, which gets no keys of such buckets. Otherwise left out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lacks_keys: Option<bool>,
     /// `false` in a list, if the bucket is not declared but holds keys. Otherwise left out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub declared: Option<bool>,

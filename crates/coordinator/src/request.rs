@@ -383,6 +383,8 @@ pub struct BucketView {
     pub is_declared: bool,
     /// What a strong bucket can lose and still take writes. `None` for an eventual one.
     pub survives: Option<annulus_api::Survives>,
+    /// Whether it is strong, and a link has left out its keys.
+    pub lacks_keys: bool,
 }
 
 /// The answer to `GET /v1/buckets`.

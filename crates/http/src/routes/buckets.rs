@@ -234,7 +234,8 @@ fn copies_by_region(copies: &Value) -> Result<BTreeMap<String, u8>, Problem> {
 }
 
 fn is_member(name: &str) -> bool {
-    matches!(name, "bucket" | "survives" | "change" | "accept_loss") || MEMBERS.split(", ").any(|member| member == name)
+    matches!(name, "bucket" | "survives" | "change" | "accept_loss" | "lacks_keys")
+        || MEMBERS.split(", ").any(|member| member == name)
 }
 
 fn set(spec: &mut BucketSpec, bucket: &Bucket, name: &str, value: &Value) -> Result<(), Problem> {
@@ -253,10 +254,10 @@ fn set(spec: &mut BucketSpec, bucket: &Bucket, name: &str, value: &Value) -> Res
         // Only a patch acts on it, because programs repeat their declarations.
         "accept_loss" if value.is_boolean() => {}
         "accept_loss" => return Err(invalid("accept_loss", "it must be true or false")),
-        // GET returns this member, `declared`, `survives` and `change`, so PUT must accept them.
+        // GET returns this member, `declared`, `lacks_keys`, `survives` and `change`, so PUT must accept them.
         "bucket" if value == bucket.as_str() => {}
         "bucket" => return Err(invalid("bucket", "it must be the bucket in the path")),
-        "declared" if value.is_boolean() => {}
+        "declared" | "lacks_keys" if value.is_boolean() => {}
         "survives" | "change" if value.is_string() => {}
         _ => {
             let detail = format!("a declaration has no member {name:?}; its members are {MEMBERS}");
@@ -356,6 +357,7 @@ pub(super) fn document(view: &BucketView) -> api::Declaration {
         conflicts: shown_conflicts(config.conflicts),
         ttl: config.ttl.map(duration_text),
         max_siblings: config.max_siblings,
+        lacks_keys: view.lacks_keys.then_some(true),
         declared: None,
     };
     if !config.placement.is_strong() {

@@ -587,6 +587,7 @@ fn view(bucket: Bucket, config: BucketConfig, is_declared: bool) -> BucketView {
     BucketView {
         change: None,
         n: config.placement.eventual().number(),
+        lacks_keys: false,
         survives: config.placement.is_strong().then_some(api::Survives::Node),
         bucket,
         config,

@@ -363,6 +363,7 @@ fn changes_placement(cluster: &Cluster, catalog: &Catalog, bucket: &Bucket, conf
 /// A bucket that is moving shows the shape that it will have.
 pub(super) fn bucket_view(
     cluster: &Cluster,
+    catalog: &Catalog,
     bucket: Bucket,
     mut config: BucketConfig,
     is_declared: bool,
@@ -383,6 +384,7 @@ pub(super) fn bucket_view(
         change: topology
             .and_then(|topology| topology.move_of(&bucket, placement))
             .map(|change| change.id),
+        lacks_keys: catalog.lacks_keys(&bucket),
         bucket,
         config,
         is_declared,
@@ -408,7 +410,13 @@ fn survives(cluster: &Cluster, shape: Option<&Shape>) -> Survives {
 
 pub(crate) fn read_bucket(cluster: &Cluster, catalog: &Catalog, bucket: Bucket) -> Reply {
     match catalog.buckets().config(&bucket) {
-        Some(config) => Ok(Answer::Bucket(bucket_view(cluster, bucket, config.clone(), true))),
+        Some(config) => Ok(Answer::Bucket(bucket_view(
+            cluster,
+            catalog,
+            bucket,
+            config.clone(),
+            true,
+        ))),
         None => Err(Failure::NoSuchBucket {
             bucket: bucket.as_str().into(),
         }),

@@ -156,7 +156,15 @@ fn declare_reply(control: &Control<'_>, work: &DeclareWork) -> Reply {
     let view = match &work.declaration {
         Declaration::Bucket(record) => {
             let config = record.config.clone();
-            config.map(|config| Answer::Bucket(bucket_view(cluster, record.bucket.clone(), config, true)))
+            config.map(|config| {
+                Answer::Bucket(bucket_view(
+                    cluster,
+                    control.catalog,
+                    record.bucket.clone(),
+                    config,
+                    true,
+                ))
+            })
         }
         Declaration::Consumer(record) => consumer_view(cluster, control.store, record).map(Answer::Consumer),
         Declaration::Link(record) => record

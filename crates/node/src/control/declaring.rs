@@ -151,6 +151,7 @@ impl Declaring {
         };
         let mut present = bucket_view(
             cluster,
+            catalog,
             self.bucket.clone(),
             catalog.bucket_config(cluster, &self.bucket),
             true,
@@ -310,6 +311,7 @@ fn check_stored(control: &mut Control<'_>, mut declaring: Declaring, version: (u
         _ if is_undone => Err(timed_out(1, 0, Outcome::Unknown)),
         _ => Ok(Answer::Bucket(bucket_view(
             control.cluster,
+            control.catalog,
             declaring.bucket,
             config,
             true,

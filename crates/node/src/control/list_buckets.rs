@@ -276,7 +276,12 @@ fn buckets_view(cluster: &Cluster, catalog: &Catalog, work: BucketsWork) -> Buck
     // A bucket can be declared after a node has named it.
     let buckets: BTreeMap<Bucket, BucketView> = undeclared
         .chain(declared)
-        .map(|(bucket, config, is_declared)| (bucket.clone(), bucket_view(cluster, bucket, config, is_declared)))
+        .map(|(bucket, config, is_declared)| {
+            (
+                bucket.clone(),
+                bucket_view(cluster, catalog, bucket, config, is_declared),
+            )
+        })
         .collect();
     BucketsView {
         buckets: buckets.into_values().collect(),
