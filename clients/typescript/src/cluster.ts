@@ -354,7 +354,8 @@ export class Cluster {
       const response = await fetch(`${node}${request.path}${query && `?${query}`}`, {
         method: request.method,
         headers: added.length > 0 ? new Headers([...(request.headers ?? []), ...added]) : request.headers,
-        ...(hasToken && { redirect: "manual" }),
+        // Nodes send no redirects. One could take a token elsewhere, or turn a write into a read that seems to succeed.
+        redirect: "manual",
         body: request.body as Uint8Array<ArrayBuffer>,
         cache: "no-store", // Otherwise browsers may answer reads themselves, with old values.
         signal: signal ? AbortSignal.any([timeout, signal]) : timeout,
@@ -408,6 +409,14 @@ export const isBrowser = () => "location" in globalThis;
 
 /** The problem document in an answer. */
 function problemOf(response: Response, body: Uint8Array): Problem {
+  if (response.type === "opaqueredirect" || [301, 302, 303, 307, 308].includes(response.status)) {
+    // A URL may have secrets before an "@" and after a "?".
+    const location = response.headers.get("location")?.replace(/[?#].*|(?<=\/\/)[^/]*@/g, "");
+    return {
+      title: `the answer is a redirect${location ? ` to ${location}` : ""}`,
+      detail: "the client follows none. Give it the final URL of the nodes",
+    };
+  }
   try {
     const problem = JSON.parse(toText(body));
     if (problem.title) return problem;

@@ -329,6 +329,28 @@ test("a token follows no redirect", async (t) => {
   assert.equal(requests, 1);
 });
 
+test("a redirect is the same error with and without a token", async (t) => {
+  const paths: string[] = [];
+  const server = createServer((request, response) => {
+    const [, status] = request.url?.split("/") ?? [];
+    paths.push(String(status));
+    const location = `http://mia:secret@${request.headers.host}/elsewhere?secret`;
+    response.writeHead(Number(status), { location, connection: "close" }).end();
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close());
+  const proxy = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  for (const status of [301, 302, 303, 307, 308]) {
+    for (const options of [{}, { token: "annulus_secret" }]) {
+      const counters = new Client(`${proxy}/${status}`, options).counters("b");
+      const expected = { status, title: `the answer is a redirect to ${proxy}/elsewhere` };
+      await assert.rejects(counters.get("k"), expected);
+      await assert.rejects(counters.increment("k"), expected);
+      assert.deepEqual(paths.splice(0), [String(status), String(status)]);
+    }
+  }
+});
+
 test("unusable credentials are explained, and not shown", async () => {
   await writeFile(file("wide"), "\ufeffannulus_secret", "utf16le");
   await writeFile(file("empty"), "\n");
