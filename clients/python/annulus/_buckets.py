@@ -285,6 +285,22 @@ class BaseBucket:
         return self._configure("declare", "PUT", json.dumps(document).encode())
 
     @method
+    def declaration(self) -> Plan[dict[str, Any] | None]:
+        """Returns the bucket's declaration, or `None` if it is not declared. Any right in the bucket is enough."""
+        return self._declaration()
+
+    def _declaration(self) -> Plan[dict[str, Any] | None]:
+        request = Request(f"read the declaration of {self.name}", "GET", f"/v1/buckets/{self.name}")
+        try:
+            response = yield from self._cluster.send(request, self._cluster.end())
+        except AnnulusError as error:
+            if error.type != "urn:annulus:problem:no-such-bucket":
+                raise
+            return None
+        self._cluster.consistencies.learn_from_declaration(self.name, response)
+        return {"declared": True, **response.json()}
+
+    @method
     def configure(self, **settings: Unpack[SettingsPatch]) -> Plan[None]:
         """Changes these settings of the bucket, and keeps the others. `None` gives a setting its default."""
         document = dict.fromkeys(settings) | json_members(settings)
@@ -592,6 +608,25 @@ class Values(BaseBucket):
             "PUT", key, *self._parameters(options), headers, content, idempotent, given_key
         )
         return Written(context_of(response), response.headers.get("etag"), revision_of(response))
+
+    @method
+    def delete_if_present(
+        self, key: Key, *, idempotency_key: str | None = None, **options: Unpack[WriteOptions]
+    ) -> Plan[bool]:
+        """Deletes a key, and returns whether it had a value.
+
+        In a strong bucket, only one of several concurrent calls returns `True`. In an eventual one, that holds while no
+        node fails.
+        """
+        return self._delete_if_present(key, idempotency_key, options)
+
+    def _delete_if_present(self, key: Key, given_key: str | None, options: WriteOptions) -> Plan[bool]:
+        headers = condition_headers(None, "*")
+        try:
+            yield from self._send("DELETE", key, *self._parameters(options), headers, given_key=given_key)
+        except ConditionFailedError:
+            return False
+        return True
 
     @method
     def touch(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 from urllib.parse import quote
 from urllib.request import urlopen
 
@@ -188,3 +189,13 @@ def test_eventual_increment_is_not_repeated(cluster: LocalCluster, client: Clien
                 counters.increment("k")
             assert direct.get("k") == total
         assert [b"idempotency-key" in write for write in relay.writes] == [True, False]
+
+
+@pytest.mark.parametrize("consistency", ["eventual", "strong"])
+def test_declaration_is_read_and_a_delete_says_what_it_found(client: Client, consistency: Any) -> None:
+    bucket = client.bucket(f"present-{consistency}")
+    assert bucket.declaration() is None
+    bucket.declare(consistency=consistency, ttl="1h")
+    assert bucket.declaration() in client.buckets()
+    bucket.put("k", 1)
+    assert (bucket.delete_if_present("k"), bucket.delete_if_present("k"), bucket.get("k")) == (True, False, None)

@@ -272,6 +272,21 @@ abstract class Keys {
     await this.#configure("declare", "PUT", options, this.#declaration(declarable(settings)));
   }
 
+  /** Returns the bucket's declaration, or `undefined` if it is not declared. Any right in the bucket is enough. */
+  async declaration(options: CallOptions = {}): Promise<Declaration | undefined> {
+    const path = `/v1/buckets/${this.name}`;
+    const request = { operation: `read the declaration of ${this.name}`, method: "GET", path };
+    try {
+      const answer = await this.cluster.send(request, this.cluster.begin(options));
+      this.cluster.consistencies.learnFromDeclaration(this.name, answer);
+      const { max_siblings: maxSiblings, ...members } = JSON.parse(toText(answer.body));
+      return { ...members, declared: true, maxSiblings };
+    } catch (error) {
+      if (error instanceof AnnulusError && error.type === "urn:annulus:problem:no-such-bucket") return undefined;
+      throw error;
+    }
+  }
+
   /** Changes these settings of the bucket, and keeps the others. `null` gives a setting its default. */
   async configure(settings: SettingsPatch, options: CallOptions = {}): Promise<void> {
     await this.#configure("configure", "PATCH", options, this.#declaration(settings));
@@ -505,6 +520,21 @@ export class Bucket<T> extends Keys {
     const answer = await this.send("PUT", key, this.cluster.beginTolerant(options, ...PUT_OPTIONS), request);
     const etag = answer.headers.get("etag") ?? undefined;
     return { context: contextOf(answer, { isWrite: true }), etag, revision: revisionOf(answer) };
+  }
+
+  /**
+   * Deletes a key, and returns whether it had a value. In a strong bucket, only one of several concurrent calls returns
+   * `true`. In an eventual one, that holds while no node fails.
+   */
+  async deleteIfPresent(key: Key, options: WriteOptions & IdempotencyOptions = {}): Promise<boolean> {
+    checkNames(options, ["idempotencyKey"]);
+    try {
+      await this.delete(key, { ...options, ifMatch: "*" });
+      return true;
+    } catch (error) {
+      if (error instanceof ConditionFailedError) return false;
+      throw error;
+    }
   }
 
   /**
@@ -750,6 +780,14 @@ abstract class Mergeable extends Keys {
 // biome-ignore lint/suspicious/noConfusingVoidType: `Promise<Count>` must fit where `Promise<void>` does.
 export type Count = bigint & void;
 
+/** What an increment has made of a counter. */
+export interface Total {
+  /** `undefined` if the node does not know it, because all owners of the key are away. */
+  count: bigint | undefined;
+  /** When the counter's window ends. `undefined` if it has none. */
+  expires: Date | undefined;
+}
+
 /** A bucket whose keys are counters. Concurrent increments add up. */
 export class CounterBucket extends Mergeable {
   protected override readonly conflicts = "counter";
@@ -772,6 +810,14 @@ export class CounterBucket extends Mergeable {
     if (count !== null) return BigInt(count) as Count;
     // Nodes of version 0.1.0 do not return the count. An error here would look as if nothing had been added.
     return (await this.get(key).catch(() => undefined)) as Count;
+  }
+
+  /** As `increment`, but also returns when the counter's window ends. */
+  async add(key: Key, by: number | bigint = 1, options: IncrementOptions = {}): Promise<Total> {
+    checkNames(options, ["idempotencyKey"]);
+    const { headers } = await this.operate("increment", key, options, { by });
+    const [count, expires] = [headers.get("annulus-count"), headers.get("annulus-expires")];
+    return { count: count === null ? undefined : BigInt(count), expires: expires ? new Date(expires) : undefined };
   }
 
   /** Gives the counter this value. Its window stays. Unlike an increment, it can be repeated. */

@@ -24,6 +24,7 @@ export type {
   SetBucket,
   Settings,
   SettingsPatch,
+  Total,
   TouchOptions,
   TtlOptions,
   WriteOptions,

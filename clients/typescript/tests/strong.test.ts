@@ -187,3 +187,22 @@ test("an eventual increment is not repeated", async (t) => {
     [true, false],
   );
 });
+
+for (const consistency of ["eventual", "strong"] as const) {
+  test(`a declaration is read, and writes say what they have found (${consistency})`, async () => {
+    const bucket = client.bucket(`present-${consistency}`);
+    assert.equal(await bucket.declaration(), undefined);
+    await bucket.declare({ consistency, ttl: "1h" });
+    const listed = (await client.buckets()).find((found) => found.bucket === bucket.name);
+    assert.deepEqual(await bucket.declaration(), listed);
+    await bucket.put("k", 1);
+    assert.deepEqual([await bucket.deleteIfPresent("k"), await bucket.deleteIfPresent("k")], [true, false]);
+
+    const counters = client.counters(`totals-${consistency}`);
+    await counters.declare({ consistency });
+    const { count, expires } = await counters.add("k", 2, { ttl: "1h" });
+    assert.ok(count === 2n && expires && expires > new Date());
+    assert.deepEqual(await counters.add("k", 1, { ttl: "1m" }), { count: 3n, expires });
+    assert.deepEqual(await counters.add("lasting"), { count: 1n, expires: undefined });
+  });
+}
