@@ -1,0 +1,125 @@
+/** The store in real applications with express-session, which publishes no tests for stores. */
+
+import { promisify } from "node:util";
+import { type SessionStoreOptions, sessionStore } from "annulus/express-session";
+import express from "express";
+import session, { type SessionData, type SessionOptions } from "express-session";
+import { expect, test } from "vitest";
+import { client, errorsLogged, serve, Visitor } from "./support.js";
+
+declare module "express-session" {
+  interface SessionData {
+    user: string;
+    visits: number;
+  }
+}
+
+async function start(options: SessionStoreOptions, settings: Partial<SessionOptions> = {}) {
+  const store = sessionStore(session, client, options);
+  const slow: (() => void)[] = [];
+  const app = express().use(session({ store, secret: "s", resave: false, saveUninitialized: false, ...settings }));
+  app.get("/login", async (request, response) => {
+    await promisify(request.session.regenerate).call(request.session);
+    request.session.user = "mia";
+    response.send(request.sessionID);
+  });
+  app.get("/logout", (request, response, next) => {
+    request.session.destroy((error) => (error ? next(error) : response.send("bye")));
+  });
+  app.get("/user", (request, response) => response.send(request.session.user ?? "nobody"));
+  app.get("/slow/:action", async (request, response) => {
+    if (request.params.action === "reload") await promisify(request.session.reload).call(request.session);
+    await new Promise<void>((resolve) => slow.push(resolve));
+    if (request.params.action !== "read") request.session.visits = 1;
+    response.send("done");
+  });
+  return { url: await serve(app), store, slow };
+}
+
+const secondsLeft = async (name: string) => {
+  const { expires } = await client.bucket("express-session").read(name);
+  return ((expires?.getTime() ?? Number.NaN) - Date.now()) / 1000;
+};
+
+test.each([
+  ["change", false],
+  ["reload", false],
+  ["read", false],
+  ["read", true],
+])("a slow request (%s, resave: %s) does not undo a logout", async (action, resave) => {
+  const [one, two] = [await start({}, { resave }), await start({}, { resave })];
+  const mia = new Visitor();
+  await mia.open(`${one.url}/login`);
+  const { cookie } = mia;
+  const request = new Visitor(cookie).open(`${one.url}/slow/${action}`);
+  await expect.poll(() => one.slow.length, { timeout: 10_000 }).toBe(1);
+  expect((await mia.open(`${two.url}/user`)).text).toBe("mia");
+  await mia.open(`${two.url}/logout`);
+  one.slow[0]?.();
+  expect((await request).text).toBe("done");
+  expect((await new Visitor(cookie).open(`${one.url}/user`)).text).toBe("nobody");
+});
+
+test("a login ends the session before it", async () => {
+  const { url } = await start({});
+  const mia = new Visitor();
+  await mia.open(`${url}/login`);
+  const old = new Visitor(mia.cookie);
+  await mia.open(`${url}/login`);
+  expect([(await old.open(`${url}/user`)).text, (await mia.open(`${url}/user`)).text]).toEqual(["nobody", "mia"]);
+});
+
+test("a session lasts as long as its cookie, and a request prolongs it", async () => {
+  const { url } = await start({ prefix: "aged" }, { cookie: { maxAge: 3_600_000 } });
+  const mia = new Visitor();
+  const name = `aged:${(await mia.open(`${url}/login`)).text}`;
+  expect(await secondsLeft(name)).toBeCloseTo(3600, -2);
+  await client.bucket("express-session").touch(name, { ttl: "1m" });
+  await mia.open(`${url}/user`);
+  expect(await secondsLeft(name)).toBeCloseTo(3600, -2);
+
+  const ageless = await start({ ttl: "2h" });
+  expect(await secondsLeft(`:${(await mia.open(`${ageless.url}/login`)).text}`)).toBeCloseTo(7200, -2);
+});
+
+test("the optional methods see only their prefix", async () => {
+  const open = (prefix: string) => {
+    const store = sessionStore(session, client, { prefix });
+    const bound = <F extends (...args: never[]) => void>(method: F) => method.bind(store) as F;
+    const { get, set, all, length, clear } = store;
+    return {
+      get: promisify(bound(get)),
+      set: promisify(bound(set)),
+      all: promisify(bound(all)),
+      length: promisify(bound(length)),
+      clear: promisify(bound(clear)),
+    };
+  };
+  const [shop, other] = [open("shop"), open("shop:2")];
+  const data = { cookie: { originalMaxAge: null }, visits: 2 ** 60 } as SessionData;
+  const long = "x".repeat(2000);
+  for (const id of ["a/{b}", long]) await shop.set(id, { ...data });
+  await other.set("c", { ...data });
+  expect(await shop.get(long)).toEqual(data);
+  expect(await shop.all()).toEqual([long, "a/{b}"].map((id) => ({ ...data, id })));
+  await shop.set(long, { ...data, cookie: { originalMaxAge: 1, expires: new Date(0) } });
+  expect([await shop.get(long), await shop.length()]).toEqual([null, 1]);
+  await shop.clear();
+  expect([await shop.length(), await other.length()]).toEqual([0, 1]);
+});
+
+test("an eventual bucket fails the request", async () => {
+  const logged = errorsLogged();
+  await client.bucket("sessions-lww").declare({ conflicts: "lww" });
+  const { url, store } = await start({ bucket: "sessions-lww" });
+  const { status, text } = await new Visitor().open(`${url}/login`);
+  expect([status, text]).toEqual([500, expect.stringContaining("sessions need a strong bucket")]);
+  store.destroy("without a callback");
+  await expect.poll(() => logged.join(), { timeout: 10_000 }).toContain("annulus: SetupError");
+});
+
+test("mistakes in the arguments are reported", () => {
+  expect(() => sessionStore(client as never, client)).toThrow("must be the module express-session");
+  expect(() => sessionStore(session, client, { tll: 1 } as object)).toThrow('Did you mean "ttl"?');
+  expect(() => sessionStore(session, client, { ttl: 0 })).toThrow("must not be 0");
+});
