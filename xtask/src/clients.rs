@@ -11,38 +11,54 @@ use crate::programs;
 /// Checks and tests the libraries in `clients/` on real clusters. Both at the same time, because their tests mostly wait for nodes.
 pub(crate) fn check(root: &Path) -> Result<(), String> {
     let annulus = programs::build(root)?.join("annulus");
-    thread::scope(|scope| {
-        let python = scope.spawn(|| check_python(root, &annulus));
-        let typescript = check_typescript(root, &annulus);
-        python
-            .join()
-            .map_err(|_| "the check of the Python library panicked")??;
-        typescript
-    })
+    together(|| check_python(root, &annulus), || check_typescript(root, &annulus))
 }
 
 fn check_python(root: &Path, annulus: &Path) -> Result<(), String> {
     let tools = install(root, &["--editable", "clients/python[dev]"])?;
-    for arguments in [
-        &["ruff", "check", ".", "../../tests/released"][..],
-        &["ruff", "format", "--check", ".", "../../tests/released"],
-        &["mypy"],
-        &["pytest", "--quiet"],
-    ] {
+    let run = |arguments: &[&str]| {
         let mut command = Command::new(tools.join(arguments[0]));
         command.args(&arguments[1..]).env("ANNULUS_BIN", annulus);
-        crate::run_in(&root.join("clients/python"), &mut command)?;
-    }
-    Ok(())
+        crate::run_in(&root.join("clients/python"), &mut command)
+    };
+    // Django's own tests mostly wait: for their download, and until values expire.
+    together(
+        || run(&["python", "tests/django_suite.py"]),
+        || {
+            run(&["ruff", "check", ".", "../../tests/released"])?;
+            run(&["ruff", "format", "--check", ".", "../../tests/released"])?;
+            run(&["mypy"])?;
+            run(&["pytest", "--quiet"])
+        },
+    )
 }
 
 fn check_typescript(root: &Path, annulus: &Path) -> Result<(), String> {
-    for arguments in [&["ci"][..], &["run", "lint"], &["test"]] {
-        let mut command = Command::new("npm");
-        command.args(arguments).env("ANNULUS_BIN", annulus);
-        crate::run_in(&root.join("clients/typescript"), &mut command)?;
-    }
-    Ok(())
+    let npm = |folder: &Path, arguments: &[&str]| {
+        crate::run_in(folder, Command::new("npm").args(arguments).env("ANNULUS_BIN", annulus))
+    };
+    let library = root.join("clients/typescript");
+    let frameworks = library.join("tests/frameworks");
+    npm(&library, &["ci"])?;
+    together(
+        || npm(&frameworks, &["ci"]),
+        || npm(&library, &["run", "lint"]).and_then(|()| npm(&library, &["test"])),
+    )?;
+    // Not at the same time as the library's tests, which build the files that these load.
+    npm(&frameworks, &["test"])
+}
+
+/// Runs two checks at the same time, and waits for both.
+fn together(
+    first: impl FnOnce() -> Result<(), String> + Send,
+    second: impl FnOnce() -> Result<(), String>,
+) -> Result<(), String> {
+    thread::scope(|scope| {
+        let first = scope.spawn(first);
+        let second = second();
+        first.join().map_err(|_| "a check of the libraries panicked")??;
+        second
+    })
 }
 
 /// Sends random requests to a node, and compares the answers with the OpenAPI description.
