@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::routes::parameters::{self, Parameter};
 use crate::routes::responses::{self, Header, Refusal};
-use crate::routes::{ANYTHING, Body, Input, Kind, Operation, Resource, Shape, Verb};
+use crate::routes::{Body, Input, Kind, Operation, Resource, SENT_VALUE, Shape, Verb};
 use schemas::{Direction, Schemas, parsed};
 
 /// The description of the whole API, in OpenAPI 3.1.
@@ -90,7 +90,7 @@ impl Components {
                 Input::Value(about) => json!({
                     "required": false,
                     "description": about,
-                    "content": self.content(ANYTHING, Direction::Request),
+                    "content": self.content(SENT_VALUE, Direction::Request),
                 }),
             };
         }
@@ -135,22 +135,35 @@ impl Components {
 
     fn content(&mut self, bodies: &[Body], direction: Direction) -> Map<String, Value> {
         let entry = |body: &Body| {
-            (
-                body.media_type.to_owned(),
-                json!({ "schema": self.schemas.of(body.shape, direction) }),
-            )
+            let schema = self.schemas.of(body.shape, direction);
+            let entry = match body.shape {
+                // `schema` is about the whole body. Only OpenAPI 3.2 has `itemSchema` for a line.
+                Shape::Lines(_) => json!({ "schema": { "type": "string" }, "x-itemSchema": schema }),
+                _ => json!({ "schema": schema }),
+            };
+            (body.media_type.to_owned(), entry)
         };
         bodies.iter().map(entry).collect()
     }
 
     fn parameter(&mut self, parameter: &Parameter) -> Value {
-        let entry = json!({
+        let mut entry = json!({
             "name": parameter.name,
             "in": parameter.place,
             "required": parameter.is_required,
             "description": parameter.about,
             "schema": parsed(parameter.schema),
         });
+        if let Some(object) = parameter.within {
+            entry["name"] = object.into();
+            entry["style"] = "form".into();
+            entry["explode"] = true.into();
+            entry["schema"] = json!({
+                "type": "object",
+                "propertyNames": { "const": parameter.name },
+                "additionalProperties": entry["schema"],
+            });
+        }
         add(&mut self.parameters, parameter.id, entry);
         reference("parameters", parameter.id)
     }

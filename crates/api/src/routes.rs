@@ -104,6 +104,8 @@ pub enum Shape {
     Document(#[cfg(feature = "openapi")] fn(&mut schemars::SchemaGenerator) -> schemars::Schema),
     /// The schema of this name in `openapi/described.json`. The type of such a body is private to the server.
     Described(&'static str),
+    /// One JSON document per line, each [described](Shape::Described) by the schema of this name.
+    Lines(&'static str),
     /// This JSON Schema.
     Schema(&'static str),
 }
@@ -270,16 +272,28 @@ const fn described(media_type: &'static str, name: &'static str) -> Body {
     body(media_type, Shape::Described(name))
 }
 
+const fn lines(name: &'static str) -> Body {
+    body("application/x-ndjson", Shape::Lines(name))
+}
+
 const fn text(media_type: &'static str) -> Body {
     body(media_type, Shape::Schema(parameters::TEXT))
 }
 
 const BINARY: Shape = Shape::Schema(r#"{"type":"string","format":"binary"}"#);
-/// A value has any media type. Generators of clients need one that they know, too.
-pub(crate) const ANYTHING: &[Body] = &[
-    body("*/*", Shape::Schema("{}")),
+/// A value in a request has any media type. Generators take the schema from the first entry, and the media type from the second.
+///
+/// The `allOf` changes no meaning. Without it, a generated Go client takes only files, and cannot leave out the body, as an increment must.
+#[cfg(feature = "openapi")]
+pub(crate) const SENT_VALUE: &[Body] = &[
+    body(
+        "*/*",
+        Shape::Schema(r#"{"type":"string","format":"binary","allOf":[{}]}"#),
+    ),
     body("application/octet-stream", BINARY),
 ];
+/// A value in a response. Generators look only at the first entry, so their clients return the bytes without parsing them.
+const READ_VALUE: &[Body] = &[body("*/*", BINARY), body("application/json", Shape::Schema("{}"))];
 const ANY_OBJECT: Body = body("application/json", Shape::Schema(r#"{"type":"object"}"#));
 const BACKUP_PAGE: Body = body("application/vnd.annulus.backup", BINARY);
 const LINK_PAGE: Body = body("application/vnd.annulus.follow", BINARY);

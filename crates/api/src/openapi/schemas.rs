@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use schemars::generate::SchemaSettings;
 use schemars::transform::RecursiveTransform;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::{add, reference};
 use crate::routes::Shape;
@@ -41,7 +41,7 @@ impl Schemas {
         match (shape, direction) {
             (Shape::Document(schema), Direction::Request) => schema(&mut self.requests).into(),
             (Shape::Document(schema), Direction::Response) => schema(&mut self.responses).into(),
-            (Shape::Described(name), _) => reference("schemas", name),
+            (Shape::Described(name) | Shape::Lines(name), _) => reference("schemas", name),
             (Shape::Schema(text), _) => parsed(text),
         }
     }
@@ -51,6 +51,11 @@ impl Schemas {
         let derived = self.requests.take_definitions(true).into_iter();
         for (name, schema) in derived.chain(self.responses.take_definitions(true)) {
             add(&mut all, &name, schema);
+        }
+        // This is the default. But unless it is written out, generated Go clients refuse the members that later versions add.
+        let objects = all.values_mut().filter_map(Value::as_object_mut);
+        for object in objects.filter(|schema| schema.contains_key("properties")) {
+            object.entry("additionalProperties").or_insert(true.into());
         }
         all
     }
@@ -87,6 +92,13 @@ fn simplify(schema: &mut Schema) {
         schema.insert("type".to_owned(), "string".into());
         schema.insert("enum".to_owned(), words.into_iter().map(|(word, _)| word).collect());
     }
+    // Of an `anyOf`, some generators make a class that cannot hold a string. Of a condition, they make a value of any type.
+    if let Some([string, object]) = string_or_object(schema) {
+        schema.remove("anyOf");
+        schema.insert("if".to_owned(), json!({ "type": "string" }));
+        schema.insert("then".to_owned(), string);
+        schema.insert("else".to_owned(), object);
+    }
     if !text.is_empty() {
         schema.insert("description".to_owned(), text.replace("`None`", "`null`").into());
     }
@@ -99,6 +111,16 @@ fn words_of(schema: &Schema) -> Option<Vec<(String, String)>> {
     choices
         .map(|choice| text(choice, "const").zip(text(choice, "description")))
         .collect()
+}
+
+/// If a schema allows a string or an object: the schemas of both.
+fn string_or_object(schema: &Schema) -> Option<[Value; 2]> {
+    match schema.get("anyOf")?.as_array()?.as_slice() {
+        [string, object] if string["type"] == "string" && object["type"] == "object" => {
+            Some([string.clone(), object.clone()])
+        }
+        _ => None,
+    }
 }
 
 impl JsonSchema for JsonKey {

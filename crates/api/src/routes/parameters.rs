@@ -15,6 +15,8 @@ pub struct Parameter {
     pub about: &'static str,
     /// Its JSON Schema. A `default` must be valid together with all other defaults, because generated clients send them all.
     pub schema: &'static str,
+    /// If generated clients cannot use `name`: the name of an object that has this parameter as its only member. Requests look the same.
+    pub within: Option<&'static str>,
 }
 
 const fn query(name: &'static str, about: &'static str, schema: &'static str) -> Parameter {
@@ -25,6 +27,7 @@ const fn query(name: &'static str, about: &'static str, schema: &'static str) ->
         is_required: false,
         about,
         schema,
+        within: None,
     }
 }
 
@@ -59,7 +62,8 @@ pub(super) const TEXT: &str = r#"{"type":"string"}"#;
 pub(super) const NUMBER: &str = r#"{"type":"integer","format":"int64"}"#;
 const FLAG: &str = r#"{"type":"boolean"}"#;
 const NAME: &str = r#"{"type":"string","pattern":"^[A-Za-z0-9._-]{1,64}$"}"#;
-const QUORUM: &str = r##"{"$ref":"#/components/schemas/Quorum"}"##;
+/// Not the schema `Quorum`, because generated clients cannot put a choice of types into a query.
+const QUORUM: &str = r#"{"type":"string","pattern":"^(one|quorum|all|local_quorum|each_quorum|0*([1-9]|1[0-6]))$"}"#;
 
 /// What the placeholders in paths stand for.
 pub const IN_PATHS: &[Parameter] = &[
@@ -99,8 +103,20 @@ pub const EVERYWHERE: &[Parameter] = &[
     ),
 ];
 
-pub(super) const R: Parameter = query("r", "How many owners must answer a read", QUORUM);
-pub(super) const W: Parameter = query("w", "How many replicas must store a write", QUORUM);
+/// A generated Go client calls its receivers `r`, and does not compile with a parameter of that name.
+pub(super) const R: Parameter = Parameter {
+    within: Some("readQuorum"),
+    ..query(
+        "r",
+        "The parameter `r`: how many owners must answer a read. It has the same values as `w`",
+        QUORUM,
+    )
+};
+pub(super) const W: Parameter = query(
+    "w",
+    "How many replicas must store a write: a number, `one`, `quorum` or `all`. For buckets with `regions` also `local_quorum` or `each_quorum`",
+    QUORUM,
+);
 pub(super) const SLOPPY: Parameter = query(
     "sloppy",
     "Whether other nodes may stand in for owners that are away",
@@ -230,16 +246,16 @@ pub(super) const ATOMIC_TIMEOUT: Parameter = Parameter {
 pub(super) const LINK_OP: Parameter = query(
     "op",
     "What the link should do",
-    r#"{"enum":["promote","verify","repair","drain"]}"#,
+    r#"{"type":"string","enum":["promote","verify","repair","drain"]}"#,
 )
 .required()
 .known_as("linkOp");
 pub(super) const KEEP: Parameter = query(
     "keep",
     "Required for `repair`, and refused otherwise: `source` drops what only this bucket has, `both` keeps it",
-    r#"{"enum":["source","both"]}"#,
+    r#"{"type":"string","enum":["source","both"]}"#,
 );
-pub(super) const ACCOUNT_OP: Parameter = query("op", "What to replace", r#"{"const":"token"}"#)
+pub(super) const ACCOUNT_OP: Parameter = query("op", "What to replace", r#"{"type":"string","enum":["token"]}"#)
     .required()
     .known_as("accountOp");
 pub(super) const ANNULUS_CONTEXT: Parameter = header(

@@ -3,8 +3,8 @@
 use super::parameters::*;
 use super::responses::*;
 use super::{
-    ANY_OBJECT, ANYTHING, BACKUP_PAGE, Kind, LINK_PAGE, Operation, delete, described, get, json, patch, post, put,
-    status, text,
+    ANY_OBJECT, BACKUP_PAGE, Kind, LINK_PAGE, Operation, READ_VALUE, delete, described, get, json, lines, patch, post,
+    put, status, text,
 };
 
 /// Each entry has a name, a [`Kind`], a path, and its operations.
@@ -51,9 +51,9 @@ resources! {
                 IF_UNMODIFIED_SINCE, STALE,
             ])
             .answers(&[
-                status(200, "The value, with the type and metadata that were stored with it", ANYTHING)
+                status(200, "The value, with the type and metadata that were stored with it", READ_VALUE)
                     .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED, MODIFIED, EXPIRES_AT, REVISION, IS_STALE]),
-                status(206, "The part of the value that `Range` asked for", ANYTHING)
+                status(206, "The part of the value that `Range` asked for", READ_VALUE)
                     .with(&[CONTEXT, REPLICAS, REGION, BEHIND, SESSION, ETAG, SIBLING_COUNT, UNCONFIRMED, MODIFIED, EXPIRES_AT, REVISION, IS_STALE, CONTENT_RANGE]),
                 status(300, "Values that were written concurrently (siblings)", &[
                     described("application/json", "Siblings"),
@@ -112,9 +112,11 @@ resources! {
             .answers(&[
                 status(
                     200,
-                    "One event per line. The last line of a page is a token. Server-sent events also have this status if the node \
-                     cannot serve them now: then they say when to connect again",
-                    &[described("application/x-ndjson", "Change"), text("text/event-stream")],
+                    "One event per line. The last line of a page is a token. With `Accept: text/event-stream`, the response has \
+                     server-sent events instead. They also have this status if the node cannot serve them now: then they say when to \
+                     connect again",
+                    // Generated clients accept every media type that is listed here, so they would get server-sent events.
+                    &[lines("Change")],
                 )
                 .with(&[REGION, BEHIND]),
             ])
@@ -123,9 +125,9 @@ resources! {
     Batch Data "/v1/batch" {
         post("batch", "Run operations, one per line, independently or atomically")
             .takes(&[ATOMIC, ATOMIC_TIMEOUT, IDEMPOTENCY_KEY, IDEMPOTENCY_TTL])
-            .body(described("application/x-ndjson", "Operation"))
+            .body(lines("Operation"))
             .answers(&[
-                status(200, "One result per line, in the order of the operations", &[described("application/x-ndjson", "Result")])
+                status(200, "One result per line, in the order of the operations", &[lines("Result")])
                     .with(&[REVISION]),
             ])
             .refuses(&[CONFLICT, CONDITION_FAILED, KEY_REUSED, DAMAGED, DEADLINE_PASSED]),
@@ -323,7 +325,7 @@ resources! {
     }
     Recording Admin "/v1/recording" {
         get("recording", "Read the flight recorder of this node")
-            .answers(&[status(200, "One event per line, the oldest first", &[described("application/x-ndjson", "RecordedEvent")])]),
+            .answers(&[status(200, "One event per line, the oldest first", &[lines("RecordedEvent")])]),
     }
     Health Public "/health" {
         get("health", "Whether the process runs")

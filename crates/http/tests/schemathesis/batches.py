@@ -1,10 +1,27 @@
-"""Tells schemathesis how bodies look. Batches and change feeds have one JSON document per line, and links send bytes."""
+"""Tells schemathesis how bodies look. Batches and change feeds have a JSON document per line, and links send bytes."""
 
 import json
+from typing import Any
 
 import schemathesis
 
 schemathesis.serializer.alias("application/vnd.annulus.follow", "application/octet-stream")
+
+
+@schemathesis.hook
+def before_load_schema(context: schemathesis.HookContext, raw_schema: dict[str, Any]) -> None:
+    """Undoes two forms that only generators of clients need. Schemathesis would check less with them."""
+    use_schemas_of_lines(raw_schema["paths"])
+    r = raw_schema["components"]["parameters"]["r"]
+    r.update(name=r["schema"]["propertyNames"]["const"], schema=r["schema"]["additionalProperties"])
+
+
+def use_schemas_of_lines(part: object) -> None:
+    if isinstance(part, dict):
+        if "x-itemSchema" in part:
+            part["schema"] = part.pop("x-itemSchema")
+        for member in part.values():
+            use_schemas_of_lines(member)
 
 
 @schemathesis.serializer("application/x-ndjson")
