@@ -72,7 +72,9 @@ fn add_routes(surface: &mut Surface, description: &Value) {
                 .flatten()
                 .map(resolve)
             {
-                let name = parameter["name"].as_str().unwrap();
+                // A request names the member of an exploded object, not the object.
+                let member = parameter["schema"]["propertyNames"]["const"].as_str();
+                let name = member.or(parameter["name"].as_str()).unwrap();
                 match parameter["in"].as_str() {
                     Some("query") => items.insert(format!("?{name}")),
                     Some("header") => items.insert(name.to_owned()),

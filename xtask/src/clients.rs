@@ -110,13 +110,13 @@ pub(crate) fn install(root: &Path, packages: &[&str]) -> Result<PathBuf, String>
 }
 
 /// A node that stops at the end.
-struct Node {
+pub(crate) struct Node {
     process: Child,
-    address: String,
+    pub(crate) address: String,
 }
 
 impl Node {
-    fn start(annulus: &Path) -> Result<Node, String> {
+    pub(crate) fn start(annulus: &Path) -> Result<Node, String> {
         let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
         let address = free.map_err(|error| error.to_string())?.to_string();
         let mut process = Command::new(annulus)

@@ -5,6 +5,7 @@ mod ahead;
 mod clients;
 mod console;
 mod fuzz;
+mod generated;
 mod instructions;
 mod layers;
 mod licences;
@@ -75,6 +76,8 @@ enum Task {
     Openapi,
     /// Check that the OpenAPI description is current. Send random requests to a node, and compare the answers with it.
     Api,
+    /// Generate clients for Go and PHP from the OpenAPI description, and use them with a node. Needs Java, PHP, and Go or micromamba.
+    Generated,
     /// Copy a changing bucket to a Kafka topic, while nodes, the broker and the connector are killed and the ring changes.
     KafkaSmoke {
         /// Writes and deletes, at least.
@@ -138,6 +141,7 @@ fn main() -> ExitCode {
         Task::Monitoring => console::check_monitoring(&root()),
         Task::Openapi => openapi::write(&root()),
         Task::Api => api(),
+        Task::Generated => generated::check(&root()),
         Task::BackupSmoke => s3::smoke(&root()),
         Task::KafkaSmoke { writes } => clients::check_kafka(&root(), writes),
         Task::PackageSmoke => package(),
@@ -158,7 +162,7 @@ fn main() -> ExitCode {
 /// Runs all checks, and prints how long each has taken.
 fn ci() -> Result<(), String> {
     type Check = fn() -> Result<(), String>;
-    let checks: [(&str, Check); 26] = [
+    let checks: [(&str, Check); 27] = [
         ("fmt", fmt),
         ("tidy", || tidy::check(&root())),
         ("clippy", clippy),
@@ -167,6 +171,7 @@ fn ci() -> Result<(), String> {
         ("advisories", || advisories::check(&root())),
         ("judge", judge),
         ("api", api),
+        ("generated", || generated::check(&root())),
         ("clients", || clients::check(&root())),
         // The other files have just run.
         ("released", || released::check(&root(), &["--changed".to_owned()])),

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-const FILE: &str = "crates/api/openapi.json";
+pub(crate) const FILE: &str = "crates/api/openapi.json";
 
 pub(crate) fn write(root: &Path) -> Result<(), String> {
     fs::write(root.join(FILE), generate(root)?).map_err(|error| format!("cannot write {FILE}: {error}"))
