@@ -1,4 +1,4 @@
-# An image with nothing but the program and its libraries: docker build -f packaging/Dockerfile -t annulus .
+# An image with only the program, its libraries, certificate authorities and /tmp: docker build -f packaging/Dockerfile -t annulus .
 FROM rust:1.95 AS build
 WORKDIR /source
 COPY . .
