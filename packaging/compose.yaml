@@ -5,9 +5,6 @@
 name: annulus
 
 x-node: &node
-  build:
-    context: ..
-    dockerfile: packaging/Dockerfile
   image: annulus
   restart: on-failure
   stop_grace_period: 40s
@@ -15,6 +12,10 @@ x-node: &node
 services:
   n1:
     <<: *node
+    # The other two use this image.
+    build:
+      context: ..
+      dockerfile: packaging/Dockerfile
     ports: ["127.0.0.1:8101:8101"]
     volumes: ["n1:/data"]
     environment: &n1
@@ -25,6 +26,8 @@ services:
       ANNULUS_BOOTSTRAP_EXPECT: 3 # Only while the cluster forms. Remove this line afterwards.
   n2:
     <<: *node
+    depends_on: [n1]
+    pull_policy: never
     ports: ["127.0.0.1:8102:8101"]
     volumes: ["n2:/data"]
     environment:
@@ -34,6 +37,8 @@ services:
       ANNULUS_ADVERTISE_PEER: n2:7101
   n3:
     <<: *node
+    depends_on: [n1]
+    pull_policy: never
     ports: ["127.0.0.1:8103:8101"]
     volumes: ["n3:/data"]
     environment:
