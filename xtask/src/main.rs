@@ -7,6 +7,7 @@ mod console;
 mod fuzz;
 mod generated;
 mod instructions;
+mod kubernetes;
 mod layers;
 mod licences;
 mod openapi;
@@ -88,6 +89,8 @@ enum Task {
     BackupSmoke,
     /// Install the package on three new machines, and use it. Only root can do this.
     PackageSmoke,
+    /// Install, scale and upgrade the Helm chart with a real API server and real nodes. Needs root, Python and micromamba.
+    KubernetesSmoke,
     /// Count the instructions that a request costs, and compare them with a budget. Needs valgrind.
     Instructions,
     /// Run the long tests that `cargo test` leaves out.
@@ -145,6 +148,7 @@ fn main() -> ExitCode {
         Task::BackupSmoke => s3::smoke(&root()),
         Task::KafkaSmoke { writes } => clients::check_kafka(&root(), writes),
         Task::PackageSmoke => package(),
+        Task::KubernetesSmoke => kubernetes::smoke(&root()),
         Task::Instructions => instructions::check(&root()),
         Task::Soak => soak(),
         Task::BenchSmoke => real_processes("scripts/bench"),
@@ -180,6 +184,7 @@ fn ci() -> Result<(), String> {
         ("kafka-smoke", || clients::check_kafka(&root(), KAFKA_WRITES)),
         ("backup-smoke", || s3::smoke(&root())),
         ("package-smoke", package),
+        ("kubernetes-smoke", || kubernetes::smoke(&root())),
         ("instructions", || instructions::check(&root())),
         ("soak", soak),
         ("bench-smoke", || real_processes("scripts/bench")),

@@ -1,0 +1,73 @@
+"""Checks that the chart is well formed, and that it refuses wrong values by their names."""
+
+from pathlib import Path
+
+from control_plane import Refused, run
+
+CHART = Path(__file__).resolve().parent.parent / "annulus"
+
+# Values, and what the refusal must say. Values in one row do not hide each other's problems.
+WRONG = [
+    {
+        "replica=5": "replica",
+        "copies=17": "copies",
+        "storage.size=10": "size",
+        "spread.zones=yes": "zones",
+        "backup.place=/srv": "place",
+    },
+    {
+        "replicas=2": "replicas is 2, but copies is 3",
+        "disruptionBudget.maxUnavailable=2": "disruptionBudget.maxUnavailable is 2",
+        "ports.peer=8101": "ports.http and ports.peer",
+        "fullnameOverride=1st": "fullnameOverride",
+        "podLabels.app\\.kubernetes\\.io/name=shop": "podLabels",
+        "options.join=a:1": "options.join",
+        "env[0].name=ANNULUS_BOOTSTRAP_EXPECT": "ANNULUS_BOOTSTRAP_EXPECT; use the setting bootstrap",
+        "options.engine=memory": "options.engine",
+        "options.drain-timeout=1m": "terminationGracePeriodSeconds is 40",
+        "options.cache-bytes=2GiB": "options.cache-bytes is 2GiB",
+        "options.allow-plain=all": "options.allow-plain",
+        "resources.limits.cpu=0.1": "resources.requests.cpu is 250m",
+        "storage.size=200Mi": "storage.size is 200Mi",
+        "tls.httpSecret=public": "tls.httpSecret is only for clients",
+        "tls.adminSecret=admin": "tls.secret and tls.adminSecret",
+        "tls.certManager.issuerRef.kind=Issuer": "tls.certManager.issuerRef is set",
+        "monitoring.tokenSecret=token": "monitoring.tokenSecret is set",
+        "backup.enabled=true": "backup.place is missing",
+        "backup.options.url=a": "backup.options.url",
+        "restore.arguments={--accounts}": "restore.place is missing",
+    },
+    {
+        "tls.pemSecret=files,tls.certManager.enabled=true": "tls.certManager.enabled and tls.pemSecret",
+        "backup.enabled=true": "backup.tokenSecret is missing",
+        "backup.place=/backup/shop": "needs backup.claim",
+        "monitoring.podMonitor=true": "monitoring.tokenSecret is missing",
+    },
+]
+
+# The settings that no scenario uses.
+OTHERS = [
+    "image.tag=v1,image.pullSecrets={registry},storage.className=fast,listenAddress=[::],clusterDomain=example.internal",
+    "spread.zones=required,spread.machines=required,nodeSelector.disk=ssd,tolerations[0].operator=Exists",
+    "priorityClassName=high,podLabels.team=shop,podAnnotations.note=text,env[0].name=A,env[0].value=b",
+    "service.type=LoadBalancer,service.annotations.note=text,options.max-log-entries=2000000,options.allow-origins={a,b}",
+    "tls.certManager.enabled=true,tls.certManager.issuerRef.name=own,tls.certManager.dnsNames={db.example.com}",
+    "backup.enabled=true,backup.place=s3://backups/shop,backup.tokenSecret=token,backup.envSecret=s3",
+    "backup.serviceAccountName=backup,restore.place=s3://backups/old,podSecurityContext.fsGroup=null",
+    "monitoring.podMonitor=true,monitoring.tokenSecret=token,monitoring.rules=true,monitoring.dashboard=true",
+    "monitoring.labels.release=prometheus",
+]
+
+
+def check() -> None:
+    run("helm", "lint", "--strict", CHART)
+    run("helm", "lint", "--strict", CHART, *[f"--set={values}" for values in OTHERS])
+    for wrong in WRONG:
+        try:
+            run("helm", "template", "annulus", CHART, *[f"--set={values}" for values in wrong])
+        except Refused as refused:
+            said = str(refused).partition("Error:")[2]
+            unnamed = [values for values, name in wrong.items() if name not in said]
+            assert not unnamed, f"the refusal does not explain {unnamed}: {said}"
+        else:
+            raise AssertionError(f"the chart accepts {list(wrong)}")
