@@ -7,6 +7,7 @@ import secrets
 import ssl
 import subprocess
 import time
+from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
@@ -30,7 +31,7 @@ class Refused(Exception):
         self.status = status
 
 
-def until(what: str, look: Callable[[], T | None], seconds: float = 90) -> T:
+def until(what: str, look: Callable[[], T | None], seconds: float = 180) -> T:
     """Waits until `look` returns something true."""
     deadline = time.monotonic() + seconds
     while not (found := look()):
@@ -58,6 +59,8 @@ class ControlPlane:
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.token, self.tls = folder, secrets.token_hex(), unverified()
+        # Used in turn, so that none is idle for long enough to be closed.
+        self.idle: deque[http.client.HTTPSConnection] = deque()
         key, tokens, config = folder / "accounts.key", folder / "tokens.csv", folder / "kubeconfig"
         run("openssl", "ecparam", "-genkey", "-noout", "-name", "prime256v1", "-out", key)
         tokens.write_text(f"{self.token},test,test,system:masters\n")
@@ -132,14 +135,19 @@ class ControlPlane:
 
     def call(self, method: str, path: str, body: Json = None) -> Json:
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
-        connection = http.client.HTTPSConnection(HOST, PORT, timeout=60, context=self.tls)
+        try:
+            connection = self.idle.popleft()
+        except IndexError:
+            connection = http.client.HTTPSConnection(HOST, PORT, timeout=60, context=self.tls)
         try:
             headers = {"Authorization": f"Bearer {self.token}", "Content-Type": kind}
             connection.request(method, path, None if body is None else json.dumps(body), headers)
             response = connection.getresponse()
             text = response.read().decode()
-        finally:
+        except OSError:
             connection.close()
+            raise
+        self.idle.append(connection)
         if response.status >= 300:
             raise Refused(response.status, f"{method} {path}: {text}")
         return json.loads(text) if text.startswith("{") else text

@@ -21,8 +21,8 @@ from control_plane import ControlPlane, Json, Refused, run, unverified
 DOMAIN = "svc.cluster.local"
 # A pod's name resolves only this long after its start.
 DNS_DELAY_SECONDS = 1
-# Here, probes keep their periods, and the address of a deleted pod is silent. Elsewhere, probes run more often, and the
-# address refuses connections, because the test has little time.
+# Here, probes keep their periods, and the address of a deleted pod is silent. Elsewhere, pods get ready sooner, and
+# the address refuses connections, because the test has little time.
 SLOW_NAMESPACE = "defaults"
 DOCKERFILE = (Path(__file__).resolve().parents[2] / "Dockerfile").read_text()
 IMAGE_VARIABLES = dict(re.findall(r"(ANNULUS_\w+)=(\S+)", DOCKERFILE))
@@ -164,9 +164,11 @@ class Pod:
             self.process = process = subprocess.Popen(self.command(arguments), stdout=log, stderr=log)
         self.started = min(self.started, time.monotonic())
         self.report("Running")
-        once = {"periodSeconds": 1, "successThreshold": 1, "failureThreshold": 1}
+        once = {"periodSeconds": 0.25, "successThreshold": 1, "failureThreshold": 1}
         probe, contrary = self.container.get("readinessProbe", once), 0
-        while not self.deleted.wait(probe["periodSeconds"] if self.is_slow else 0.25) and process.poll() is None:
+        while process.poll() is None:
+            if self.deleted.wait(probe["periodSeconds"] if self.is_slow or self.is_ready else 0.25):
+                break
             contrary = contrary + 1 if self.passes("readinessProbe") != self.is_ready else 0
             if contrary == probe["failureThreshold" if self.is_ready else "successThreshold"]:
                 self.is_ready = not self.is_ready and self.passes("startupProbe") and self.passes("livenessProbe")

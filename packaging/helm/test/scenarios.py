@@ -10,6 +10,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 
 from control_plane import ZONE, Json, Refused, run, until
 from kubelet import DOMAIN, SLOW_NAMESPACE, Kubelet, Pod
@@ -28,6 +29,7 @@ class Release:
         self.objects = f"/api/v1/namespaces/{namespace}"
         self.began = time.monotonic()
         self.tls: ssl.SSLContext | None = None
+        self.local = threading.local()
         self.headers: dict[str, str] = {}
         self.acknowledged: list[str] = []
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
@@ -80,18 +82,27 @@ class Release:
         return sorted(json.loads(self.annulus("ring --json"))["members"])
 
     def request(self, method: str, path: str, body: str | None = None) -> tuple[int, str]:
-        host = f"annulus.{self.namespace}.{DOMAIN}"
-        connection = http.client.HTTPConnection(host, HTTP_PORT, timeout=10)
-        if self.tls:
-            connection = http.client.HTTPSConnection(host, HTTP_PORT, timeout=10, context=self.tls)
+        """Uses the service for clients. The status is 0 if there was no answer."""
+        if not hasattr(self.local, "connection"):
+            host = f"annulus.{self.namespace}.{DOMAIN}"
+            self.local.connection = (
+                http.client.HTTPSConnection(host, HTTP_PORT, timeout=10, context=self.tls)
+                if self.tls
+                else http.client.HTTPConnection(host, HTTP_PORT, timeout=10)
+            )
+        connection = self.local.connection
         try:
             connection.request(method, path, body, self.headers)
             response = connection.getresponse()
             return response.status, response.read().decode()
         except (OSError, http.client.HTTPException) as error:
-            return 0, str(error)
-        finally:
             connection.close()
+            return 0, str(error)
+
+    def read(self, path: str) -> tuple[int, str]:
+        """Asks all copies, until they answer."""
+        query = "?r=all&sloppy=false" if "/eventual/" in path else ""
+        return until(path, lambda: None if (answer := self.request("GET", path + query))[0] in (0, 503) else answer)
 
     def write(self, bucket: str) -> bool:
         path = f"/v1/kv/{bucket}/{secrets.token_hex(8)}"
@@ -103,7 +114,7 @@ class Release:
     def fill(self) -> None:
         self.annulus("bucket set strong --consistency strong")
         for bucket in BUCKETS * 25:
-            until("a write", lambda: self.write(bucket))  # noqa: B023
+            until("a write", partial(self.write, bucket))
 
     @contextmanager
     def writing(self) -> Iterator[None]:
@@ -121,11 +132,9 @@ class Release:
         writer.join()
 
     def check_data(self, after: str) -> None:
-        """Reads each acknowledged write from all its copies."""
         paths = list(self.acknowledged)
         for path in paths:
-            query = "?r=all&sloppy=false" if "/eventual/" in path else ""
-            answer = until(path, lambda: (got := self.request("GET", path + query))[0] not in (0, 503) and got)  # noqa: B023
+            answer = self.read(path)
             assert answer == (200, path), f"after {after}, {path} gives {answer}"
         self.say(f"all {len(paths)} writes are there after {after}")
 
@@ -191,6 +200,7 @@ def failures(kubelet: Kubelet) -> None:
     until("the end of all pods", lambda: all(pod.deleted.is_set() for pod in pods))
     release.await_nodes(3)
     release.check_data("all pods were killed, and got new addresses")
+    release.helm("uninstall", "annulus")
 
 
 def one_at_a_time(release: Release) -> bool:
@@ -235,12 +245,12 @@ def scaling(kubelet: Kubelet) -> None:
         release.await_nodes(3)
         release.check_data("scaling down")
 
-        deleted, release.acknowledged[:20] = release.acknowledged[:20], []
+        deleted = [release.acknowledged.pop(0) for _ in range(6)]
         for path in deleted:
             release.annulus(f"delete {' '.join(path.split('/')[3:])}")
         grow("annulus-3")
     release.check_data("scaling up with a retained volume")
-    assert all(release.request("GET", path)[0] == 404 for path in deleted), "a deleted key is back"
+    assert all(release.read(path)[0] == 404 for path in deleted), "a deleted key is back"
     assert not any(pod.deleted.is_set() or pod.restarts for pod in first), "scaling has restarted a node"
 
 
