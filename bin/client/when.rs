@@ -5,7 +5,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use chrono::DateTime;
+use annulus_time::TimeError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum When {
@@ -34,31 +34,12 @@ impl FromStr for When {
                 .map(When::Ago)
                 .map_err(|error| error.to_string());
         }
-        let parse = |text: &str| {
-            let text = as_rfc_3339(text);
-            // The second form takes the offsets `+0900` and `+09`, as `date` and databases write them.
-            DateTime::parse_from_rfc3339(&text)
-                .or_else(|_| DateTime::parse_from_str(&text.replacen(' ', "T", 1), "%FT%T%.f%#z"))
-        };
-        match parse(text) {
-            Ok(time) => Ok(When::At(u64::try_from(time.timestamp_millis()).unwrap_or(0))),
-            Err(_) if parse(&format!("{text}Z")).is_ok() => {
-                Err("it has no time zone; add Z for UTC, or an offset such as +01:00".to_owned())
-            }
-            Err(_) => {
-                Err("write it like 2027-01-31T18:00:00Z, 2027-01-31T19:00:00.250+01:00 or \"10m ago\"".to_owned())
-            }
-        }
-    }
-}
-
-/// Also takes a decimal comma, as `date --iso-8601=ns` writes it, `UTC` for `Z`, and a time without seconds.
-fn as_rfc_3339(text: &str) -> String {
-    const END_OF_MINUTES: usize = "2027-01-31T18:00".len();
-    let text = text.replace(',', ".").replace(" UTC", "Z");
-    match text.split_at_checked(END_OF_MINUTES) {
-        Some((minutes, zone)) if !zone.starts_with(':') => format!("{minutes}:00{zone}"),
-        _ => text,
+        annulus_time::parse_millis(text)
+            .map(When::At)
+            .map_err(|error| match error {
+                TimeError::NoZone => error.to_string(),
+                TimeError::Malformed => format!("{error}, or one such as \"10m ago\""),
+            })
     }
 }
 

@@ -6,11 +6,12 @@ use std::path::Path;
 use walkdir::WalkDir;
 
 /// The allowed dependencies of each crate within this workspace.
-const MAY_USE: [(&str, &[&str]); 20] = [
+const MAY_USE: [(&str, &[&str]); 21] = [
     ("api", &[]),
     ("consensus", &["mutants"]),
     ("mutants", &[]),
     ("metrics", &[]),
+    ("time", &[]),
     ("checker", &[]),
     ("causality", &["mutants"]),
     ("ring", &[]),
@@ -39,11 +40,11 @@ const MAY_USE: [(&str, &[&str]); 20] = [
     ("security", &["api", "ring", "coordinator", "metrics"]),
     (
         "http",
-        &["api", "causality", "ring", "coordinator", "metrics", "security"],
+        &["api", "causality", "ring", "coordinator", "metrics", "security", "time"],
     ),
     ("backup", &["causality", "ring", "coordinator", "mutants"]),
-    ("client", &["api"]),
-    ("connect", &["client"]),
+    ("client", &["api", "time"]),
+    ("connect", &["client", "time"]),
     (
         "sim",
         &[

@@ -202,7 +202,7 @@ struct Stored {
 impl Stored {
     /// How long it still lives by this machine's clock. `None` if it does not expire.
     fn lifetime(&self) -> Option<Duration> {
-        let expires = humantime::parse_rfc3339(self.expires.as_deref()?).ok()?;
+        let expires = annulus_time::parse(self.expires.as_deref()?).ok()?;
         Some(expires.duration_since(SystemTime::now()).unwrap_or_default())
     }
 

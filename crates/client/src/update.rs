@@ -156,7 +156,7 @@ fn refuses_expiry(error: &Error) -> bool {
 /// Says how long the value lasts, instead of until when.
 fn with_lifetime(mut put: Put) -> Put {
     put.ttl = put.expires.take().map(|time| {
-        let left = humantime::parse_rfc3339(&time).map(|time| time.duration_since(SystemTime::now()));
+        let left = annulus_time::parse(&time).map(|time| time.duration_since(SystemTime::now()));
         // A value that has expired since expires again at once.
         left.ok().and_then(Result::ok).unwrap_or(Duration::from_millis(1))
     });

@@ -85,12 +85,17 @@ impl Expiry {
     }
 }
 
-/// Parses a time in the format of `Annulus-Expires`.
+/// Parses a time of RFC 3339, as milliseconds since 1970.
 pub(crate) fn time(text: &str) -> Result<u64, Problem> {
-    let time = humantime::parse_rfc3339(text).ok();
-    let since = time.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
-    let format = "it must be a time such as `2027-01-31T18:00:00.000Z`, as in Annulus-Expires";
-    since.map(millis).ok_or_else(|| invalid("expires", format))
+    // In a query, a `+` that was not escaped has become a space.
+    let with_plus = |error| match text.rsplit_once(' ') {
+        Some((time, offset)) if time.contains(':') => {
+            annulus_time::parse_millis(&format!("{time}+{offset}")).or(Err(error))
+        }
+        _ => Err(error),
+    };
+    let time = annulus_time::parse_millis(text).or_else(with_plus);
+    time.map_err(|error| invalid("expires", &error.to_string()))
 }
 
 fn now() -> u64 {

@@ -133,7 +133,7 @@ fn encode_after(bucket: &str, change: &Change, before: Option<&RawValue>, write:
             snapshot: if is_snapshot { "true" } else { "false" },
             id: &change.event.id,
             ts_ms: modified
-                .and_then(|time| humantime::parse_rfc3339(time).ok())
+                .and_then(|time| annulus_time::parse(time).ok())
                 .map(milliseconds),
             revision: change.event.revision(),
         },
