@@ -34,6 +34,8 @@ pub(crate) use units::{Endpoint, Size, Span};
 pub(crate) struct ConfigError {
     place: String,
     detail: String,
+    /// Whether another start may succeed without a change of the configuration.
+    pub(crate) may_pass: bool,
 }
 
 impl ConfigError {
@@ -41,6 +43,7 @@ impl ConfigError {
         ConfigError {
             place: place.to_owned(),
             detail: detail.trim_end().to_owned(),
+            may_pass: false,
         }
     }
 }
@@ -141,9 +144,12 @@ options! {
         /// The data directory was restored from a backup: wait for the other members before serving; use it for one start only
         #[arg(value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
         restored: bool,
-        /// File with this node's key and certificate, from `annulus cert`; both ports then need TLS, and clients need credentials
+        /// File with this node's key, certificate and authority, or a directory with tls.key, tls.crt and ca.crt; both ports then need TLS, and clients need credentials
         #[arg(value_name = "FILE")]
         certificate: PathBuf,
+        /// Another key and certificate to show to clients, such as a public one: a file, or a directory with tls.key and tls.crt
+        #[arg(value_name = "FILE")]
+        http_certificate: PathBuf,
         /// Append the audit log to this file [default: stderr with --certificate, and none without]
         #[arg(value_name = "FILE")]
         audit_log: PathBuf,
@@ -354,6 +360,12 @@ impl Config {
                     &format!("nobody can connect to {address}; set the address that others use to reach this node"),
                 );
             }
+        }
+        if self.http_certificate.is_some() && self.certificate.is_none() {
+            return refuse(
+                "http-certificate",
+                "needs --certificate, by which the node recognises its peers and administrators; `annulus cert cluster` makes one",
+            );
         }
         self.check_quantities()?;
         self.check_kafka()?;
@@ -608,6 +620,10 @@ mod tests {
             (
                 "--name n1 --data-dir d --region-latency 3s",
                 "region-latency: 3s is more than 2s",
+            ),
+            (
+                "--name n1 --data-dir d --http-certificate public",
+                "http-certificate: needs --certificate",
             ),
             (
                 "--name n1 --data-dir d --heartbeat 0s",

@@ -66,7 +66,7 @@ enum ConfigCommand {
 const LAYERS: &str = "Each option can also be set in the environment (--max-value-bytes is ANNULUS_MAX_VALUE_BYTES) \
     and in the TOML file (max-value-bytes = \"1MiB\"). Flags override environment variables, which override the file.";
 
-/// Exit status for an invalid configuration; clap uses the same one for wrong arguments.
+/// Exit status for a configuration that stays invalid until somebody corrects it. Clap uses the same one for wrong arguments.
 const BAD_CONFIGURATION: u8 = 2;
 
 /// Runs the command that the arguments name.
@@ -110,6 +110,10 @@ fn configured(arguments: Arguments, then: impl FnOnce(&Config) -> ExitCode) -> E
 }
 
 fn refuse(error: &ConfigError) -> ExitCode {
+    if error.may_pass {
+        eprintln!("annulus: {error}");
+        return ExitCode::FAILURE;
+    }
     eprintln!("annulus: invalid configuration: {error}");
     ExitCode::from(BAD_CONFIGURATION)
 }

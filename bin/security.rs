@@ -1,8 +1,9 @@
 //! Sets up whom a node trusts, from its configuration.
 
 use std::net::SocketAddr;
+use std::path::Path;
 
-use annulus_security::{AllowPlain, Audit, Port, Security};
+use annulus_security::{AllowPlain, Audit, CredentialsError, Port, Security};
 use clap::ValueEnum;
 use serde::Serialize;
 
@@ -22,7 +23,7 @@ pub(crate) enum Plain {
     All,
 }
 
-/// Reads and checks the certificate, if the node has one.
+/// Reads and checks the certificates, if the node has any.
 pub(crate) fn load(config: &Config) -> Result<Security, ConfigError> {
     let Some(path) = &config.certificate else {
         return Ok(Security::default());
@@ -35,8 +36,18 @@ pub(crate) fn load(config: &Config) -> Result<Security, ConfigError> {
     let variable = "ANNULUS_CERTIFICATE";
     let is_from_variable = std::env::var_os(variable).is_some_and(|value| value == *path);
     let place = if is_from_variable { variable } else { "certificate" };
-    Security::with_certificate(path, &config.name, allow_plain)
-        .map_err(|why| ConfigError::new(place, &format!("cannot use {}: {why}", path.display())))
+    let security = Security::with_certificate(path, &config.name, allow_plain);
+    let security = security.map_err(|why| unusable(place, path, &why))?;
+    match &config.http_certificate {
+        Some(path) => (security.with_http_certificate(path)).map_err(|why| unusable("http-certificate", path, &why)),
+        None => Ok(security),
+    }
+}
+
+fn unusable(place: &str, path: &Path, why: &CredentialsError) -> ConfigError {
+    let mut error = ConfigError::new(place, &format!("cannot use {}: {why}", path.display()));
+    error.may_pass = why.may_pass();
+    error
 }
 
 /// For a node that listens for clients and for peers at these addresses.

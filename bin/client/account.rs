@@ -11,8 +11,16 @@ use std::{
 use annulus_client::{
     Account as Stored, AccountChange, AccountSettings, Condition, Error, JsonKey, May, Outcome, Right,
 };
+use annulus_security::Token;
+use annulus_time::TimeError;
 
-use super::{failure::Failure, output, secret_file, table::Table, target::Target};
+use super::{
+    failure::Failure,
+    output,
+    secret_file::{Access, Prepared, SECRET},
+    table::Table,
+    target::Target,
+};
 use crate::config::Size;
 
 // Not a doc comment: clap would show it instead of the command's description.
@@ -98,11 +106,12 @@ impl Account {
             Self::Add { settings, destination } => {
                 let Named { name, target } = &settings.named;
                 let (client, given) = (target.client()?, settings.over(AccountSettings::default())?);
+                let file = destination.prepare()?;
                 match client.put_account(name, &given, &Condition::Absent).await {
                     Err(error) if error.status() == Some(412) => Err(Failure::new(format!(
                         "account {name} exists already; `annulus account set` changes its rights, and `annulus account token` its token"
                     ))),
-                    change => destination.show(change.map_err(failure)?, target),
+                    change => deliver(change.map_err(failure)?, file, target),
                 }
             }
             Self::Set(settings) => {
@@ -123,8 +132,9 @@ impl Account {
                 accounts => table(accounts),
             },
             Self::Token { named, destination } => {
-                let change = named.target.client()?.replace_token(&named.name).await;
-                destination.show(change.map_err(failure)?, &named.target)
+                let (client, file) = (named.target.client()?, destination.prepare()?);
+                let change = client.replace_token(&named.name).await;
+                deliver(change.map_err(failure)?, file, &named.target)
             }
             Self::Remove(Named { name, target }) => {
                 warn_of(&target.client()?.delete_account(&name).await.map_err(failure)?);
@@ -160,15 +170,27 @@ impl Settings {
 }
 
 impl Destination {
-    fn show(&self, mut change: AccountChange, target: &Target) -> Result<(), Failure> {
-        if let Some(path) = &self.output
-            && let Some(token) = change.token.take()
-        {
-            let written = secret_file::write(path, &format!("{token}\n"), secret_file::SECRET);
-            written.map_err(|failure| failure.and("the token is lost; `annulus account token` makes another one"))?;
-        }
-        show(&change, target)
+    /// Call this before the token is made: the old one ends then, and no node can show the new one again.
+    fn prepare(&self) -> Result<Option<Prepared>, Failure> {
+        let access = Access {
+            mode: SECRET,
+            owner_of: None,
+        };
+        let prepare = |path| Prepared::new(path, &" ".repeat(Token::BYTES + 1), access);
+        let file = self.output.as_deref().map(prepare).transpose();
+        file.map_err(|failure| failure.and("nothing was changed"))
     }
+}
+
+/// Stores the new token in its file, or else prints it.
+fn deliver(mut change: AccountChange, file: Option<Prepared>, target: &Target) -> Result<(), Failure> {
+    if let Some(file) = file
+        && let Some(token) = change.token.take()
+    {
+        let written = file.store_instead(&format!("{token}\n"));
+        written.map_err(|failure| failure.and("the token is lost; `annulus account token` makes another one"))?;
+    }
+    show(&change, target)
 }
 
 fn right(keys: &OsString, may: May) -> Result<Right, Failure> {
@@ -198,9 +220,13 @@ fn parse_expiry(text: &str) -> Result<Removable<String>, String> {
         return Ok(Removable(None));
     }
     let after = humantime::parse_duration(text).ok().filter(|after| *after <= LONGEST);
-    let time = after.map(|after| SystemTime::now() + after);
-    let time = time.or_else(|| humantime::parse_rfc3339(text).ok());
-    let time = time.ok_or("use a duration such as 90d, a time such as 2027-01-31T18:00:00Z, or never")?;
+    let time = match after {
+        Some(after) => SystemTime::now() + after,
+        None => annulus_time::parse(text).map_err(|error| match error {
+            TimeError::NoZone => error.to_string(),
+            TimeError::Malformed => format!("{error}, a duration such as 90d, or never"),
+        })?,
+    };
     Ok(Removable(Some(humantime::format_rfc3339_millis(time).to_string())))
 }
 

@@ -74,7 +74,8 @@ impl Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        if let (Cause::Invalid(_), 0) = (error.cause(), error.attempts()) {
+        // A file with credentials may be mounted or renewed soon, and after status 2 systemd would not try again.
+        if matches!(error.cause(), Cause::Invalid(_)) && error.attempts() == 0 && !error.is_about_credentials() {
             return Self::Usage(error.to_string());
         }
         Self::Failed {

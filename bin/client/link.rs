@@ -11,6 +11,7 @@ use std::{
 
 use annulus_client::{ALL_BUCKETS, Client, Link as Shown, LinkSettings, LinkState, Page};
 use annulus_coordinator::LINK_CONSUMER_PREFIX;
+use annulus_pem::{Files, Wanted, encode_certificate};
 
 use self::{repair::Repair, switch::Switch};
 use super::{failure::Failure, output, table::Table, target::Target};
@@ -197,7 +198,7 @@ impl Add {
             source_bucket: self.source_bucket,
             standby: self.standby.then_some(true),
             token: self.source_token_file.as_deref().map(read_text).transpose()?,
-            authority: self.source_authority.as_deref().map(read_text).transpose()?,
+            authority: self.source_authority.as_deref().map(read_authorities).transpose()?,
         };
         let client = self.target.client()?;
         let has_other_keys = has_unlinked_keys(&client, &settings.bucket).await.unwrap_or(false);
@@ -368,6 +369,19 @@ fn read_text(path: &Path) -> Result<String, Failure> {
     let text = crate::files::read_text(path)
         .map_err(|error| Failure::new(format!("{}: cannot read it: {error}", path.display())))?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+/// The certificates of a file or a folder, as PEM. A key beside them is left out, because the text goes to a cluster.
+fn read_authorities(path: &Path) -> Result<String, Failure> {
+    let parts = Files::read(path, Wanted::Authorities).and_then(|files| files.parts());
+    let pem = parts.and_then(|parts| {
+        Ok(parts
+            .certificates()?
+            .iter()
+            .map(|der| encode_certificate(der))
+            .collect())
+    });
+    pem.map_err(|flaw| Failure::new(format!("cannot use {}: {flaw}", path.display())))
 }
 
 fn seconds(seconds: f64) -> String {

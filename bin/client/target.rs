@@ -17,14 +17,15 @@ pub(crate) struct Nodes {
     /// is https if there is a certificate or an authority
     #[arg(long, env = "ANNULUS_URL", value_delimiter = ',', default_value = "127.0.0.1:8101")]
     url: Vec<String>,
-    /// File with an administrator's key and certificate, such as certs/admin.pem [env: ANNULUS_CERTIFICATE]
+    /// File with an administrator's key and certificate, such as certs/admin.pem, or a directory with tls.key, tls.crt and ca.crt
+    /// [env: ANNULUS_CERTIFICATE]
     #[arg(long, value_name = "FILE", help_heading = CREDENTIALS)]
     certificate: Option<PathBuf>,
     /// File with the token of an account [env: ANNULUS_TOKEN_FILE, or the token itself in ANNULUS_TOKEN]
     #[arg(long, value_name = "FILE", help_heading = CREDENTIALS)]
     token_file: Option<PathBuf>,
-    /// Trust the nodes that this authority has signed, such as certs/ca.pem [env: ANNULUS_AUTHORITY] [default: the one in --certificate, or else
-    /// those of the system]
+    /// Trust the nodes that this authority has signed, such as certs/ca.pem or a directory with ca.crt [env: ANNULUS_AUTHORITY] [default: the one
+    /// in --certificate, or else those of the system]
     #[arg(long, value_name = "FILE", help_heading = CREDENTIALS)]
     authority: Option<PathBuf>,
 }

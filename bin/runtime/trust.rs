@@ -4,7 +4,7 @@
 //! node's, not revoked, and name the node that the hello names. The connection ends as soon as the certificate is revoked.
 
 use annulus_membership::Hello;
-use annulus_security::{Distrust, Holder, Port, Presented, Security};
+use annulus_security::{Distrust, Holders, Port, Presented, Security};
 
 /// Why the other end cannot be a peer.
 #[derive(Debug, thiserror::Error)]
@@ -12,9 +12,9 @@ pub(super) enum Untrusted {
     #[error("a node that has --certificate accepts peers without one only with --allow-plain peers")]
     Plain,
     #[error("the certificate of {0} is not for the port of peers")]
-    NoNode(Holder),
-    #[error("the certificate belongs to {holder}, but its user says that it is {claimed}")]
-    OtherName { holder: Holder, claimed: String },
+    NoNode(Holders),
+    #[error("the certificate belongs to {holders}, but its user says that it is {claimed}")]
+    OtherName { holders: Holders, claimed: String },
     #[error(transparent)]
     Distrust(#[from] Distrust),
 }
@@ -24,10 +24,8 @@ pub(super) fn check_certificate(security: &Security, presented: Option<&Presente
     match presented {
         None if security.is_open(Port::Peers) => Ok(()),
         None => Err(Untrusted::Plain),
-        Some(presented) => match &presented.holder {
-            Holder::Node(_) => Ok(security.check(presented)?),
-            other => Err(Untrusted::NoNode(other.clone())),
-        },
+        Some(presented) if presented.holders.are_nodes() => Ok(security.check(presented)?),
+        Some(presented) => Err(Untrusted::NoNode(presented.holders.clone())),
     }
 }
 
@@ -35,8 +33,8 @@ pub(super) fn check_certificate(security: &Security, presented: Option<&Presente
 pub(super) fn check_name(presented: Option<&Presented>, hello: &Hello) -> Result<(), Untrusted> {
     let name = &hello.record.member.name;
     match presented {
-        Some(Presented { holder, .. }) if *holder != Holder::Node(name.clone()) => Err(Untrusted::OtherName {
-            holder: holder.clone(),
+        Some(Presented { holders, .. }) if !holders.include(name) => Err(Untrusted::OtherName {
+            holders: holders.clone(),
             claimed: name.to_string(),
         }),
         _ => Ok(()),

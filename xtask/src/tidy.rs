@@ -6,11 +6,12 @@ use std::path::Path;
 use walkdir::WalkDir;
 
 /// The allowed dependencies of each crate within this workspace.
-const MAY_USE: [(&str, &[&str]); 21] = [
+const MAY_USE: [(&str, &[&str]); 22] = [
     ("api", &[]),
     ("consensus", &["mutants"]),
     ("mutants", &[]),
     ("metrics", &[]),
+    ("pem", &[]),
     ("time", &[]),
     ("checker", &[]),
     ("causality", &["mutants"]),
@@ -37,13 +38,13 @@ const MAY_USE: [(&str, &[&str]); 21] = [
             "mutants",
         ],
     ),
-    ("security", &["api", "ring", "coordinator", "metrics"]),
+    ("security", &["api", "ring", "coordinator", "metrics", "pem"]),
     (
         "http",
         &["api", "causality", "ring", "coordinator", "metrics", "security", "time"],
     ),
     ("backup", &["causality", "ring", "coordinator", "mutants"]),
-    ("client", &["api", "time"]),
+    ("client", &["api", "pem", "time"]),
     ("connect", &["client", "time"]),
     (
         "sim",

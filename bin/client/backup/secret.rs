@@ -18,6 +18,10 @@ impl Secret {
     pub(super) fn read(path: &Path) -> Result<Secret, Failure> {
         let content = files::read_small(path)
             .map_err(|error| Failure::new(format!("cannot read the secret {}: {error}", path.display())))?;
+        // Its writer may not have finished, so this is no wrong argument.
+        if content.is_empty() {
+            return Err(Failure::new(format!("the secret {} is empty", path.display())));
+        }
         let end = content
             .iter()
             .rposition(|byte| !b"\r\n".contains(byte))

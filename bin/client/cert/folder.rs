@@ -14,11 +14,12 @@ use std::{
 };
 
 use annulus_coordinator::AccountName;
+use annulus_pem::Wanted as Part;
 use annulus_security::{Authority, Certificate, Holder};
 
 use crate::client::{
     failure::Failure,
-    secret_file::{PUBLIC, SECRET, write},
+    secret_file::{Access, PUBLIC, Prepared, SECRET},
 };
 
 /// 20 years. Replacing an authority touches every client, so it is done for a reason, and not on a schedule.
@@ -69,9 +70,11 @@ impl Folder {
             authority: authority.map_err(|error| Failure::new(error.to_string()))?,
         };
         let signed = folder.sign(wanted, expires)?;
-        write(&key, &folder.authority.key_pem(), SECRET)?;
-        write(&certificate, folder.authority.certificate_pem(), PUBLIC)?;
-        let (made, _) = folder.store(signed)?;
+        let authority = vec![
+            folder.prepare(&key, &folder.authority.key_pem(), SECRET)?,
+            folder.prepare(&certificate, folder.authority.certificate_pem(), PUBLIC)?,
+        ];
+        let (made, _) = folder.store(authority, signed)?;
         Ok([(certificate.clone(), read(&certificate)?)]
             .into_iter()
             .chain(made)
@@ -94,7 +97,11 @@ impl Folder {
     /// What the files of these names have now, or all files.
     pub(super) fn holders(&self, names: &[String]) -> Result<Vec<Wanted>, Failure> {
         let wanted = |(path, certificate): (PathBuf, Certificate)| {
-            let holder = certificate.holder.filter(|holder| self.file_of(holder) == path)?;
+            let holder = certificate
+                .holders
+                .only()
+                .filter(|holder| self.file_of(holder) == path)?
+                .clone();
             let hosts = certificate.hosts;
             Some(Wanted { holder, hosts })
         };
@@ -112,7 +119,7 @@ impl Folder {
 
     /// Makes these certificates. Returns them, and those that they have replaced.
     pub(super) fn issue(&self, wanted: &[Wanted], expires: SystemTime) -> Result<(Files, Files), Failure> {
-        self.store(self.sign(wanted, expires)?)
+        self.store(Vec::new(), self.sign(wanted, expires)?)
     }
 
     /// The new contents of each file.
@@ -124,7 +131,7 @@ impl Folder {
             let is_same = |other: &Path| other.as_os_str().eq_ignore_ascii_case(&file);
             let is_taken = is_same(&self.path.join(AUTHORITY))
                 || signed.iter().any(|(other, _)| is_same(other))
-                || file.exists() && read(&file).is_ok_and(|present| present.holder.as_ref() != Some(holder));
+                || file.exists() && read(&file).is_ok_and(|present| present.holders.only() != Some(holder));
             if is_taken {
                 return Err(about(
                     &file,
@@ -140,20 +147,29 @@ impl Folder {
         Ok(signed)
     }
 
-    fn store(&self, signed: Vec<(PathBuf, String)>) -> Result<(Files, Files), Failure> {
-        let (mut made, mut replaced) = (Vec::new(), Vec::new());
-        for (file, pem) in signed {
-            if let Ok(old) = read(&file)
-                && let (Some(holder), Some(serial)) = (&old.holder, old.serial())
+    /// Stores the prepared files and the signed ones. Replaces nothing unless all can be written.
+    fn store(&self, mut prepared: Vec<Prepared>, signed: Vec<(PathBuf, String)>) -> Result<(Files, Files), Failure> {
+        let mut replaced = Vec::new();
+        for (file, pem) in &signed {
+            if let Ok(old) = read(file)
+                && let (Some(holder), Some(serial)) = (old.holders.only(), old.serial())
             {
                 let kept = self.path.join(REPLACED).join(format!("{}-{serial}.pem", holder.name()));
-                write(&kept, &old.to_pem(), PUBLIC)?;
+                prepared.push(self.prepare(&kept, &old.to_pem(), PUBLIC)?);
                 replaced.push((kept, old));
             }
-            write(&file, &pem, SECRET)?;
-            made.push((file.clone(), read(&file)?));
+            prepared.push(self.prepare(file, pem, SECRET)?);
         }
-        Ok((made, replaced))
+        prepared.into_iter().try_for_each(Prepared::store)?;
+        let made = signed.into_iter().map(|(file, _)| read(&file).map(|new| (file, new)));
+        Ok((made.collect::<Result<_, _>>()?, replaced))
+    }
+
+    /// A new file belongs to the owner of the authority's key, also if root runs the command.
+    fn prepare(&self, file: &Path, text: &str, mode: u32) -> Result<Prepared, Failure> {
+        let key = fs::metadata(self.path.join(AUTHORITY_KEY)).ok();
+        let owner_of = key.as_ref();
+        Prepared::new(file, text, Access { mode, owner_of }).map_err(|failure| failure.and("nothing was changed"))
     }
 
     fn file_of(&self, holder: &Holder) -> PathBuf {
@@ -181,10 +197,11 @@ fn files_in(folder: &Path) -> Result<Files, Failure> {
         .collect()
 }
 
-/// The certificate of the file's holder, or else its first authority.
+/// The certificate of the holder of a file or a folder, or else its first authority.
 pub(super) fn read(path: &Path) -> Result<Certificate, Failure> {
-    let pem = crate::files::read_small(path).map_err(|error| about(path, error))?;
-    let mut all = Certificate::all_in(&pem).map_err(|error| about(path, error))?;
+    let parts = annulus_pem::Files::read(path, Part::Certificate).and_then(|files| files.parts());
+    let parts = parts.map_err(|flaw| about(path, flaw))?;
+    let mut all = Certificate::all_of(&parts).map_err(|error| about(path, error))?;
     let own = all.iter().position(|certificate| !certificate.is_authority);
     Ok(all.swap_remove(own.unwrap_or(0)))
 }

@@ -9,7 +9,7 @@ use std::{
 
 use annulus_coordinator::{AccountName, Serial};
 use annulus_ring::NodeName;
-use annulus_security::{Certificate, Holder};
+use annulus_security::{Certificate, Holder, Holders};
 
 use self::folder::{Folder, Wanted};
 use super::{account, failure::Failure, output, table::Table, target::Target};
@@ -47,7 +47,7 @@ pub(crate) enum Cert {
     },
     /// Make all nodes refuse certificates, for good
     Revoke {
-        /// The files of the certificates, or their serial numbers; write a short number with colons, such as 00:2a
+        /// The files or directories of the certificates, or their serial numbers; write a short number with colons, such as 00:2a
         #[arg(value_name = "FILE|SERIAL", required = true)]
         which: Vec<PathBuf>,
         #[command(flatten)]
@@ -136,10 +136,10 @@ fn issue(folder: &Folder, wanted: &[Wanted], making: &Making) -> Result<(), Fail
 fn show(files: &[(PathBuf, Certificate)]) -> Result<(), Failure> {
     let mut table = Table::new(["FILE", "HOLDER", "EXPIRES", "SERIAL", "HOSTS"]);
     for (path, certificate) in files {
-        let holder = match &certificate.holder {
-            Some(holder) => holder.to_string(),
-            None if certificate.is_authority => "authority".to_owned(),
-            None => "nobody".to_owned(),
+        let holder = if certificate.is_authority && certificate.holders.is_empty() {
+            "authority".to_owned()
+        } else {
+            certificate.holders.to_string()
         };
         table.row([
             path.display().to_string(),
@@ -167,7 +167,7 @@ async fn revoke(which: &[PathBuf], target: &Target) -> Result<(), Failure> {
 }
 
 /// `trusted` has the names of the cluster's authorities.
-fn serial_of(which: &Path, trusted: &[String]) -> Result<(Serial, Option<Holder>), Failure> {
+fn serial_of(which: &Path, trusted: &[String]) -> Result<(Serial, Option<Holders>), Failure> {
     if let (false, Some(Ok(serial))) = (which.exists(), which.to_str().map(str::parse::<Serial>)) {
         // A name such as `db1` is a number too, and revoking that would only seem to help. Authorities choose at least 64 random bits.
         if serial.as_bytes().len() >= 8 || which.to_string_lossy().contains(':') {
@@ -179,7 +179,10 @@ fn serial_of(which: &Path, trusted: &[String]) -> Result<(Serial, Option<Holder>
         Some(_) if !trusted.is_empty() && !trusted.contains(&certificate.signed_by) => Err(Failure::new(format!(
             "{file} is from an authority that this node does not trust, so it may belong to another cluster; nothing was revoked"
         ))),
-        Some(serial) => Ok((serial.clone(), certificate.holder.clone())),
+        Some(serial) => Ok((serial.clone(), Some(certificate.holders.clone()))),
+        None if !certificate.is_authority => Err(Failure::new(format!(
+            "{file} has an invalid serial number, so no node gives it any rights; nothing was revoked"
+        ))),
         None => Err(Failure::new(format!(
             "{file} is an authority, which cannot be revoked; docs/security.md shows how to replace it"
         ))),

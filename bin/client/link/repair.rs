@@ -8,7 +8,7 @@ use annulus_client::{
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    FIRST_ANSWER, check_complete, finish, followers, read_text,
+    FIRST_ANSWER, check_complete, finish, followers, read_authorities,
     source::{Credentials, Source, working},
     watch,
 };
@@ -154,6 +154,13 @@ impl Repair {
 
     /// Gives a link the credentials to read its source bucket in this cluster.
     async fn grant(&self, client: &Client, account: &str, link: &mut LinkSettings) -> Result<(), Failure> {
+        // First, so that a failure leaves no account behind.
+        link.authority = self
+            .target
+            .authority_file()
+            .as_deref()
+            .map(read_authorities)
+            .transpose()?;
         let right = Right {
             bucket: link.source_bucket.clone().unwrap_or_default(),
             prefix: JsonKey(Vec::new()),
@@ -173,8 +180,6 @@ impl Repair {
             None => client.replace_token(account).await?.token,
             token => token,
         };
-        let pem = self.target.authority_file().as_deref().map(read_text).transpose()?;
-        link.authority = pem.as_deref().map(certificates_in);
         Ok(())
     }
 }
@@ -205,14 +210,6 @@ async fn drain(source: &Source, name: &str) -> Result<(), Failure> {
             None => failure.and("that link is at the source"),
         },
     )
-}
-
-/// The certificates of a PEM file, without its key.
-fn certificates_in(pem: &str) -> String {
-    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-    const END: &str = "-----END CERTIFICATE-----";
-    let bodies = pem.split(BEGIN).skip(1).filter_map(|rest| rest.split_once(END));
-    bodies.map(|(body, _)| format!("{BEGIN}{body}{END}\n")).collect()
 }
 
 /// Prints the result of a link's last verification. Fails if keys differ.

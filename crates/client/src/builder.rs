@@ -92,15 +92,15 @@ impl Builder {
         self
     }
 
-    /// Trusts only nodes whose certificates the authorities in this file have signed, such as `ca.pem`. Default: those in the
-    /// [`certificate`](Self::certificate), or else those of the system or of `SSL_CERT_FILE`.
+    /// Trusts only nodes whose certificates the authorities in this file have signed, such as `ca.pem`. Of a folder, it reads
+    /// `ca.crt`. Default: those in the [`certificate`](Self::certificate), or else those of the system or of `SSL_CERT_FILE`.
     #[must_use]
     pub fn authority(mut self, path: impl Into<PathBuf>) -> Self {
         self.credentials.authority = Some(path.into());
         self
     }
 
-    /// A file with a key and its certificate, such as `admin.pem`.
+    /// A file with a key and its certificate in any order, such as `admin.pem`, or a folder with `tls.key`, `tls.crt` and `ca.crt`.
     #[must_use]
     pub fn certificate(mut self, path: impl Into<PathBuf>) -> Self {
         self.credentials.certificate = Some(path.into());
@@ -135,7 +135,7 @@ impl Builder {
         } else {
             Credentials::load_token(given)
         };
-        let credentials = Arc::new(credentials.map_err(invalid)?);
+        let credentials = Arc::new(credentials.map_err(Error::credentials)?);
         Ok(Client::over(Transport::new(nodes, self.policy, credentials)))
     }
 

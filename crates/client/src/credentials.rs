@@ -5,15 +5,14 @@ use std::{
     fmt, io,
     io::Read as _,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use http::HeaderValue;
-use rustls::{
-    AlertDescription, CertificateError, ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
-};
+use rustls::{AlertDescription, CertificateError};
+
+use crate::tls::Tls;
 
 /// If a token that has worked is refused, the client waits this long for another one in its file. `annulus account token` ends the old token
 /// before anybody can store the new one.
@@ -76,31 +75,6 @@ impl Given {
     }
 }
 
-/// The settings for TLS, and the contents of the files that they were made from.
-#[derive(Clone)]
-pub(crate) struct Tls {
-    pub(crate) config: Arc<ClientConfig>,
-    files: [Option<Vec<u8>>; 2],
-}
-
-impl Tls {
-    fn load(given: &Given) -> Result<Tls, String> {
-        let files = Tls::files(given);
-        let trusted = given.authority.as_ref().or(given.certificate.as_ref());
-        let roots = match (&given.authority_pem, trusted) {
-            (Some(pem), _) => authorities(Some((Path::new("the authority"), pem.clone().into_bytes())), false)?,
-            (None, Some(path)) => authorities(Some((path, read(path)?)), given.authority.is_none())?,
-            (None, None) => authorities(None, false)?,
-        };
-        let config = config(roots, given.certificate.as_deref())?;
-        Ok(Tls { config, files })
-    }
-
-    fn files(given: &Given) -> [Option<Vec<u8>>; 2] {
-        [&given.authority, &given.certificate].map(|path| read(path.as_ref()?).ok())
-    }
-}
-
 /// The credentials of a client, read from their files.
 pub(crate) struct Credentials {
     /// As it was at the start.
@@ -125,8 +99,7 @@ impl Credentials {
     /// For nodes without TLS. No certificate is read.
     pub(crate) fn load_token(mut given: Given) -> Result<Credentials, String> {
         (given.authority, given.certificate) = (None, None);
-        let (config, files) = (config(RootCertStore::empty(), None)?, [None, None]);
-        Credentials::new(Tls { config, files }, given)
+        Credentials::new(Tls::trusting_nobody()?, given)
     }
 
     fn new(tls: Tls, given: Given) -> Result<Credentials, String> {
@@ -143,8 +116,7 @@ impl Credentials {
 
     /// New settings, if the files differ from those of `used`, and are valid.
     pub(crate) fn newer_tls(&self, used: &Tls) -> Option<Tls> {
-        let has_changed = Tls::files(&self.given) != used.files;
-        has_changed.then(|| Tls::load(&self.given).ok())?
+        used.renewed(&self.given)
     }
 
     fn token(&self) -> Option<MutexGuard<'_, Token>> {
@@ -183,60 +155,6 @@ impl Credentials {
     }
 }
 
-fn config(roots: RootCertStore, certificate: Option<&Path>) -> Result<Arc<ClientConfig>, String> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder
-        .map_err(|error| error.to_string())?
-        .with_root_certificates(roots);
-    let mut config = match certificate {
-        None => builder.with_no_client_auth(),
-        Some(path) => {
-            let pem = read(path)?;
-            let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|_| {
-                unusable(path, "it has no unencrypted key; to trust a cluster without a certificate of one's own, name the file as the authority")
-            })?;
-            let with_key = builder.with_client_auth_cert(certificates(path, &pem)?, key);
-            with_key.map_err(|error| match error {
-                rustls::Error::InconsistentKeys(_) => {
-                    unusable(path, "its first certificate must be the one of its key")
-                }
-                error => unusable(path, error),
-            })?
-        }
-    };
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(Arc::new(config))
-}
-
-/// The authorities in a file, or else those of the system, which `SSL_CERT_FILE` and `SSL_CERT_DIR` override. A client's own certificate file
-/// may have none.
-fn authorities(file: Option<(&Path, Vec<u8>)>, is_own_certificate: bool) -> Result<RootCertStore, String> {
-    let mut roots = RootCertStore::empty();
-    if let Some((path, pem)) = file {
-        let all = certificates(path, &pem)?;
-        for certificate in all.into_iter().skip(usize::from(is_own_certificate)) {
-            roots.add(certificate).map_err(|error| unusable(path, error))?;
-        }
-    }
-    if roots.is_empty() {
-        let found = rustls_native_certs::load_native_certs();
-        if let ([], [error, ..]) = (&found.certs[..], &found.errors[..]) {
-            return Err(format!("cannot read the authorities that this system trusts: {error}"));
-        }
-        roots.add_parsable_certificates(found.certs);
-    }
-    Ok(roots)
-}
-
-fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    match all.map_err(|error| unusable(path, error))? {
-        all if all.is_empty() => Err(unusable(path, "it has no certificate in the format PEM")),
-        all => Ok(all),
-    }
-}
-
 fn authorization(source: &TokenSource) -> Result<HeaderValue, String> {
     let (token, place) = match source {
         TokenSource::Text(text) if Path::new(text).is_file() => {
@@ -261,7 +179,7 @@ fn authorization(source: &TokenSource) -> Result<HeaderValue, String> {
     Ok(value)
 }
 
-/// Larger files are refused. All authorities of a system together have less than a tenth of this.
+/// A larger file has no token.
 const MAX_FILE_BYTES: u64 = 4 << 20;
 
 /// Reads a text file, without the byte order mark that editors on Windows add.
@@ -269,7 +187,7 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     let read = std::fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
     if read.map_err(|error| unusable(path, error))? as u64 > MAX_FILE_BYTES {
-        return Err(unusable(path, "it is too large for a token or certificates"));
+        return Err(unusable(path, "it is too large for a token"));
     }
     match &bytes[..] {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err(unusable(path, "it is UTF-16; save it as ASCII or UTF-8")),
@@ -277,7 +195,7 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
     }
 }
 
-fn unusable(path: &Path, why: impl fmt::Display) -> String {
+pub(crate) fn unusable(path: &Path, why: impl fmt::Display) -> String {
     format!("cannot use {}: {why}", path.display())
 }
 
@@ -293,7 +211,7 @@ pub(crate) fn failed_handshake(error: &hyper_util::client::legacy::Error) -> Opt
     });
     Some(match chain.filter_map(|error| error.downcast_ref()).next()? {
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            "its certificate is from an unknown authority; trust the cluster's ca.pem, for example with ANNULUS_AUTHORITY".to_owned()
+            "its certificate is from an unknown authority; trust the cluster's ca.pem, or the authority of its proxy or --http-certificate, for example with ANNULUS_AUTHORITY".to_owned()
         }
         error @ rustls::Error::InvalidCertificate(_) => error.to_string(),
         // A damaged answer causes the same error.

@@ -7,6 +7,9 @@ use crate::{
     transport::TRANSIENT,
 };
 
+/// The operation that reads the credentials of a new client.
+const CREDENTIALS: &str = "credentials";
+
 /// Why the last attempt of a request failed.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -49,6 +52,16 @@ pub struct Error {
 impl Error {
     pub(crate) fn invalid(operation: impl Into<String>, why: impl Into<String>) -> Self {
         Self::of(operation.into(), Cause::Invalid(why.into()))
+    }
+
+    pub(crate) fn credentials(why: String) -> Self {
+        Self::invalid(CREDENTIALS, why)
+    }
+
+    /// Whether no client was built because its token or certificates cannot be used. Their files may not be there yet.
+    #[must_use]
+    pub fn is_about_credentials(&self) -> bool {
+        self.operation == CREDENTIALS
     }
 
     pub(crate) fn at(operation: &str, node: &str, cause: Cause) -> Self {

@@ -71,6 +71,7 @@ mod path;
 mod pool;
 mod problem;
 mod timing;
+mod tls;
 mod touch;
 mod transport;
 mod turns;

@@ -14,7 +14,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioTimer},
 };
 
-use crate::credentials::{Credentials, Tls};
+use crate::{credentials::Credentials, tls::Tls};
 
 /// Idle connections are closed after this time. Nodes close them after 75 s, and a request sent at that moment would fail.
 const IDLE: Duration = Duration::from_secs(30);
@@ -39,7 +39,7 @@ impl Pool {
         present.0.request(request)
     }
 
-    /// Uses new connections from now on if the file of the authority or the certificate has changed. Returns whether it has.
+    /// Uses new connections from now on if the authorities or the certificate have changed. Returns whether they have.
     pub(crate) fn renew(&self, credentials: &Credentials) -> bool {
         let mut present = self.present.write().unwrap_or_else(PoisonError::into_inner);
         let Some(tls) = credentials.newer_tls(&present.1) else {

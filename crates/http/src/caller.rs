@@ -8,7 +8,7 @@ use std::{
 };
 
 use annulus_coordinator::{AccountView, Failure, May, Right, Rights, TokenHash};
-use annulus_security::{Actor, Holder, Opened, Port, Presented, Security, Stream, Token};
+use annulus_security::{Actor, Opened, Port, Presented, Security, Stream, Token};
 use http::{HeaderValue, StatusCode, header, request::Parts};
 
 use crate::problem::{INVALID_HEADER, Problem, TLS_REQUIRED};
@@ -140,8 +140,8 @@ impl Caller {
                 return Err(TLS_REQUIRED.because(detail).fact("outcome", "none"));
             }
             Some(token) => Claim::Token(token),
+            None if is_open && !self.presented().is_some_and(|one| one.holders.have_rights()) => Claim::Anybody,
             None if self.presented().is_some() => Claim::Certificate,
-            None if is_open => Claim::Anybody,
             None => Claim::Nothing,
         });
         Ok(())
@@ -151,9 +151,14 @@ impl Caller {
     pub(crate) fn identify(&self, security: &Security) -> Result<Identity, Failure> {
         let refuse = |detail: String| Failure::Unauthenticated { detail };
         self.check_certificate(security).map_err(refuse)?;
-        match (self.claim.get(), self.presented().map(|presented| &presented.holder)) {
-            (Claim::Anybody, _) | (Claim::Certificate, Some(Holder::Administrator(_))) => Ok(Identity::Administrator),
-            (Claim::Certificate, Some(Holder::Node(_))) => Ok(Identity::Node),
+        match (self.claim.get(), self.presented().map(|presented| &presented.holders)) {
+            (Claim::Anybody, _) => Ok(Identity::Administrator),
+            (Claim::Certificate, Some(holders)) if holders.is_administrator() => Ok(Identity::Administrator),
+            (Claim::Certificate, Some(holders)) if holders.are_nodes() => Ok(Identity::Node),
+            (Claim::Certificate, Some(holders)) => Err(refuse(format!(
+                "the certificate names {holders}; send `Authorization: Bearer TOKEN`, or use a certificate that names one administrator \
+                 by the URI urn:annulus:admin:NAME"
+            ))),
             (Claim::OwnToken, _) => Ok(Identity::ThisProcess),
             (Claim::Token(token), _) => security.with_access(|access| match access.accounts.get(&token) {
                 _ if !access.is_current => Err(Failure::NotReady {

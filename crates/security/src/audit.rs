@@ -13,7 +13,6 @@ use std::time::SystemTime;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::certificate::Holder;
 use crate::handshake::Presented;
 
 /// Refusals that are logged in one second, for each of the three kinds of [`Actor`]. So a flood of strangers hides no account.
@@ -38,10 +37,11 @@ pub struct Actor {
 impl Actor {
     /// Somebody with this certificate, or with none.
     pub fn new(from: SocketAddr, presented: Option<&Presented>) -> Actor {
+        let holders = presented.map(|presented| &presented.holders);
         Actor {
             from,
             account: None,
-            holder: presented.map(|presented| Holder::to_string(&presented.holder)),
+            holder: holders.filter(|holders| !holders.is_empty()).map(ToString::to_string),
             serial: presented.map(|presented| presented.serial.to_string()),
         }
     }

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
+use annulus_pem::{Flaw, Parts};
 use rand::RngExt as _;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -10,7 +11,8 @@ use rcgen::{
 };
 use rustls::pki_types::DnsName;
 
-use crate::certificate::{Certificate, CertificateError, Holder, shown};
+use crate::certificate::{Certificate, CertificateError, shown};
+use crate::holder::Holder;
 
 /// A certificate is valid since this long before it was made, because other machines' clocks may be behind, also by a time zone.
 const BACKDATED: Duration = Duration::from_secs(24 * 3600);
@@ -22,8 +24,8 @@ pub enum AuthorityError {
     #[error("the authority's certificate cannot be read: {0}")]
     Certificate(#[from] CertificateError),
     /// The authority's key cannot be read.
-    #[error("the authority's key cannot be read; it must be an unencrypted PKCS #8 key in PEM")]
-    Key,
+    #[error("the authority's key cannot be read: {0}")]
+    Key(#[from] Flaw),
     /// The key is that of another authority.
     #[error("the authority's key does not belong to its certificate")]
     WrongKey,
@@ -67,7 +69,7 @@ impl Authority {
 
     /// Reads an authority from PEM. Of several certificates, the one that belongs to the key signs.
     pub fn open(certificates: &[u8], key: &[u8]) -> Result<Authority, AuthorityError> {
-        let key = KeyPair::from_pem(&String::from_utf8_lossy(key)).map_err(|_| AuthorityError::Key)?;
+        let key = KeyPair::try_from(&Parts::parse(key)?.keys()?[0]).map_err(|_| Flaw::UnsupportedKey)?;
         let has_key = |certificate: &Certificate| {
             let parsed = x509_parser::parse_x509_certificate(&certificate.der);
             parsed.is_ok_and(|(_, parsed)| parsed.public_key().raw == key.subject_public_key_info())

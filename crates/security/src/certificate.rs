@@ -4,87 +4,39 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
-use annulus_coordinator::{AccountName, Serial, SerialError};
-use annulus_ring::NodeName;
-use base64::{Engine as _, engine::general_purpose::STANDARD};
-use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use annulus_coordinator::Serial;
+use annulus_pem::{Flaw, Parts};
+use rustls::client::verify_server_name;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::ParsedCertificate;
 use x509_parser::{extensions::GeneralName, time::ASN1Time};
 
-const NODE: &str = "urn:annulus:node:";
-const ADMINISTRATOR: &str = "urn:annulus:admin:";
-
-/// Whom a certificate names, in a URI among its alternative names.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Holder {
-    /// `urn:annulus:node:NAME`.
-    Node(NodeName),
-    /// `urn:annulus:admin:NAME`.
-    Administrator(AccountName),
-}
-
-impl Holder {
-    /// The name of the node or administrator.
-    pub fn name(&self) -> &str {
-        match self {
-            Holder::Node(name) => name.as_str(),
-            Holder::Administrator(name) => name.as_str(),
-        }
-    }
-
-    pub(crate) fn uri(&self) -> String {
-        match self {
-            Holder::Node(name) => format!("{NODE}{name}"),
-            Holder::Administrator(name) => format!("{ADMINISTRATOR}{name}"),
-        }
-    }
-
-    fn of_uri(uri: &str) -> Option<Holder> {
-        match uri.strip_prefix(NODE) {
-            Some(name) => NodeName::parse(name).ok().map(Holder::Node),
-            None => AccountName::parse(uri.strip_prefix(ADMINISTRATOR)?)
-                .ok()
-                .map(Holder::Administrator),
-        }
-    }
-}
-
-impl fmt::Display for Holder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Holder::Node(name) => write!(f, "node {name}"),
-            Holder::Administrator(name) => write!(f, "administrator {name}"),
-        }
-    }
-}
+use crate::holder::Holders;
 
 /// Why a certificate cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
-    /// The text has no certificate.
-    #[error("it has no line `-----BEGIN CERTIFICATE-----`; the format must be PEM")]
-    Missing,
-    /// The text is UTF-16, as Windows PowerShell writes it.
-    #[error("it is UTF-16; save it as ASCII or UTF-8")]
-    Utf16,
-    /// The text has a key that needs a password.
-    #[error("its key is encrypted; `openssl pkey` can decrypt it")]
-    Encrypted,
-    /// PEM or DER is broken.
+    /// The text around it is wrong.
+    #[error(transparent)]
+    Pem(#[from] Flaw),
+    /// Its DER is broken.
     #[error("a certificate is damaged or incomplete: {0}")]
     Malformed(String),
     /// The certificate could not be revoked.
-    #[error("a certificate has an invalid serial number: {0}")]
-    Serial(#[from] SerialError),
+    #[error(
+        "its certificate has a serial number that cannot be revoked; it must be above 0, and have at most 20 bytes"
+    )]
+    Serial,
 }
 
 /// An X.509 certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
     pub(crate) der: CertificateDer<'static>,
-    /// Its serial number. `None` only for an authority: some have the number 0.
+    /// Its serial number. `None` if that is 0, as for some authorities, or too long.
     serial: Option<Serial>,
-    /// Whom it names. `None` if it names nobody, or several.
-    pub holder: Option<Holder>,
+    /// Whom it names.
+    pub holders: Holders,
     /// The host names and IP addresses for which clients accept it.
     pub hosts: Vec<String>,
     /// It is not valid before this time.
@@ -104,19 +56,12 @@ pub struct Certificate {
 impl Certificate {
     /// Reads the certificates in a PEM text, at least one. Everything else in it is ignored.
     pub fn all_in(pem: &[u8]) -> Result<Vec<Certificate>, CertificateError> {
-        if pem.starts_with(b"\xff\xfe") || pem.starts_with(b"\xfe\xff") {
-            return Err(CertificateError::Utf16);
-        }
-        let pem = tidy(pem);
-        if pem.contains("Proc-Type: 4,ENCRYPTED") {
-            return Err(CertificateError::Encrypted);
-        }
-        let all = CertificateDer::pem_slice_iter(pem.as_bytes()).map(|der| Certificate::parse(der.map_err(malformed)?));
-        let all: Vec<Certificate> = all.collect::<Result<_, _>>()?;
-        if all.is_empty() {
-            return Err(CertificateError::Missing);
-        }
-        Ok(all)
+        Certificate::all_of(&Parts::parse(pem)?)
+    }
+
+    /// Reads the certificates among these parts, at least one.
+    pub fn all_of(parts: &Parts) -> Result<Vec<Certificate>, CertificateError> {
+        parts.certificates()?.iter().cloned().map(Certificate::parse).collect()
     }
 
     /// Reads one certificate in DER.
@@ -124,21 +69,21 @@ impl Certificate {
         let (_, parsed) = x509_parser::parse_x509_certificate(&der).map_err(malformed)?;
         let names = parsed.subject_alternative_name().map_err(malformed)?;
         let names = names.map_or(&[][..], |names| &names.value.general_names);
-        let mut holders = names.iter().filter_map(|name| match name {
-            GeneralName::URI(uri) => Holder::of_uri(uri),
+        let uris = names.iter().filter_map(|name| match name {
+            GeneralName::URI(uri) => Some(*uri),
             _ => None,
         });
-        let serial = match Serial::new(parsed.raw_serial()) {
-            Err(_) if parsed.is_ca() => None,
-            serial => Some(serial?),
-        };
+        // `openssl x509 -signkey` makes roots that do not say what they are.
+        let is_bare_root = parsed.subject().as_raw() == parsed.issuer().as_raw()
+            && names.is_empty()
+            && matches!(parsed.basic_constraints(), Ok(None));
         Ok(Certificate {
-            serial,
-            holder: holders.next().filter(|_| holders.next().is_none()),
+            serial: Serial::new(parsed.raw_serial()).ok(),
+            holders: Holders::of_uris(uris),
             hosts: names.iter().filter_map(host).collect(),
             begins: time(parsed.validity().not_before),
             expires: time(parsed.validity().not_after),
-            is_authority: parsed.is_ca(),
+            is_authority: parsed.is_ca() || is_bare_root,
             signed_by: parsed.issuer().to_string(),
             name: parsed.subject().to_string(),
             subject: parsed.subject().as_raw().to_vec(),
@@ -149,21 +94,25 @@ impl Certificate {
 
     /// The certificate alone, as PEM.
     pub fn to_pem(&self) -> String {
-        let lines = self.der.chunks(48).map(|line| STANDARD.encode(line) + "\n");
-        format!(
-            "-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n",
-            lines.collect::<String>()
-        )
+        annulus_pem::encode_certificate(&self.der)
     }
 
-    /// The serial number, by which it can be revoked. `None` for an authority, which cannot be.
+    /// Whether clients accept it at this host name or IP address.
+    pub(crate) fn is_valid_for(&self, host: &str) -> bool {
+        let host = ServerName::try_from(host.trim_start_matches('[').trim_end_matches(']'));
+        let own = ParsedCertificate::try_from(&self.der);
+        matches!((own, host), (Ok(own), Ok(host)) if verify_server_name(&own, &host).is_ok())
+    }
+
+    /// The serial number, by which it can be revoked. `None` for an authority, and for a number that is invalid.
     pub fn serial(&self) -> Option<&Serial> {
         self.serial.as_ref().filter(|_| !self.is_authority)
     }
 
     /// Whether the other one names this one as its authority. Signatures are not checked.
     pub(crate) fn has_signed(&self, other: &Certificate) -> bool {
-        self.subject == other.issuer && self.subject != other.subject
+        // A root names itself. A node may have the same name as its authority.
+        self.subject == other.issuer && (self.subject != other.subject || !other.is_authority)
     }
 
     /// When it expires, or one of these authorities that it depends on. An authority that was renewed counts with its later end.
@@ -176,12 +125,6 @@ impl Certificate {
         let chain = std::iter::successors(Some(self), issuer).take(authorities.len() + 1);
         chain.fold(self.expires, |end, one| end.min(one.expires))
     }
-}
-
-/// Repairs what happens to PEM files: editors on Windows add a byte order mark, and `cat` joins files that end without a line break.
-pub(crate) fn tidy(pem: &[u8]) -> String {
-    let text = String::from_utf8_lossy(pem).replace('\u{feff}', "");
-    text.replace("----------BEGIN", "-----\n-----BEGIN")
 }
 
 /// A time as people read it, such as `2027-01-31T18:00:00Z`.

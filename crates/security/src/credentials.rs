@@ -4,18 +4,20 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use annulus_coordinator::Serial;
+use annulus_pem::{Flaw, Parts};
 use annulus_ring::NodeName;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
+use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
 
-use crate::certificate::{Certificate, CertificateError, Holder, shown, tidy};
+use crate::certificate::{Certificate, CertificateError, shown};
+use crate::holder::{Holder, Holders};
 
 /// Names the protocol of the peer port in the handshake (ALPN). So a client or node at the wrong port is refused at once.
 const PEER_PROTOCOL: &[u8] = b"annulus";
@@ -23,40 +25,97 @@ const PEER_PROTOCOL: &[u8] = b"annulus";
 /// Why a file cannot be a node's certificate.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum CredentialsError {
+    /// The file, its text or its key cannot be used.
+    #[error(transparent)]
+    Pem(#[from] Flaw),
     /// A certificate in it cannot be read.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// One of its three parts is missing.
-    #[error("it has no {0}; a node's file has its unencrypted key, its certificate, and that of the authority")]
-    Missing(&'static str),
-    /// The key belongs to another certificate.
-    #[error("its key does not belong to its certificate")]
-    WrongKey,
-    /// TLS cannot sign with the key.
-    #[error("its key is too weak, damaged, or of an unknown kind; use ECDSA, Ed25519, or RSA with at least 2048 bits")]
-    UnsupportedKey,
-    /// The certificate is somebody else's.
-    #[error("it belongs to {holder}, but this node is {name}; `annulus cert node {name}=ADDRESS` makes one for it")]
-    WrongHolder {
-        /// Whose it is.
-        holder: String,
+    /// It has only authorities.
+    #[error("it has no certificate of a node; a node's file has its key, its certificate, and that of the authority")]
+    OnlyAuthorities,
+    /// The node's own certificate could sign others.
+    #[error(
+        "its certificate is marked as an authority (CA:TRUE), which TLS refuses for a server; get one with basicConstraints=critical,CA:FALSE"
+    )]
+    IsAuthority,
+    /// The authority with this name is missing.
+    #[error(
+        "it has no authority with the name \"{0}\", which has signed its certificate; add the certificate of that authority"
+    )]
+    NoAuthority(String),
+    /// The certificate with this name has signed the node's, but may not.
+    #[error(
+        "\"{0}\" has signed its certificate, but is not marked as an authority; that needs basicConstraints=critical,CA:TRUE"
+    )]
+    SignerIsNoAuthority(String),
+    /// The certificate does not name this node.
+    #[error("{}", wrong_holders(holders, name))]
+    WrongHolders {
+        /// Whom it names.
+        holders: Holders,
         /// The name of the node.
         name: NodeName,
     },
-    /// The certificate has expired, or is not valid yet.
+    /// The certificate begins at this time.
+    #[error("it is not valid yet: it begins at {}; wait until then, or correct this machine's clock", shown(*.0))]
+    TooEarly(SystemTime),
+    /// The certificate or its authority has ended at this time.
     #[error(
-        "it or its authority has expired or is not valid yet: it lasts from {} until {}; run `annulus cert renew`, or correct this machine's clock",
-        shown(*begins), shown(*expires)
+        "it or its authority has expired at {}; renew it, for example with `annulus cert renew`, or correct this machine's clock",
+        shown(*.0)
     )]
-    OutOfTime {
-        /// Its first moment.
-        begins: SystemTime,
-        /// Its last moment.
-        expires: SystemTime,
-    },
+    Expired(SystemTime),
+    /// The certificate with this number is revoked.
+    #[error("certificate {0} is revoked")]
+    Revoked(Serial),
     /// Other nodes would refuse it.
-    #[error("its authority must have signed it for both servers and clients, and TLS says: {0}")]
+    #[error("{}", refusal(.0))]
     Unusable(#[from] rustls::Error),
+}
+
+impl CredentialsError {
+    /// Whether it may be enough to wait: for the clock, for a mount, or for a program that is writing or renewing the file.
+    pub fn may_pass(&self) -> bool {
+        match self {
+            Self::Pem(flaw) | Self::Certificate(CertificateError::Pem(flaw)) => flaw.may_pass(),
+            Self::OnlyAuthorities | Self::NoAuthority(_) | Self::TooEarly(_) | Self::Expired(_) => true,
+            // A new node may start before the certificate of all nodes has got its name.
+            Self::WrongHolders { holders, .. } => holders.are_nodes() && holders.only().is_none(),
+            Self::Certificate(_)
+            | Self::IsAuthority
+            | Self::SignerIsNoAuthority(_)
+            | Self::Revoked(_)
+            | Self::Unusable(_) => false,
+        }
+    }
+}
+
+fn wrong_holders(holders: &Holders, name: &NodeName) -> String {
+    let uri = Holder::Node(name.clone()).uri();
+    if holders.is_empty() {
+        format!("its certificate names no node; it needs the URI {uri} among its alternative names")
+    } else if holders.only().is_some() {
+        format!("it belongs to {holders}, but this node is {name}; `annulus cert node {name}=ADDRESS` makes one for it")
+    } else if holders.are_nodes() {
+        format!("it belongs to {holders}, but this node is {name}; add the URI {uri} to its alternative names")
+    } else {
+        format!("it belongs to {holders}, but a node's certificate must name no administrator")
+    }
+}
+
+fn refusal(error: &rustls::Error) -> String {
+    use rustls::CertificateError::{BadSignature, InvalidPurpose, InvalidPurposeContext};
+    match error {
+        rustls::Error::InvalidCertificate(InvalidPurpose | InvalidPurposeContext { .. }) => {
+            "its certificate must be for both servers and clients; get one with extendedKeyUsage=serverAuth,clientAuth"
+                .to_owned()
+        }
+        rustls::Error::InvalidCertificate(BadSignature) => {
+            "its authority has the right name, but another key has signed its certificate".to_owned()
+        }
+        error => format!("TLS refuses its certificate: {error}"),
+    }
 }
 
 /// The contents of a node's certificate file, checked.
@@ -68,8 +127,6 @@ pub struct Credentials {
     /// When the certificate or its authority expires.
     pub(crate) expires: SystemTime,
     pub(crate) is_limited_by_authority: bool,
-    /// The hash of the text that these were read from.
-    pub(crate) source: blake3::Hash,
     pub(crate) for_clients: Arc<ServerConfig>,
     pub(crate) for_peers: Arc<ServerConfig>,
     pub(crate) for_dialling: Arc<ClientConfig>,
@@ -79,28 +136,28 @@ pub struct Credentials {
 impl Credentials {
     /// Reads a key, a certificate and one or more authorities from PEM, in any order. Checks what peers will check.
     pub fn parse(pem: &[u8], name: &NodeName) -> Result<Credentials, CredentialsError> {
-        let (authorities, own): (Vec<_>, Vec<_>) =
-            Certificate::all_in(pem)?.into_iter().partition(|one| one.is_authority);
-        let certificate = own.into_iter().next();
-        let certificate = certificate.ok_or(CredentialsError::Missing("certificate of a node"))?;
-        check_holder(&certificate, name)?;
-        let serial = certificate.serial().cloned();
-        let serial = serial.ok_or(CredentialsError::Missing("serial number"))?;
-        if !authorities.iter().any(|one| one.has_signed(&certificate)) {
-            return Err(CredentialsError::Missing("authority that has signed it"));
+        Credentials::of(&Parts::parse(pem)?, name)
+    }
+
+    pub(crate) fn of(parts: &Parts, name: &NodeName) -> Result<Credentials, CredentialsError> {
+        let all = Certificate::all_of(parts)?;
+        let certificate = own_certificate(&all, parts, name)?.clone();
+        let key = parts.key_of(&certificate.der)?;
+        if certificate.is_authority {
+            return Err(CredentialsError::IsAuthority);
         }
-        let (begins, expires) = (certificate.begins, certificate.lasts_until(&authorities));
-        if !(begins..=expires).contains(&SystemTime::now()) {
-            return Err(CredentialsError::OutOfTime { begins, expires });
-        }
+        let serial = certificate.serial().cloned().ok_or(CertificateError::Serial)?;
+        let authorities = authorities_of(&certificate, all, parts)?;
+        let expires = certificate.lasts_until(&authorities);
+        check_time(certificate.begins, expires)?;
 
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let key = Arc::new(SingleCertAndKey::from(certified_key(
-            pem,
-            &certificate,
-            &authorities,
-            &provider,
-        )?));
+        let intermediate = authorities.iter().filter(|one| one.subject != one.issuer);
+        let chain = [&certificate]
+            .into_iter()
+            .chain(intermediate)
+            .map(|one| one.der.clone());
+        let key = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain.collect(), key)));
         let mut roots = RootCertStore::empty();
         // A company's root has signed other authorities too, which must not make administrators of this cluster.
         let is_lowest =
@@ -109,7 +166,7 @@ impl Credentials {
         trusted.try_for_each(|one| roots.add(one.der.clone()))?;
         let roots = Arc::new(roots);
         let verifier = || WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
-        let no_authority = |_| CredentialsError::Missing("authority");
+        let no_authority = |_| CredentialsError::NoAuthority(certificate.signed_by.clone());
         let required = verifier().build().map_err(no_authority)?;
         let optional = verifier().allow_unauthenticated().build().map_err(no_authority)?;
         let any_node = Arc::new(AnyHost {
@@ -144,17 +201,9 @@ impl Credentials {
             is_limited_by_authority: authorities.iter().any(|one| one.expires == expires),
             expires,
             authorities,
-            source: blake3::hash(pem),
             serial,
             certificate,
         })
-    }
-
-    /// Whether clients accept the certificate at this host name or IP address.
-    pub(crate) fn is_valid_for(&self, host: &str) -> bool {
-        let host = ServerName::try_from(host.trim_start_matches('[').trim_end_matches(']'));
-        let own = ParsedCertificate::try_from(&self.certificate.der);
-        matches!((own, host), (Ok(own), Ok(host)) if verify_server_name(&own, &host).is_ok())
     }
 
     /// Whether these authorities would have accepted a chain of certificates at that time.
@@ -164,30 +213,55 @@ impl Credentials {
     }
 }
 
-fn check_holder(certificate: &Certificate, name: &NodeName) -> Result<(), CredentialsError> {
-    let holder = match &certificate.holder {
-        Some(Holder::Node(node)) if node == name => return Ok(()),
-        Some(holder) => holder.to_string(),
-        None => format!("no node (it needs the URI {})", Holder::Node(name.clone()).uri()),
-    };
-    let name = name.clone();
-    Err(CredentialsError::WrongHolder { holder, name })
+/// The certificate that names this node. After a renewal, a file may still have the earlier one too.
+fn own_certificate<'a>(
+    all: &'a [Certificate],
+    parts: &Parts,
+    name: &NodeName,
+) -> Result<&'a Certificate, CredentialsError> {
+    let has_key = |one: &Certificate| parts.key_of(&one.der).is_ok();
+    let named = all.iter().filter(|one| one.holders.include(name));
+    if let Some(own) = named.min_by_key(|one| (!has_key(one), check_time(one.begins, one.expires).is_err())) {
+        return Ok(own);
+    }
+    match all.iter().find(|one| !one.is_authority || !one.holders.is_empty()) {
+        Some(other) => Err(CredentialsError::WrongHolders {
+            holders: other.holders.clone(),
+            name: name.clone(),
+        }),
+        None if all.iter().any(has_key) => Err(CredentialsError::IsAuthority),
+        None => Err(unread(parts).unwrap_or(CredentialsError::OnlyAuthorities)),
+    }
 }
 
-/// The key, with the certificates that the node shows: its own, and those of intermediate authorities.
-fn certified_key(
-    pem: &[u8],
-    certificate: &Certificate,
-    authorities: &[Certificate],
-    provider: &CryptoProvider,
-) -> Result<CertifiedKey, CredentialsError> {
-    let key = PrivateKeyDer::from_pem_slice(tidy(pem).as_bytes()).map_err(|_| CredentialsError::Missing("key"))?;
-    let intermediate = authorities.iter().filter(|one| one.subject != one.issuer);
-    let chain = [certificate].into_iter().chain(intermediate).map(|one| one.der.clone());
-    CertifiedKey::from_der(chain.collect(), key, provider).map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => CredentialsError::WrongKey,
-        _ => CredentialsError::UnsupportedKey,
-    })
+/// The authorities among `all`. One of them must have signed the certificate.
+fn authorities_of(
+    own: &Certificate,
+    mut all: Vec<Certificate>,
+    parts: &Parts,
+) -> Result<Vec<Certificate>, CredentialsError> {
+    let signer = own.signed_by.clone();
+    let is_there = all.iter().any(|one| one.has_signed(own) && !one.holders.are_nodes());
+    all.retain(|one| one.is_authority);
+    if all.iter().any(|one| one.has_signed(own)) {
+        Ok(all)
+    } else if is_there {
+        Err(CredentialsError::SignerIsNoAuthority(signer))
+    } else {
+        Err(unread(parts).unwrap_or(CredentialsError::NoAuthority(signer)))
+    }
+}
+
+fn unread(parts: &Parts) -> Option<CredentialsError> {
+    parts.unread_certificates().cloned().map(CredentialsError::Pem)
+}
+
+pub(crate) fn check_time(begins: SystemTime, expires: SystemTime) -> Result<(), CredentialsError> {
+    match SystemTime::now() {
+        now if now > expires => Err(CredentialsError::Expired(expires)),
+        now if now < begins => Err(CredentialsError::TooEarly(begins)),
+        _ => Ok(()),
+    }
 }
 
 /// Accepts each server whose certificate an authority has signed, whatever its address. An address is not an identity: the caller compares

@@ -13,8 +13,9 @@ use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 
-use crate::certificate::{Certificate, CertificateError, Holder};
+use crate::certificate::{Certificate, CertificateError};
 use crate::credentials::Credentials;
+use crate::holder::Holders;
 use crate::security::Security;
 use crate::stream::Stream;
 
@@ -75,8 +76,8 @@ impl From<TcpStream> for Opened {
 /// A certificate that an authority of this node has signed, and whose key the other side of a connection has.
 #[derive(Debug)]
 pub struct Presented {
-    /// Whose it is.
-    pub holder: Holder,
+    /// Whose it is. On the HTTP port, it may name nobody.
+    pub holders: Holders,
     /// Its serial number.
     pub serial: Serial,
     /// When it or its authority expires.
@@ -123,7 +124,7 @@ pub enum HandshakeError {
     #[error("the authority of its certificate has expired")]
     AuthorityExpired,
     /// The certificate is valid, but not for annulus.
-    #[error("its certificate names neither one node nor one administrator")]
+    #[error("its certificate names neither nodes nor one administrator")]
     NoHolder,
 }
 
@@ -178,11 +179,12 @@ impl Security {
         let handshake = async {
             let hello = LazyConfigAcceptor::new(Default::default(), port.buffered(socket)).await?;
             self.paces[port as usize].turn(from).await;
-            let config = match port {
-                Port::Clients => &credentials.for_clients,
-                Port::Peers => &credentials.for_peers,
+            let config = match (port, self.http_certificate()) {
+                (Port::Clients, Some(http)) => http.config(&credentials, hello.client_hello().server_name()),
+                (Port::Clients, None) => Arc::clone(&credentials.for_clients),
+                (Port::Peers, _) => Arc::clone(&credentials.for_peers),
             };
-            opened(hello.into_stream(Arc::clone(config)).await?.into(), port, &credentials)
+            opened(hello.into_stream(config).await?.into(), port, &credentials)
         };
         let opened = Box::pin(handshake).await;
         self.handshakes[port as usize][usize::from(opened.is_err())].fetch_add(1, Relaxed);
@@ -218,18 +220,25 @@ fn opened(
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let presented = chain.first().map(|first| {
         let certificate = Certificate::parse(first.clone())?;
-        let named = certificate.holder.clone().zip(certificate.serial().cloned());
-        let (holder, serial) = named.ok_or(HandshakeError::NoHolder)?;
-        Ok::<_, HandshakeError>(Presented {
-            holder,
+        let holders = certificate.holders.clone();
+        // A client may show its certificate to every server, and send a token.
+        let counts = holders.have_rights();
+        let serial = match certificate.serial() {
+            _ if !counts && port == Port::Peers => return Err(HandshakeError::NoHolder),
+            Some(serial) => serial.clone(),
+            None if counts => return Err(CertificateError::Serial.into()),
+            None => return Ok(None),
+        };
+        Ok(Some(Presented {
+            holders,
             serial,
             expires: certificate.lasts_until(&credentials.authorities),
             chain: chain.to_vec(),
             at: UnixTime::now(),
             accepted_by: Mutex::new(Arc::downgrade(credentials)),
-        })
+        }))
     });
-    let presented = presented.transpose()?;
+    let presented = presented.transpose()?.flatten();
     // rustls does not look at the dates of the authorities that it trusts. Clients are told so in the answer to their request.
     if port == Port::Peers && presented.as_ref().is_some_and(|one| one.expires < SystemTime::now()) {
         return Err(HandshakeError::AuthorityExpired);

@@ -1,7 +1,7 @@
 //! Whom a node trusts right now. All its threads share this, and its certificate file and its accounts change it while the node runs.
 
 use std::convert::Infallible;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
@@ -14,18 +14,18 @@ use tokio::sync::watch;
 
 use crate::audit::Audit;
 use crate::certificate::shown;
-use crate::credentials::Credentials;
+use crate::credentials::{Credentials, CredentialsError};
 use crate::handshake::{Port, Presented};
+use crate::http_certificate::HttpCertificate;
 use crate::pace::Pace;
 use crate::token::Token;
+use crate::watched::Watched;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// How often a warning is logged again.
 const WARN_AGAIN: Duration = Duration::from_secs(3600);
 /// A node warns during the last third of its certificate's life, but no earlier than this before the end.
 const WARN_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
-/// A larger file is no certificate.
-const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Why a certificate that was accepted no longer is.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,18 +40,24 @@ pub enum Distrust {
 
 #[derive(Debug, Default)]
 struct Trust {
-    credentials: Option<Arc<Credentials>>,
-    /// Why the certificate file is not used as it is now.
-    file_problem: Option<String>,
+    own: Option<Watched<Credentials>>,
+    http: Option<Watched<HttpCertificate>>,
     access: Arc<Access>,
+}
+
+impl Trust {
+    fn file_warnings(&self) -> impl Iterator<Item = String> {
+        let own = self.own.iter().filter_map(Watched::warning);
+        own.chain(self.http.iter().filter_map(Watched::warning))
+    }
 }
 
 /// Whom a node trusts. The default is a node without a certificate, which trusts everybody.
 #[derive(Debug, Default)]
 pub struct Security {
     trust: watch::Sender<Trust>,
-    /// The certificate file, and the node that it must name.
-    file: Option<(PathBuf, NodeName)>,
+    /// The node that the certificate must name.
+    name: Option<NodeName>,
     allow_plain: AllowPlain,
     /// The listening addresses that other machines can reach.
     exposed: Vec<(Port, String)>,
@@ -66,22 +72,39 @@ pub struct Security {
 }
 
 impl Security {
-    /// A node with the certificate in this file.
+    /// A node with the certificate in this file or folder.
     ///
     /// # Errors
     /// Why the file cannot be used.
-    pub fn with_certificate(path: &Path, name: &NodeName, allow_plain: AllowPlain) -> Result<Security, String> {
-        let (credentials, token) = (parse(read(path), name)?, Token::random());
+    pub fn with_certificate(
+        path: &Path,
+        name: &NodeName,
+        allow_plain: AllowPlain,
+    ) -> Result<Security, CredentialsError> {
+        let (own, token) = (
+            Watched::open(path, |parts| Credentials::of(parts, name))?,
+            Token::random(),
+        );
         Ok(Security {
             trust: watch::Sender::new(Trust {
-                credentials: Some(credentials),
+                own: Some(own),
                 ..Trust::default()
             }),
-            file: Some((path.to_owned(), name.clone())),
+            name: Some(name.clone()),
             allow_plain,
             own_token: Some((token.clone(), token.hash())),
             ..Security::default()
         })
+    }
+
+    /// Shows clients the certificate in this file or folder. Its authority gets no trust.
+    ///
+    /// # Errors
+    /// Why it cannot be used.
+    pub fn with_http_certificate(self, path: &Path) -> Result<Security, CredentialsError> {
+        let http = Watched::open(path, HttpCertificate::of)?;
+        self.trust.send_modify(|trust| trust.http = Some(http));
+        Ok(self)
     }
 
     /// Sets the audit log.
@@ -102,7 +125,7 @@ impl Security {
 
     /// Whether the node has a certificate.
     pub fn has_tls(&self) -> bool {
-        self.file.is_some()
+        self.name.is_some()
     }
 
     /// Whether this port serves everybody, also without TLS.
@@ -135,7 +158,11 @@ impl Security {
     }
 
     pub(crate) fn credentials(&self) -> Option<Arc<Credentials>> {
-        self.trust.borrow().credentials.clone()
+        Some(Arc::clone(&self.trust.borrow().own.as_ref()?.value))
+    }
+
+    pub(crate) fn http_certificate(&self) -> Option<Arc<HttpCertificate>> {
+        Some(Arc::clone(&self.trust.borrow().http.as_ref()?.value))
     }
 
     /// Looks at the accounts and revocations that apply now.
@@ -151,10 +178,10 @@ impl Security {
     /// Whether a certificate is still trusted. This ignores its expiry: the connections of a cluster whose certificates expire stay up.
     pub fn check(&self, presented: &Presented) -> Result<(), Distrust> {
         let trust = self.trust.borrow();
-        let is_accepted = |credentials| presented.is_accepted_by(credentials);
+        let is_accepted = |own: &Watched<Credentials>| presented.is_accepted_by(&own.value);
         if trust.access.revoked.contains(&presented.serial) {
             Err(Distrust::Revoked(presented.serial.clone()))
-        } else if !trust.credentials.as_ref().is_some_and(is_accepted) {
+        } else if !trust.own.as_ref().is_some_and(is_accepted) {
             Err(Distrust::AuthorityRemoved(presented.serial.clone()))
         } else {
             Ok(())
@@ -191,37 +218,44 @@ impl Security {
         }
     }
 
-    /// Reads the file by its path, so it may be replaced in any way: written, renamed, or behind a link. While it is invalid, for example half
-    /// written, the node keeps what it has.
+    /// Reads the certificates again. The lock is not held meanwhile, because each request needs it.
     fn reload(&self) {
-        let Some((path, name)) = &self.file else { return };
-        let (pem, present) = (read(path), self.credentials());
-        let is_same = |present: &Arc<Credentials>| pem.as_ref().is_ok_and(|pem| present.source == blake3::hash(pem));
-        let parsed = match present.filter(is_same) {
-            Some(present) => Ok(present),
-            None => parse(pem, name)
-                .and_then(|new| self.unless_revoked(new))
-                .inspect(|new| {
-                    let (serial, expires) = (&new.serial, shown(new.expires));
-                    tracing::info!(
-                        "using certificate {serial} from {}, valid until {expires}",
-                        path.display()
-                    );
-                }),
+        let Some(name) = &self.name else { return };
+        let (mut own, mut http) = {
+            let trust = self.trust.borrow();
+            (trust.own.clone(), trust.http.clone())
         };
+        let mut is_new = false;
+        if let Some(own) = &mut own
+            && own.refresh(|parts| self.unless_revoked(Credentials::of(parts, name)?))
+        {
+            let (serial, path, expires) = (&own.value.serial, own.path.display(), shown(own.value.expires));
+            tracing::info!("using certificate {serial} from {path}, valid until {expires}");
+            is_new = true;
+        }
+        if let Some(http) = &mut http
+            && http.refresh(HttpCertificate::of)
+        {
+            let (path, expires) = (http.path.display(), shown(http.value.certificate.expires));
+            tracing::info!("using a new certificate for clients from {path}, valid until {expires}");
+        }
         self.trust.send_if_modified(|trust| {
-            trust.file_problem = parsed.as_ref().err().cloned();
-            let Ok(new) = parsed else { return false };
-            let old = trust.credentials.replace(Arc::clone(&new));
-            old.is_none_or(|old| !Arc::ptr_eq(&old, &new))
+            (trust.own, trust.http) = (own, http);
+            is_new
         });
     }
 
-    fn unless_revoked(&self, credentials: Arc<Credentials>) -> Result<Arc<Credentials>, String> {
+    fn unless_revoked(&self, credentials: Credentials) -> Result<Credentials, CredentialsError> {
         if self.with_access(|access| access.revoked.contains(&credentials.serial)) {
-            return Err(Distrust::Revoked(credentials.serial.clone()).to_string());
+            return Err(CredentialsError::Revoked(credentials.serial));
         }
         Ok(credentials)
+    }
+
+    /// When the first of the node's certificates and authorities expires.
+    fn expires(&self) -> Option<SystemTime> {
+        let http = self.http_certificate().map(|http| http.certificate.expires);
+        self.credentials().map(|own| own.expires).into_iter().chain(http).min()
     }
 
     /// The state of this node, for operators.
@@ -235,7 +269,7 @@ impl Security {
         let security = api::Security {
             tls: self.has_tls(),
             serial: credentials.as_ref().map(|own| own.serial.to_string()),
-            expires: credentials.as_ref().map(|own| shown(own.expires).to_string()),
+            expires: self.expires().map(|end| shown(end).to_string()),
             authorities: authorities.map(|one| one.name.clone()).collect(),
             warnings,
         };
@@ -268,35 +302,36 @@ impl Security {
         } else {
             ("certificate", renew)
         };
-        let life = own.expires.duration_since(own.certificate.begins).unwrap_or_default();
-        let end = shown(own.expires);
-        match own.expires.duration_since(SystemTime::now()) {
-            Err(_) => warnings.push(format!(
-                "the {what} expired at {end}, so new connections fail; {remedy}"
-            )),
-            Ok(left) if left < WARN_BEFORE.min(life / 3) => {
-                warnings.push(format!("the {what} expires at {end}; {remedy}"))
-            }
-            Ok(_) => {}
-        }
+        warnings.extend(warning_of_end(what, own.certificate.begins, own.expires, remedy));
+        let http = trust.http.as_ref().map(|http| &http.value.certificate);
+        warnings.extend(http.and_then(|http| {
+            let remedy = "renew the one in --http-certificate";
+            warning_of_end("certificate for clients", http.begins, http.expires, remedy)
+        }));
         if trust.access.revoked.contains(&own.serial) {
             warnings.push(format!(
                 "the certificate is revoked, so other nodes refuse this one; {renew}"
             ));
         }
-        if let Some(host) = self.advertised.as_ref().filter(|host| !own.is_valid_for(host)) {
-            let node = own.certificate.holder.as_ref().map_or("", |holder| holder.name());
+        let is_refused = |host: &&String| {
+            ![&own.certificate]
+                .into_iter()
+                .chain(http)
+                .any(|one| one.is_valid_for(host))
+        };
+        if let Some(host) = self.advertised.as_ref().filter(is_refused) {
+            let remedy = match own.certificate.holders.only() {
+                Some(node) => format!(
+                    "run `annulus cert node {}={host}`, and replace the node's file",
+                    node.name()
+                ),
+                None => "add it to the alternative names of the certificate".to_owned(),
+            };
             warnings.push(format!(
-                "clients refuse the certificate at {host}, the address that the node advertises; run `annulus cert node {node}={host}`, and \
-                 replace the node's file"
+                "clients refuse the certificate at {host}, the address that the node advertises; {remedy}"
             ));
         }
-        if let (Some(problem), Some((path, _))) = (&trust.file_problem, &self.file) {
-            let path = path.display();
-            warnings.push(format!(
-                "the node keeps its certificate, because {path} cannot be used: {problem}"
-            ));
-        }
+        warnings.extend(trust.file_warnings());
         warnings
     }
 
@@ -313,10 +348,7 @@ impl Security {
         }
         let help = "When the node's certificate or its authority expires, in seconds since 1970.";
         let mut expiry = text.gauge("certificate_expiry_timestamp_seconds", help);
-        match self
-            .credentials()
-            .map(|own| own.expires.duration_since(SystemTime::UNIX_EPOCH))
-        {
+        match self.expires().map(|end| end.duration_since(SystemTime::UNIX_EPOCH)) {
             Some(since) => expiry.value(since.unwrap_or_default().as_secs()),
             None => expiry.value("+Inf"),
         }
@@ -324,7 +356,7 @@ impl Security {
             "certificate_file_unusable",
             "1 while the node cannot use its certificate file as it is now.",
         )
-        .value(u8::from(self.trust.borrow().file_problem.is_some()));
+        .value(u8::from(self.trust.borrow().file_warnings().next().is_some()));
         let mut handshakes = text.counter(
             "tls_handshakes_total",
             "TLS handshakes that others have begun with this node.",
@@ -347,26 +379,14 @@ impl Security {
     }
 }
 
-/// Reads a file, or the three files of a Kubernetes secret in a directory.
-fn read(path: &Path) -> Result<Vec<u8>, String> {
-    if !path.is_dir() {
-        return read_file(path);
+/// Warns if a certificate that lasts from `begins` until `expires` has ended, or will soon.
+fn warning_of_end(what: &str, begins: SystemTime, expires: SystemTime, remedy: &str) -> Option<String> {
+    let (life, end) = (expires.duration_since(begins).unwrap_or_default(), shown(expires));
+    match expires.duration_since(SystemTime::now()) {
+        Err(_) => Some(format!(
+            "the {what} expired at {end}, so new connections fail; {remedy}"
+        )),
+        Ok(left) if left < WARN_BEFORE.min(life / 3) => Some(format!("the {what} expires at {end}; {remedy}")),
+        Ok(_) => None,
     }
-    let part =
-        |name| read_file(&path.join(name)).map_err(|why| format!("it is a directory, so it needs {name}: {why}"));
-    Ok([part("tls.key")?, part("tls.crt")?, part("ca.crt")?].join(&b'\n'))
-}
-
-fn read_file(path: &Path) -> Result<Vec<u8>, String> {
-    // Opening a pipe would block the node's thread.
-    let about = std::fs::metadata(path).map_err(|error| error.to_string())?;
-    if !about.is_file() || about.len() > MAX_FILE_BYTES {
-        return Err(format!("it must be a regular file of at most {MAX_FILE_BYTES} bytes"));
-    }
-    std::fs::read(path).map_err(|error| error.to_string())
-}
-
-fn parse(pem: Result<Vec<u8>, String>, name: &NodeName) -> Result<Arc<Credentials>, String> {
-    let credentials = Credentials::parse(&pem?, name);
-    credentials.map(Arc::new).map_err(|error| error.to_string())
 }

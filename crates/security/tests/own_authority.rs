@@ -45,7 +45,7 @@ fn node(authorities: &[&Signer]) -> Result<Security, String> {
     let above: String = authorities.iter().map(|one| one.pem()).collect();
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, key.serialize_pem() + &own.pem() + &above).unwrap();
-    Security::with_certificate(file.path(), &name(), AllowPlain::default())
+    Security::with_certificate(file.path(), &name(), AllowPlain::default()).map_err(|error| error.to_string())
 }
 
 fn name() -> NodeName {
