@@ -1,8 +1,9 @@
 //! `annulus migrate`: moves the data of a stopped node to another storage engine.
 
 use std::io::{self, IsTerminal as _};
-use std::path::PathBuf;
-use std::process::ExitCode;
+use std::os::unix::{fs::MetadataExt as _, process::CommandExt as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
 
 use annulus_storage::directory::{DataDirectory, DirectoryError};
 use annulus_storage::engine::copy::{self, Contents};
@@ -11,6 +12,8 @@ use clap::ValueEnum as _;
 use indicatif::{HumanBytes, HumanCount};
 
 use crate::engine::{EngineKind, EngineSizes};
+
+const IDENTITY_FILE: &str = "identity";
 
 const SIZES: EngineSizes = EngineSizes {
     cache: 128 << 20,
@@ -50,6 +53,11 @@ enum MigrateError {
          machine may be faulty"
     )]
     Different,
+    #[error(
+        "the data belongs to user {user}, who could not use files of another user; run the command as that user, or as root ({cause}). Nothing \
+         was changed"
+    )]
+    OtherOwner { user: u32, cause: io::Error },
 }
 
 impl From<EngineError> for MigrateError {
@@ -81,6 +89,7 @@ impl Migrate {
         if to == EngineKind::Memory {
             return Err(MigrateError::ToMemory);
         }
+        become_owner(&self.data_dir)?;
         let directory = DataDirectory::open_existing(&self.data_dir)?;
         let engines = directory.engines()?;
         if engines.len() < 2 {
@@ -116,6 +125,37 @@ impl Migrate {
              --engine {to}."
         ))
     }
+}
+
+/// Starts this command again as the owner of the data, unless it already is. Giving the files away at the end would not do: after an
+/// interruption, the node would find files that it cannot delete.
+fn become_owner(directory: &Path) -> Result<(), MigrateError> {
+    // The node has written this file. The directory itself may be a volume that belongs to root.
+    let owner = std::fs::metadata(directory.join(IDENTITY_FILE));
+    let user = rustix::process::geteuid();
+    let Some(owner) = owner.ok().filter(|owner| owner.uid() != user.as_raw()) else {
+        return Ok(());
+    };
+    if user.is_root() {
+        eprintln!("Running as user {}, who owns the data.", owner.uid());
+    }
+    // On Linux, this also works if the owner may not enter the folder of the program.
+    let itself = Path::new("/proc/self/exe");
+    let program = if itself.exists() {
+        Ok(itself.to_owned())
+    } else {
+        std::env::current_exe()
+    };
+    let cause = program.map_or_else(
+        |error| error,
+        |program| {
+            let mut again = Command::new(program);
+            again.arg0("annulus").args(std::env::args_os().skip(1));
+            again.uid(owner.uid()).gid(owner.gid()).exec()
+        },
+    );
+    let user = owner.uid();
+    Err(MigrateError::OtherOwner { user, cause })
 }
 
 fn copy_and_compare(directory: &DataDirectory, from: EngineKind, to: EngineKind) -> Result<Contents, MigrateError> {
