@@ -33,6 +33,7 @@ mod overview;
 mod partial;
 mod patience;
 mod put;
+mod reach;
 mod regions;
 mod repair;
 mod report;

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use annulus_client::{Client, Cluster, Error, Member, Replication};
+use annulus_client::{Client, Member, Replication};
 use serde::Serialize;
 
-use super::{failure::Failure, output, table::Table, target::Target};
+use super::{failure::Failure, output, reach::Reach, table::Table, target::Target};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A node that does not answer within this is shown as not answering.
@@ -44,8 +44,9 @@ impl Line {
 impl Repair {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let client = self.target.client()?;
-        let Cluster { nodes, .. } = client.cluster().await?;
-        let mut lines = ask_all(&client, &nodes, true).await;
+        let seen = client.cluster().await?;
+        let (reach, nodes) = (Reach::find(&client, &seen).await, seen.nodes);
+        let mut lines = ask_all(&reach, &nodes, true).await;
         let mut shown = String::new();
         let deadline = self.within.map_or(self.deadline, Duration::from_secs);
         let began = Instant::now();
@@ -56,7 +57,7 @@ impl Repair {
                 shown = summary;
             }
             tokio::time::sleep(INTERVAL).await;
-            lines = ask_all(&client, &nodes, false).await;
+            lines = ask_all(&reach, &nodes, false).await;
             if lines.iter().all(Line::is_done) {
                 break;
             }
@@ -77,30 +78,23 @@ impl Repair {
     }
 }
 
-async fn ask_all(cluster: &Client, nodes: &[Member], repair: bool) -> Vec<Line> {
-    let mut lines = Vec::new();
-    for member in nodes {
-        let said = ask(cluster, member, repair).await;
-        let error = said.as_ref().err().map(ToString::to_string);
-        lines.push(Line {
-            node: member.name.clone(),
-            replication: said.ok(),
-            error,
-        });
-    }
-    lines
-}
-
-async fn ask(cluster: &Client, member: &Member, repair: bool) -> Result<Replication, Error> {
-    let client = Client::builder()
-        .attempts(1)
-        .attempt_limit(PATIENCE)
-        .build_beside(cluster, &member.http)?;
-    if repair {
-        client.repair().await
-    } else {
-        client.replication().await
-    }
+async fn ask_all(reach: &Reach, nodes: &[Member], repair: bool) -> Vec<Line> {
+    let ask = async |node: &Client| {
+        if repair {
+            node.repair().await
+        } else {
+            node.replication().await
+        }
+    };
+    let answers = reach
+        .ask_each(nodes, PATIENCE, ask, |said: &Replication| &said.node)
+        .await;
+    let line = |(member, said): (&Member, Result<Replication, String>)| Line {
+        node: member.name.clone(),
+        error: said.as_ref().err().cloned(),
+        replication: said.ok(),
+    };
+    nodes.iter().zip(answers).map(line).collect()
 }
 
 fn summary(lines: &[Line]) -> String {

@@ -6,12 +6,15 @@ use annulus_client::{
     Client, Cluster, Groups, Liveness, Member, Readiness, Region, Replication, Ring, RingChangeStatus, Security,
     Storage,
 };
+use futures_util::future::join_all;
 use serde::Serialize;
 
 use super::{
     absent::{self, Absent},
     failure::Failure,
-    output, regions,
+    output,
+    reach::Reach,
+    regions,
     table::Table,
     target::Target,
 };
@@ -55,6 +58,11 @@ struct Line {
     /// `None` if the node does not tell.
     #[serde(skip_serializing_if = "Option::is_none")]
     security: Option<Security>,
+    #[serde(skip)]
+    storage: Option<Storage>,
+    /// What the node warns of.
+    #[serde(skip)]
+    warnings: Vec<String>,
 }
 
 impl Status {
@@ -75,21 +83,23 @@ impl Status {
             regions.clear();
         }
         warnings.extend(lone_nodes(&regions));
+        let reach = Reach::find(&client, &seen).await;
         let Cluster {
             cluster,
             epoch,
             node,
             nodes,
         } = seen;
-        let asked = nodes.into_iter().map(|member| {
-            let has_data = has_data(&member);
-            tokio::spawn(ask(client.clone(), member, has_data))
-        });
-        let asked: Vec<_> = asked.collect();
-        let mut nodes = Vec::new();
-        for line in asked {
-            nodes.push(line.await.map_err(|error| Failure::new(format!("status: {error}")))?);
-        }
+        let nodes = if reach.is_proxy() {
+            eprintln!("note: the address of {node} cannot be used from here, so the nodes were asked through --url");
+            ask_through_proxy(&client, &reach, nodes, has_data).await?
+        } else {
+            let asked = nodes.into_iter().map(|member| {
+                let has_data = has_data(&member);
+                ask(&reach, member, has_data)
+            });
+            join_all(asked).await
+        };
         warnings.extend(unconfirmed(&nodes));
         warnings.extend(nodes.iter().flat_map(security_warnings));
         warnings.extend(nodes.iter().flat_map(group_warnings));
@@ -118,20 +128,20 @@ impl Status {
     }
 }
 
-async fn ask(cluster: Client, member: Member, has_data: bool) -> Line {
+async fn ask(reach: &Reach, member: Member, has_data: bool) -> Line {
     // A node that does not answer in time is shown as not ready.
-    let client = absent::one_attempt(&cluster, &member.http);
+    let client = reach.node(&member.http, absent::PATIENCE).and_then(Result::ok);
     let partitions_unconfirmed = match &client {
-        Ok(client) if member.state != Liveness::Down => absent::unconfirmed(client).await,
+        Some(client) if member.state != Liveness::Down => absent::unconfirmed(client).await,
         _ => 0,
     };
     let security = match &client {
-        Ok(client) if member.state != Liveness::Down => client.security().await.ok(),
+        Some(client) if member.state != Liveness::Down => client.security().await.ok(),
         _ => None,
     };
     let (reason, replication) = match client {
-        Err(_) => (Some("its address is invalid".to_owned()), None),
-        Ok(client) => match client.ready().await {
+        None => (Some("its address is invalid".to_owned()), None),
+        Some(client) => match client.ready().await {
             Ok(Readiness::Ready) => (None, client.replication().await.ok()),
             Ok(Readiness::NotReady(problem)) => (
                 Some(problem.detail.unwrap_or(problem.title)),
@@ -145,15 +155,51 @@ async fn ask(cluster: Client, member: Member, has_data: bool) -> Line {
         has_data,
         ready: reason.is_none(),
         reason,
+        storage: replication.as_ref().and_then(|said| said.storage),
         replication,
         partitions_unconfirmed,
+        warnings: security.iter().flat_map(|said| said.warnings.clone()).collect(),
         security,
     }
 }
 
+/// The node that answers collects the reports of all others. Only some details need an answer of each node itself.
+async fn ask_through_proxy(
+    client: &Client,
+    reach: &Reach,
+    members: Vec<Member>,
+    has_data: impl Fn(&Member) -> bool,
+) -> Result<Vec<Line>, Failure> {
+    let overview = client.overview().await?;
+    let ask = async |node: &Client| node.replication().await;
+    let details = reach
+        .ask_each(&members, absent::PATIENCE, ask, |said: &Replication| &said.node)
+        .await;
+    let line = |(member, replication): (Member, Result<Replication, String>)| {
+        let seen = overview.nodes.iter().find(|seen| seen.member.name == member.name);
+        let report = seen.and_then(|seen| seen.report.as_ref());
+        let reason = match report {
+            Some(report) => report.not_ready.clone(),
+            None => Some(format!("it does not report to {}", overview.node)),
+        };
+        Line {
+            has_data: has_data(&member),
+            member,
+            ready: reason.is_none(),
+            reason,
+            storage: report.map(|report| report.storage),
+            replication: replication.ok(),
+            partitions_unconfirmed: 0,
+            warnings: report.iter().flat_map(|report| report.warnings.clone()).collect(),
+            security: None,
+        }
+    };
+    Ok(members.into_iter().zip(details).map(line).collect())
+}
+
 /// What each node says about its protection.
 fn security_warnings(line: &Line) -> impl Iterator<Item = String> {
-    let warnings = line.security.iter().flat_map(|security| &security.warnings);
+    let warnings = line.warnings.iter();
     warnings.map(|warning| format!("{}: {warning}", line.member.name))
 }
 
@@ -216,8 +262,7 @@ impl Line {
     }
 
     fn full_disk(&self) -> Option<Storage> {
-        let storage = self.replication.as_ref()?.storage?;
-        storage.is_full.then_some(storage)
+        self.storage.filter(|storage| storage.is_full)
     }
 }
 
@@ -231,13 +276,13 @@ impl Report {
             member,
             ready,
             replication,
+            storage,
             ..
         } in self.nodes.iter().filter(|line| is_meant(&line.member))
         {
             let missing = replication
                 .as_ref()
                 .map_or("?".to_owned(), |said| said.missing().to_string());
-            let storage = replication.as_ref().and_then(|said| said.storage);
             let shown = |figure: Option<String>| figure.unwrap_or_else(|| "?".to_owned());
             table.row([
                 member.name.clone(),

@@ -12,7 +12,9 @@ use super::{
     absent,
     bucket::{is_strong, show_declared, shown},
     failure::Failure,
-    output, ring_change,
+    output,
+    reach::Reach,
+    ring_change,
     table::Table,
     target::Target,
 };
@@ -48,8 +50,8 @@ struct Survey {
     /// The regions that store the buckets without `regions`. Empty if all do.
     pin: Vec<String>,
     buckets: BTreeMap<String, Asked>,
-    /// The address of a node in each region that has answered.
-    answering: BTreeMap<String, String>,
+    /// A client of a node in each region that has answered.
+    answering: BTreeMap<String, Client>,
     /// For how long the node that began last has counted.
     counted_seconds: Option<f64>,
     warnings: Vec<String>,
@@ -162,9 +164,15 @@ fn to_regions(bucket: String, copies: Copies) -> RingChange {
 }
 
 /// Asks a node what its clients do, and how far away the other regions are.
-async fn ask(client: &Client, member: &Member) -> Result<(Traffic, Vec<Region>), Error> {
-    let node = absent::one_attempt(client, &member.http)?;
-    Ok((node.traffic().await?, node.regions().await?))
+async fn ask(node: &Client, reach: &Reach) -> Result<(Traffic, Vec<Region>), Error> {
+    let traffic = node.traffic().await?;
+    // A proxy may give the second request to another node.
+    let regions = if reach.is_proxy() {
+        Vec::new()
+    } else {
+        node.regions().await?
+    };
+    Ok((traffic, regions))
 }
 
 impl Survey {
@@ -181,21 +189,19 @@ impl Survey {
         // Nodes without data also serve clients. If they are down, they may have been removed.
         let members = cluster.nodes.iter();
         let members = members.filter(|member| has_data(member) || member.state == Liveness::Alive);
-        let asked = members.cloned().map(|member| {
-            let client = client.clone();
-            tokio::spawn(async move {
-                let answer = ask(&client, &member).await;
-                (member, answer)
-            })
-        });
-        for answer in asked.collect::<Vec<_>>() {
-            match answer
-                .await
-                .map_err(|error| Failure::new(format!("ring advise: {error}")))?
-            {
+        let members: Vec<Member> = members.cloned().collect();
+        let reach = Reach::find(client, &cluster).await;
+        let ask = async |node: &Client| ask(node, &reach).await;
+        let answers = reach
+            .ask_each(&members, absent::PATIENCE, ask, |(traffic, _)| &traffic.node)
+            .await;
+        for answer in members.into_iter().zip(answers) {
+            match answer {
                 (member, Ok((traffic, regions))) => {
                     survey.add(traffic, &regions);
-                    survey.answering.insert(member.region, member.http);
+                    if let Some(Ok(node)) = reach.node(&member.http, absent::PATIENCE) {
+                        survey.answering.insert(member.region, node);
+                    }
                 }
                 (member, Err(error)) => {
                     survey.warnings.push(format!(
@@ -310,9 +316,8 @@ impl Survey {
             advice.saved_bytes_per_day = (!is_scattered).then_some(present.bytes as i64 - then.bytes as i64);
             // A node estimates the size from its own data, so one in a region with copies knows best.
             let near = copies.keys().find_map(|region| self.answering.get(region));
-            let near = near.and_then(|address| absent::one_attempt(client, address).ok());
             let change = to_regions(advice.bucket.clone(), better.clone());
-            match near.as_ref().unwrap_or(client).plan_ring(&change).await {
+            match near.unwrap_or(client).plan_ring(&change).await {
                 Ok(plan) => advice.moved_bytes = Some(plan.moves.bytes),
                 Err(error) => advice.notes.push(format!("its copies cannot move now: {error}")),
             }
