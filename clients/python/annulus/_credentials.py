@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-import codecs
 import contextlib
 import hashlib
+import itertools
 import os
 import re
 import ssl
+import sys
+import tempfile
 from typing import Any
 
+from ._pem import FOLDER, Parts, authority_file, certificates, own_files, read_bytes, read_text
 from ._route import tls_context
 
 File = str | os.PathLike[str]
@@ -112,7 +115,7 @@ def bearer(token: str, place: str = "") -> str:
 
 
 def bearer_in(path: File) -> str:
-    token = read(path)
+    token = read_text(path)
     if not token.strip():
         raise ValueError(f"cannot use the token file {path}: it is empty")
     return bearer(token, f" in {path}")
@@ -123,16 +126,15 @@ def digest_of(authority: File | None, cert: Cert | None) -> bytes:
     digest = hashlib.sha256()
     for path in filter(None, [authority or variable("SSL_CERT_FILE"), *(cert if isinstance(cert, tuple) else [cert])]):
         # A pipe can be read only once.
-        if os.path.isfile(path):
+        for file in filter(os.path.isfile, [path, *(os.path.join(path, name) for name in FOLDER)]):
             with contextlib.suppress(ValueError):
-                digest.update(read(path).encode())
+                digest.update(read_bytes(file))
     return digest.digest()
 
 
 def load_context(authority: File | None, cert: Cert | None) -> ssl.SSLContext:
-    """Trusts `authority`, or else the authorities after the certificate in `cert`, or else those of the system."""
-    chain, key = cert if isinstance(cert, tuple) else (cert, None)
-    included = [] if chain is None else certificates(chain)[1:]
+    """Trusts `authority`, or else the authorities beside the certificate in `cert`, or else those of the system."""
+    own, included = (None, []) if cert is None else identity(cert)
     if authority is None and not included:
         context = tls_context.__wrapped__()  # Not the shared one, because it gets a certificate.
     else:
@@ -142,46 +144,45 @@ def load_context(authority: File | None, cert: Cert | None) -> ssl.SSLContext:
         try:
             if authority is not None and os.path.isdir(authority):
                 context.load_verify_locations(capath=authority)
-            else:
+            if authority is None or authority_file(authority):
                 trusted = included if authority is None else certificates(authority)
                 context.load_verify_locations(cadata="\n".join(trusted))
         except ssl.SSLError:
-            raise ValueError(f"cannot use {authority or chain}: it has a damaged certificate") from None
-    if chain is not None:
-        if not re.search(r"-----BEGIN (RSA |EC )?PRIVATE KEY", read(key or chain)):
-            raise ValueError(
-                f"cannot use {key or chain}: it has no unencrypted key. To only trust a cluster, pass it as verify="
-            )
+            raise ValueError(f"cannot use {authority or cert}: it has a damaged certificate") from None
+    if own is not None:
         try:
-            context.load_cert_chain(chain, key, password="")  # Without a password, OpenSSL may ask at the terminal.
-        except ssl.SSLError:
-            raise ValueError(f"cannot use {key or chain}: the key is damaged, or for another certificate") from None
+            load_own(context, "\n".join([own, *included]))
+        except ssl.SSLError as error:
+            raise ValueError(f"cannot use {cert}: OpenSSL refuses one of its authorities: {error}") from None
     return context
 
 
-def certificates(path: File) -> list[str]:
-    return certificates_in(read(path), str(path))
+def identity(cert: Cert) -> tuple[str, list[str]]:
+    """The first certificate whose key is there, together with that key, and all other certificates."""
+    paths = cert if isinstance(cert, tuple) else (cert,)
+    parts = [Parts(str(path), own_files(path)) for path in paths if path is not None]
+    found, why = parts[0].certificates(), "its key does not belong to its certificate"
+    for own, key in itertools.product(found, parts[-1].keys()):
+        try:
+            load_own(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), f"{key}\n{own}")
+        except ssl.SSLError as error:
+            if not re.search("MISMATCH|_ASSIGNED|DIFFERENT_", str(error.reason)):
+                why = f"its key or a certificate is damaged or too weak: {error}"
+        else:
+            return f"{key}\n{own}", [other for other in found if other != own]
+    raise ValueError(f"cannot use {paths[-1] or paths[0]}: {why}")
 
 
-def certificates_in(text: str, name: str) -> list[str]:
-    found = re.findall(r"-----BEGIN CERTIFICATE-----[\w\s+/=]+-----END CERTIFICATE-----", text, re.ASCII)
-    if not found:
-        raise ValueError(f"cannot use {name}: it has no certificate in the format PEM")
-    return found
-
-
-def read(path: File) -> str:
-    """Reads a text file, without the byte order mark that editors on Windows add."""
-    try:
-        with open(os.fspath(path), "rb") as file:
-            content = file.read()
-    except OSError as error:
-        reason = error.strerror
-    else:
-        if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-            raise ValueError(f"cannot use {path}: it is UTF-16. Save it as ASCII or UTF-8")
-        return content.decode("utf-8-sig", errors="replace")
-    # Raised here, so that it has no OSError as its context. That would repeat the path.
-    if re.search(r"-----BEGIN|^\s*annulus_[\w-]{30,}\s*$", str(path)):
-        raise ValueError("a token or a certificate was given where the path of its file is expected")
-    raise ValueError(f"cannot use {path}: {reason}")
+def load_own(context: ssl.SSLContext, pem: str) -> None:
+    """OpenSSL takes a key only from a file. On Linux, that file stays in memory."""
+    with contextlib.ExitStack() as stack:
+        path: str | None = None
+        if sys.platform == "linux" and os.path.isdir("/proc/self/fd"):
+            with contextlib.suppress(AttributeError, OSError):  # Some builds and sandboxes lack it.
+                descriptor = os.memfd_create("annulus")
+                stack.callback(os.close, descriptor)
+                path = f"/proc/self/fd/{descriptor}"
+        path = path or os.path.join(stack.enter_context(tempfile.TemporaryDirectory()), "own.pem")
+        with open(path, "w") as file:
+            file.write(pem + "\n")
+        context.load_cert_chain(path, password="")  # Without a password, OpenSSL may ask at the terminal.

@@ -10,8 +10,8 @@ from typing import Any, Literal
 
 from ._buckets import BaseClient, check_name, text_or_bytes
 from ._cluster import Plan, Request
-from ._credentials import File, certificates, certificates_in
 from ._methods import method
+from ._pem import File, certificates, certificates_in
 from ._values import Key, parse_time, time_of
 
 

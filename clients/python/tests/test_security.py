@@ -397,3 +397,46 @@ def test_unusable_credentials_are_explained_and_not_shown(secure: Secure, tmp_pa
         assert "secret" not in str(error.value)
     for token in ("of/a.proxy", "x" * 5000, str(tmp_path)):
         assert Credentials(token).authorization == f"Bearer {token}"
+
+
+def blocks(file: Path) -> list[str]:
+    """The key, the certificate and the authority."""
+    return re.findall(r"-----BEGIN.*?-----END [A-Z ]+-----", file.read_text(), re.DOTALL)
+
+
+def mount(folder: Path, version: str, parts: list[str]) -> None:
+    """Creates or renews a folder as Kubernetes does."""
+    (folder / version).mkdir(parents=True)
+    for name, part in zip(["tls.key", "tls.crt", "ca.crt"], parts, strict=True):
+        (folder / version / name).write_text(part)
+        if not (folder / name).is_symlink():
+            (folder / name).symlink_to(f"..data/{name}")
+    (folder / "..new").symlink_to(version)
+    (folder / "..new").replace(folder / "..data")
+
+
+def test_folder_is_read_again_after_its_link_is_swapped(secure: Secure, tmp_path: Path) -> None:
+    cert(tmp_path / "other", "cluster", "n1")
+    folder = tmp_path / "mounted"
+    mount(folder, "..1", blocks(tmp_path / "other" / "admin.pem"))
+    admin = Client(secure.url, cert=folder, discover=False)
+    mount(folder, "..2", blocks(secure.folder / "admin.pem"))
+    admin.accounts()
+    assert Client(secure.url, verify=folder, token=secure.token("folder")).bucket("carts").get("eu/none") is None
+
+
+def test_joined_file_may_have_any_order(secure: Secure, tmp_path: Path) -> None:
+    key, own, authority = blocks(secure.folder / "admin.pem")
+    joined = tmp_path / "joined"
+    joined.write_bytes(f"\ufeff{authority}\nBag Attributes\n{own}\ufeff{key}".replace("\n", "\r\n").encode())
+    Client(secure.url, cert=joined).accounts()
+    for content, reason in [
+        ((key.replace("PRIVATE", "ENCRYPTED PRIVATE") + own).encode(), "encrypted. `openssl pkey"),
+        ((blocks(secure.folder / "ca.key")[0] + own).encode(), "does not belong"),
+        ((key + own[:200]).encode(), "incomplete"),
+        (ssl.PEM_cert_to_DER_cert(own), "openssl x509 -inform DER"),
+        (b"\x30\x82\x04\x00\x02\x01\x03", "openssl pkcs12"),
+    ]:
+        joined.write_bytes(content)
+        with pytest.raises(ValueError, match=reason):
+            Client(secure.url, cert=joined)
