@@ -1,9 +1,9 @@
 /** How the client proves who it is, and how it recognises the nodes: a token, a certificate, and authorities. */
 
+import { certificates, identity, type Pem, readText } from "./pem.js";
 import { builtin, isUnknownAuthority, reloadingFetch, type TlsSettings } from "./tls.js";
 
-/** Text in the format PEM, its bytes, or the path of its file. */
-export type Pem = string | Uint8Array;
+export type { Pem };
 
 /**
  * What is not set comes from `ANNULUS_AUTHORITY`, and unless a token or `cert` is set, from `ANNULUS_TOKEN`,
@@ -16,7 +16,7 @@ export interface CredentialOptions {
   tokenFile?: string | undefined;
   /** The only authorities to trust, such as `ca.pem`. The default is the one in `cert`, or else those of the runtime. */
   ca?: Pem | readonly Pem[] | undefined;
-  /** An administrator's certificate, such as `admin.pem`. */
+  /** An administrator's certificate, such as `admin.pem`, or a folder with `tls.key`, `tls.crt` and `ca.crt`. */
   cert?: Pem | undefined;
   /** The key of `cert`, if that does not contain it. */
   key?: Pem | undefined;
@@ -125,7 +125,7 @@ function isFile(path: string): boolean {
 }
 
 function bearerIn(path: string): string {
-  const token = read(path);
+  const token = readText(path);
   if (!token.trim()) throw new TypeError(`cannot use the token file ${path}: it is empty`);
   return bearer(token, ` in ${path}`);
 }
@@ -160,47 +160,6 @@ function alsoTrusting(file: string): Fetch {
 function tlsSettings({ ca, cert, key }: CredentialOptions): TlsSettings {
   const trusted = ca === undefined ? undefined : [ca].flat().flatMap((pem) => certificates(pem, "ca"));
   if (cert === undefined) return { ca: trusted };
-  const chain = certificates(cert, "cert");
-  const [text, name] = key === undefined ? load(cert, "cert") : load(key, "key");
-  if (!/-----BEGIN (RSA |EC )?PRIVATE KEY/.test(text)) {
-    throw new TypeError(`cannot use ${name}: it has no unencrypted key. To only trust a cluster, pass it as ca`);
-  }
-  return { ca: trusted ?? (chain.length > 1 ? chain.slice(1) : undefined), cert: chain.join("\n"), key: text };
-}
-
-/** The certificates in `pem`, without any key. `option` names it in errors. */
-export function certificates(pem: Pem, option: string): string[] {
-  const [text, name] = load(pem, option);
-  const found = text.match(/-----BEGIN CERTIFICATE-----[\w\s+/=]+-----END CERTIFICATE-----/g);
-  if (!found) throw new TypeError(`cannot use ${name}: it has no certificate in the format PEM`);
-  return found;
-}
-
-/** Returns the text, and its name for errors. */
-function load(pem: Pem, option: string): [text: string, name: string] {
-  if (typeof pem === "string" && !pem.includes("-----BEGIN")) return [read(pem), pem];
-  const name = `the option ${option}`;
-  return [typeof pem === "string" ? pem : decode(pem, name), name];
-}
-
-function read(path: string): string {
-  const { readFileSync } = builtin("node:fs") as { readFileSync(path: string): Uint8Array };
-  let bytes: Uint8Array;
-  try {
-    bytes = readFileSync(path);
-  } catch (error) {
-    // The error is not the cause of the new one, because it repeats the path.
-    const isSecret = /^\s*annulus_[\w-]{30,}\s*$|^[\w\s+/=-]{160,}$/.test(path);
-    if (isSecret) throw new TypeError("a token or a key was given where the path of its file is expected");
-    throw new TypeError(`cannot use ${path}: ${(error as Error).message.split(",")[0]}`);
-  }
-  return decode(bytes, path);
-}
-
-/** Removes the byte order mark that editors on Windows add. */
-function decode(bytes: Uint8Array, name: string): string {
-  if (["255,254", "254,255"].includes(bytes.subarray(0, 2).join())) {
-    throw new TypeError(`cannot use ${name}: it is UTF-16. Save it as ASCII or UTF-8`);
-  }
-  return new TextDecoder().decode(bytes);
+  const { own, others, key: ownKey } = identity(cert, key);
+  return { ca: trusted ?? (others.length > 0 ? others : undefined), cert: [own, ...others].join("\n"), key: ownKey };
 }

@@ -2,8 +2,8 @@
 
 import { checkName } from "./changes.js";
 import type { CallOptions, Cluster, Request } from "./cluster.js";
-import { certificates, type Pem } from "./credentials.js";
 import { checkNames } from "./options.js";
+import { certificates, type Pem } from "./pem.js";
 import { type Key, textOrBytes, toBytes, toText } from "./values.js";
 
 /** What an administrator decides about a link. */

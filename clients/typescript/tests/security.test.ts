@@ -2,8 +2,9 @@
 
 import assert from "node:assert/strict";
 import { type ChildProcess, execFile, spawn } from "node:child_process";
+import { createPrivateKey, X509Certificate } from "node:crypto";
 import { once } from "node:events";
-import { copyFile, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { copyFile, mkdir, mkdtemp, readFile, rename, rm, symlink, writeFile } from "node:fs/promises";
 import { createServer } from "node:http";
 import { createServer as createTlsServer } from "node:https";
 import type { AddressInfo } from "node:net";
@@ -384,4 +385,47 @@ test("a change names the nodes that it has not reached", async () => {
   await once(node, "exit");
   const { accounts } = new Client(address, { cert: file("admin.pem"), discover: false });
   assert.deepEqual((await accounts.put("late", {})).unreached, ["n2"]);
+});
+
+/** The key, the certificate and the authority. */
+async function blocks(path: string): Promise<[string, string, string]> {
+  return (await readFile(path, "utf8")).match(/-----BEGIN.*?-----END [A-Z ]+-----/gs) as [string, string, string];
+}
+
+/** Creates or renews a folder as Kubernetes does. */
+async function mount(mounted: string, version: string, parts: string[]): Promise<void> {
+  await mkdir(join(mounted, version), { recursive: true });
+  for (const [i, name] of ["tls.key", "tls.crt", "ca.crt"].entries()) {
+    await writeFile(join(mounted, version, name), parts[i] as string);
+    await symlink(`..data/${name}`, join(mounted, name)).catch(() => {});
+  }
+  await symlink(version, join(mounted, "..new"));
+  await rename(join(mounted, "..new"), join(mounted, "..data"));
+}
+
+test("a folder is read again after its link is swapped", async () => {
+  await cert("cluster", "n1", "--dir", "earlier");
+  const mounted = join(folder, "mounted");
+  await mount(mounted, "..1", await blocks(join(folder, "earlier", "admin.pem")));
+  const client = new Client(url, { cert: mounted, discover: false });
+  await mount(mounted, "..2", await blocks(file("admin.pem")));
+  await client.accounts.list();
+  await new Client(url, { ca: mounted, cert: file("admin.pem") }).accounts.list();
+});
+
+test("a joined file may have any order, and a refusal names the real flaw", async () => {
+  const [key, own, authority] = await blocks(file("admin.pem"));
+  const sec1 = createPrivateKey(key).export({ type: "sec1", format: "pem" });
+  const joined = `\ufeff${authority}\nBag Attributes\n${own}\ufeff${sec1}`.replaceAll("\n", "\r\n");
+  await new Client(url, { cert: joined }).accounts.list();
+  const locked = (type: "pkcs8" | "sec1") =>
+    createPrivateKey(key).export({ type, format: "pem", cipher: "aes-256-cbc", passphrase: "example" });
+  const cases: [string | Uint8Array, RegExp][] = [
+    [locked("pkcs8") + own, /encrypted. `openssl pkey/],
+    [locked("sec1") + own, /encrypted. `openssl pkey/],
+    [(await blocks(file("ca.key")))[0] + own, /does not belong/],
+    [key + own.slice(0, 200), /incomplete/],
+    [new X509Certificate(own).raw, /openssl x509 -inform DER/],
+  ];
+  for (const [pem, reason] of cases) assert.throws(() => new Client(url, { cert: pem }), reason);
 });
