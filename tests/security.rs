@@ -3,6 +3,8 @@
 mod accounts;
 mod certificates;
 mod clients;
+mod company;
+mod operators;
 mod peers;
 mod switching;
 
