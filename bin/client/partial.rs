@@ -4,15 +4,17 @@
 use std::{
     fs::{self, File},
     io,
-    os::unix::fs::PermissionsExt as _,
-    path::Path,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    path::{Path, PathBuf},
 };
 
 use tempfile::TempDir;
 
-use crate::files::PRIVATE_FOLDER;
+use crate::files::{self, PRIVATE_FOLDER};
 
 const PREFIX: &str = ".annulus-partial-";
+/// The name of the file of a [`Replacement`] while it is incomplete.
+const INCOMPLETE: &str = "archive";
 
 pub(crate) struct Partial {
     dir: TempDir,
@@ -42,6 +44,38 @@ impl Partial {
 
     pub(crate) fn path(&self) -> &Path {
         self.dir.path()
+    }
+}
+
+/// A new file that takes the place of another one when it is complete.
+pub(crate) struct Replacement {
+    partial: Partial,
+    /// Without links.
+    path: PathBuf,
+}
+
+impl Replacement {
+    pub(crate) fn create(path: &Path) -> io::Result<(File, Self)> {
+        // The rename would replace a link, so it must be followed first.
+        let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+        let earlier = fs::metadata(&path).ok();
+        if earlier.as_ref().is_some_and(|earlier| !earlier.is_file()) {
+            return Err(io::Error::other("it is not a regular file"));
+        }
+        let partial = Partial::create(files::folder_of(&path))?;
+        let file = files::create_private(&partial.path().join(INCOMPLETE))?;
+        // An operator may have let a group read the backups. That all users can is rather left from an earlier version.
+        earlier.map_or(Ok(()), |earlier| {
+            let mask = if earlier.mode() & 0o004 == 0 { 0o770 } else { 0o700 };
+            files::inherit(&file, &earlier, mask)
+        })?;
+        Ok((file, Self { partial, path }))
+    }
+
+    /// The file must have been synced.
+    pub(crate) fn commit(self) -> io::Result<()> {
+        fs::rename(self.partial.path().join(INCOMPLETE), &self.path)?;
+        files::sync_folder(files::folder_of(&self.path))
     }
 }
 

@@ -2,19 +2,16 @@
 
 use std::{
     fmt,
-    fs::{self, File},
+    fs::File,
     io::{self, BufWriter, Write as _},
-    os::{fd::AsFd as _, unix::fs::MetadataExt as _},
-    path::{Path, PathBuf},
+    os::fd::AsFd as _,
+    path::Path,
 };
 
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{Contents, Entry, Line, MAX_LINE_BYTES, is_stream};
-use crate::{client::partial::Partial, files};
-
-/// The name of an incomplete archive in its [`Partial`].
-const ARCHIVE: &str = "archive";
+use crate::{client::partial::Replacement, files};
 
 /// Where an archive is written.
 #[derive(Clone, Copy)]
@@ -36,8 +33,8 @@ impl fmt::Display for Destination<'_> {
 
 pub(super) struct Writer {
     out: BufWriter<File>,
-    /// Where the file is until it is complete, and its path. `None` if it has no name.
-    target: Option<(Partial, PathBuf)>,
+    /// `None` if the file has no name.
+    target: Option<Replacement>,
     hash: Xxh3,
     /// Keys written so far.
     pub(super) keys: u64,
@@ -51,8 +48,8 @@ impl Writer {
                 (File::from(io::stdout().as_fd().try_clone_to_owned()?), None)
             }
             Destination::Path(path) => {
-                let (file, partial, path) = create_file(path)?;
-                (file, Some((partial, path)))
+                let (file, replacement) = Replacement::create(path)?;
+                (file, Some(replacement))
             }
         };
         let mut writer = Self {
@@ -92,28 +89,6 @@ impl Writer {
         })?;
         let file = self.out.into_inner().map_err(io::IntoInnerError::into_error)?;
         files::sync_if_regular(&file)?;
-        let Some((partial, path)) = self.target else {
-            return Ok(());
-        };
-        fs::rename(partial.path().join(ARCHIVE), &path)?;
-        files::sync_folder(files::folder_of(&path))
+        self.target.map_or(Ok(()), Replacement::commit)
     }
-}
-
-/// Creates a file that will replace the one at this path. Returns that path without links.
-fn create_file(path: &Path) -> io::Result<(File, Partial, PathBuf)> {
-    // The archive replaces the file, so a link must be followed first.
-    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    let earlier = fs::metadata(&path).ok();
-    if earlier.as_ref().is_some_and(|earlier| !earlier.is_file()) {
-        return Err(io::Error::other("it is not a regular file"));
-    }
-    let partial = Partial::create(files::folder_of(&path))?;
-    let file = files::create_private(&partial.path().join(ARCHIVE))?;
-    // An operator may have let a group read the backups. That all users can is rather left from an earlier version.
-    earlier.map_or(Ok(()), |earlier| {
-        let mask = if earlier.mode() & 0o004 == 0 { 0o770 } else { 0o700 };
-        files::inherit(&file, &earlier, mask)
-    })?;
-    Ok((file, partial, path))
 }
