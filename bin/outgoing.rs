@@ -1,4 +1,4 @@
-//! The HTTP client for servers that are not nodes: collectors of traces, and S3.
+//! HTTP and TLS for servers that are not nodes: collectors of traces, S3 and Redis.
 
 use std::sync::Arc;
 
@@ -28,14 +28,18 @@ pub(crate) fn system_authorities() -> Result<RootCertStore, String> {
     Ok(authorities)
 }
 
-/// For `http` and `https`.
-pub(crate) fn connections(authorities: RootCertStore) -> Connections {
+/// TLS without a certificate of the client.
+pub(crate) fn tls(authorities: RootCertStore) -> rustls::ClientConfig {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let tls = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let tls = tls.expect("the default provider has the default versions");
-    let tls = tls.with_root_certificates(authorities).with_no_client_auth();
+    tls.with_root_certificates(authorities).with_no_client_auth()
+}
+
+/// For `http` and `https`.
+pub(crate) fn connections(authorities: RootCertStore) -> Connections {
     let mut connector = HttpConnector::new();
     connector.enforce_http(false);
     connector.set_nodelay(true);
-    Client::builder(TokioExecutor::new()).build(HttpsConnector::from((connector, tls)))
+    Client::builder(TokioExecutor::new()).build(HttpsConnector::from((connector, tls(authorities))))
 }
