@@ -19,6 +19,7 @@ mod links;
 mod machines;
 mod options;
 mod quorum;
+mod records;
 mod regions;
 mod released;
 mod restart;

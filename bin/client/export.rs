@@ -1,5 +1,5 @@
-//! `annulus export`: writes the keys of a bucket to files, or to an archive. Files appear only when complete, and never outside of the
-//! directory.
+//! `annulus export`: writes the keys of a bucket to files, to an archive or as JSON Lines. Files appear only when complete, and never
+//! outside of the directory.
 
 use std::{
     collections::BTreeSet,
@@ -28,13 +28,14 @@ use super::{
     output,
     partial::Partial,
     patience::{self, Patience, TransferOptions, until},
+    records,
     report::{Outcome, Report},
     target::{ReadOptions, Target},
     tree,
 };
 use crate::{config::LARGEST_VALUE_BYTES, files};
 
-/// Write the keys of a bucket to a directory tree, one file per key, or to an archive
+/// Write the keys of a bucket to a directory tree, one file per key, to an archive, or as JSON Lines
 ///
 /// With --archive, all keys go into one file, with their types, metadata, concurrent values and expiry times. Without --bucket, it has
 /// all buckets. Such a file is a backup: `annulus import` restores it, and refuses it if it was cut short or altered. If too few nodes are
@@ -43,7 +44,10 @@ use crate::{config::LARGEST_VALUE_BYTES, files};
 /// With --data-dir, the archive is made from the data directories of stopped nodes, also those of the previous data format. Give the
 /// directories of all nodes, which are not changed. While they are read, the folder of FILE needs room for a copy of them.
 ///
-/// Without --archive:
+/// With --format jsonl, each key becomes one line of FILE, such as {"key":"7","value":{"city":"Bonn"},"content_type":"application/json"}.
+/// A value that is not JSON is in "text" or "base64" instead. jq and DuckDB read such a file, and so does `annulus import`.
+///
+/// Without --archive or --format:
 ///
 /// Every key becomes a file below DIR. Slashes in a key separate directories. Other files in DIR are not changed. Only you can read
 /// new files and directories.
@@ -59,7 +63,7 @@ use crate::{config::LARGEST_VALUE_BYTES, files};
 /// byte.
 #[derive(clap::Args)]
 pub(crate) struct Export {
-    /// The directory to write to, created if it does not exist; or the archive, where - is stdout
+    /// The directory to write to, created if it does not exist; or the file for --archive or --format, where - is stdout
     #[arg(value_name = "DIR or FILE")]
     path: PathBuf,
     /// The bucket to export; all buckets if it is left out, which needs --archive
@@ -68,12 +72,15 @@ pub(crate) struct Export {
     /// Export only keys that start with this prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: std::ffi::OsString,
-    /// Keys with concurrent values: report them as failed, or keep all values as KEY.sibling-1, KEY.sibling-2…
+    /// Keys with concurrent values: report them as failed, or keep all values as KEY.sibling-1, KEY.sibling-2…, or as one line each
     #[arg(long, value_enum, default_value = "refuse", conflicts_with = "archive")]
     siblings: Siblings,
     /// Write one archive that keeps everything
     #[arg(long)]
     archive: bool,
+    /// Write one file that other programs read
+    #[arg(long, value_enum, conflicts_with = "archive")]
+    format: Option<Format>,
     /// Read the data directory of a stopped node instead of a running cluster; repeat it for each node
     #[arg(long, value_name = "DIR", requires = "archive")]
     data_dir: Vec<PathBuf>,
@@ -89,6 +96,13 @@ pub(crate) struct Export {
 enum Siblings {
     Refuse,
     Keep,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Format {
+    /// One JSON object per line
+    #[value(alias = "ndjson")]
+    Jsonl,
 }
 
 struct Exporter {
@@ -110,9 +124,9 @@ impl Export {
         if !self.data_dir.is_empty() {
             return self.save_disks().await;
         }
-        if archive::is_stream(&self.path) && !self.archive {
+        if archive::is_stream(&self.path) && !self.archive && self.format.is_none() {
             return Err(Failure::Usage(
-                "only an archive can go to stdout: add --archive".to_owned(),
+                "a directory cannot go to stdout: add --archive or --format jsonl".to_owned(),
             ));
         }
         patience::check(&self.target.client()?, self.bucket.as_deref()).await?;
@@ -122,6 +136,18 @@ impl Export {
             .client_with(Client::builder().attempts(u32::MAX).deadline(self.transfer.deadline))?;
         let json = self.target.json;
         let bucket = match self.bucket {
+            Some(bucket) if self.format == Some(Format::Jsonl) => {
+                let save = records::Save {
+                    target: &self.target,
+                    client,
+                    bucket: &bucket,
+                    prefix: self.prefix.into_vec(),
+                    options,
+                    transfer: self.transfer,
+                    keeps_siblings: self.siblings == Siblings::Keep,
+                };
+                return super::until_interrupted(save.run(&self.path)).await;
+            }
             Some(bucket) if !self.archive => bucket,
             bucket => {
                 // A node that has just returned may have old values. They must not get into a backup unnoticed.
@@ -141,6 +167,9 @@ impl Export {
                 .await;
             }
         };
+        if self.path.extension().is_some_and(|extension| extension == "jsonl") {
+            eprintln!("note: this writes a directory. For one file of JSON Lines, add --format jsonl");
+        }
         let prefix = self.prefix.into_vec();
         let mut keys = Keys::new(&self.target, &bucket, prefix, options.sloppy, self.transfer.deadline)?;
         let partial =

@@ -1,9 +1,10 @@
-//! `annulus import`: stores files as keys, or restores an archive. A file counts as stored only after its content was read back from the
-//! cluster.
+//! `annulus import`: stores files as keys, restores an archive, or loads records. A file counts as stored only after its content was read
+//! back from the cluster.
 
 use std::{
     collections::BTreeMap,
     fs,
+    os::unix::ffi::OsStringExt as _,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -24,6 +25,7 @@ use super::{
     failure::Failure,
     output,
     patience::{self, Patience, TransferOptions, until},
+    records::{self, Address, Format, Input, Layout},
     report::{Outcome, Report},
     target::{AllOptions, Target},
     tree, until_interrupted,
@@ -38,17 +40,26 @@ const LARGE: u64 = 1 << 20;
 const LOOKS: u32 = 1;
 /// Pause before the next write, after a read did not return what was written.
 const PAUSE: Duration = Duration::from_millis(100);
+const KEY_HELP: &str =
+    "For records: the field with the key, or a template such as 'user/{id}/{day}'. For an archive: only this key";
 const REPEAT: &str =
     "After the cause is gone, run the same command again. It restores all keys, also those that have changed since.";
 const REPEAT_SPAN: &str = "After the cause is gone, run the command again, with absolute times. It skips keys that got only some of their siblings.";
 
-/// Store a directory tree, one key per file, or restore an archive
+/// Load CSV, JSON, DynamoDB's export or a Redis, store a directory tree, or restore an archive
+///
+/// With --key, each record of the files becomes one JSON value, and replaces what its key has. Files may be compressed with gzip. All of
+/// them are checked first: after a record without its key, a key twice or an invalid line, nothing is written. The JSON Lines of
+/// `annulus export` need no --key.
+///
+/// From redis://HOST:PORT/DB, or rediss:// for TLS, strings are copied as they are, and hashes, lists and sets as JSON, each with its
+/// expiry. Other types are counted and left out. The password comes from REDISCLI_AUTH, or from the URL: redis://USER:PASSWORD@HOST.
 ///
 /// An archive is a file that `annulus export --archive` wrote. Its keys replace those in the cluster, and other keys stay. Buckets that
 /// are not declared get the archived declaration. An interrupted import can be repeated. If a key cannot come back exactly as it was, nothing is
 /// written.
 /// The options under "Selection" restore only some of its keys.
-/// From stdin, the archive is first copied to a temporary file, because all of it is checked before anything is written.
+/// Stdin is copied to a temporary file, because all of it is checked before anything is written.
 ///
 /// For a directory:
 ///
@@ -61,11 +72,15 @@ const REPEAT_SPAN: &str = "After the cause is gone, run the command again, with 
 /// Symbolic links, pipes, sockets and devices are skipped and counted. Empty directories, permissions and times are not
 /// stored.
 #[derive(clap::Args)]
+#[command(mut_arg("key", |key| key.help(KEY_HELP)))]
 pub(crate) struct Import {
-    /// The directory or archive to import; - reads an archive from stdin
-    #[arg(value_name = "DIR or FILE")]
-    path: PathBuf,
-    /// The bucket to store it in, needed for a directory; of an archive of all buckets, only this one is restored
+    /// Files of records, the URL of a Redis, a directory or an archive; - is stdin
+    #[arg(value_name = "SOURCE", required = true)]
+    paths: Vec<PathBuf>,
+    /// The format of the records [default: the content decides]
+    #[arg(long, value_enum, ignore_case = true)]
+    format: Option<Format>,
+    /// The bucket to store it in, needed except for an archive; of an archive of all buckets, only this one is restored
     #[arg(long, short)]
     bucket: Option<String>,
     #[command(flatten)]
@@ -108,39 +123,113 @@ struct Importer {
 
 impl Import {
     pub(crate) async fn run(self) -> Result<(), Failure> {
+        let redis = self.paths.iter().find_map(|path| Address::parse(path.to_str()?));
+        let redis = redis.transpose().map_err(Failure::Usage)?;
         patience::check(&self.target.client()?, self.bucket.as_deref()).await?;
-        let client = self.target.client_with(Client::builder().attempts(u32::MAX))?;
-        if archive::is_stream(&self.path) || fs::metadata(&self.path).is_ok_and(|found| found.is_file()) {
-            // Before this command handles signals: they still end it while it waits for stdin.
-            let source = archive::Source::open(&self.path).map_err(|failure| failure.and(archive::NOTHING))?;
-            let now_ms = now_ms();
-            let selection = self.selection.resolve(self.bucket, now_ms)?;
-            let load = archive::Load {
-                client,
-                dating: selection.changed.map(|span| archive::Dating {
-                    span,
-                    has_undated_deletes: self.undated_deletes,
-                }),
-                selection,
-                concurrency: self.transfer.concurrency.into(),
-                now_ms,
-                options: self.options.options(),
-                patience: Patience::new(self.transfer.deadline),
-            };
-            return until_interrupted(async {
-                let mut report = Report::new("import", "stored", None);
-                report.advise(if load.dating.is_some() { REPEAT_SPAN } else { REPEAT });
-                if load.selection.is_dry {
-                    report.only_pretend("would store");
-                }
-                load.run(source, &mut report).await?;
-                report.finish(self.target.json)
-            })
-            .await;
+        if let Some(address) = redis {
+            return self.redis(&address).await;
         }
-        if self.selection.is_given() || self.undated_deletes {
+        let has_layout = self.selection.key.is_some() || self.format.is_some();
+        // Inputs are opened before this command handles signals: they still end it while it waits for stdin.
+        let inputs = match &self.paths[..] {
+            [path] if archive::is_stream(path) || (!path.is_dir() && (has_layout || path.exists())) => {
+                let input = Input::open(path).map_err(|failure| failure.and(records::NOTHING))?;
+                if self.format.is_none() && (input.is_archive() || !(has_layout || input.is_export())) {
+                    return self.archive(input).await;
+                }
+                vec![input]
+            }
+            [path] => return self.directory(path).await,
+            paths if paths.iter().filter(|path| archive::is_stream(path)).count() > 1 => {
+                return Err(Failure::Usage("stdin can be read only once".to_owned()));
+            }
+            paths => {
+                let inputs: Result<_, _> = paths.iter().map(|path| Input::open(path)).collect();
+                inputs.map_err(|failure| failure.and(records::NOTHING))?
+            }
+        };
+        self.files(inputs).await
+    }
+
+    fn patient_client(&self) -> Result<Client, Error> {
+        self.target.client_with(Client::builder().attempts(u32::MAX))
+    }
+
+    async fn redis(mut self, address: &Address) -> Result<(), Failure> {
+        if self.paths.len() > 1 || self.selection.key.is_some() || self.format.is_some() {
             return Err(Failure::Usage(
-                "a selection, --into and --dry-run are only for archives, and this is no file".to_owned(),
+                "a Redis is imported alone, and without --key and --format; --prefix selects some of its keys"
+                    .to_owned(),
+            ));
+        }
+        let prefix = self.selection.prefix.take().unwrap_or_default().into_vec();
+        self.records()?.redis(address, prefix).await
+    }
+
+    async fn files(self, inputs: Vec<Input>) -> Result<(), Failure> {
+        let usage = |why: &str| Err(Failure::Usage(why.to_owned()));
+        if self.selection.prefix.is_some() {
+            return usage("--prefix selects keys of an archive or a Redis, and these are records");
+        }
+        let key = match (&self.selection.key, self.format) {
+            (Some(key), _) => Some(key.to_string_lossy().parse().map_err(Failure::Usage)?),
+            (None, Some(Format::Jsonl)) => None,
+            (None, None) if inputs.iter().all(Input::is_export) => None,
+            (None, _) => return usage("name the field with the key with --key"),
+        };
+        let format = self.format;
+        self.records()?.files(inputs, Layout { format, key }).await
+    }
+
+    fn records(self) -> Result<records::Import, Failure> {
+        if self.selection.needs_archive() || self.undated_deletes {
+            return Err(Failure::Usage("--into and a span are only for archives".to_owned()));
+        }
+        Ok(records::Import {
+            client: self.target.client()?,
+            bucket: self
+                .bucket
+                .ok_or_else(|| Failure::Usage("name the bucket for these records with --bucket".to_owned()))?,
+            options: self.options.options(),
+            transfer: self.transfer,
+            is_dry: self.selection.dry_run,
+            json: self.target.json,
+        })
+    }
+
+    async fn archive(self, input: Input) -> Result<(), Failure> {
+        let source = input.into_archive().map_err(|failure| failure.and(archive::NOTHING))?;
+        let (client, now_ms) = (self.patient_client()?, now_ms());
+        let selection = self.selection.resolve(self.bucket, now_ms)?;
+        let load = archive::Load {
+            client,
+            dating: selection.changed.map(|span| archive::Dating {
+                span,
+                has_undated_deletes: self.undated_deletes,
+            }),
+            selection,
+            concurrency: self.transfer.concurrency.into(),
+            now_ms,
+            options: self.options.options(),
+            patience: Patience::new(self.transfer.deadline),
+        };
+        until_interrupted(async {
+            let mut report = Report::new("import", "stored", None);
+            report.advise(if load.dating.is_some() { REPEAT_SPAN } else { REPEAT });
+            if load.selection.is_dry {
+                report.only_pretend("would store");
+            }
+            load.run(source, &mut report).await?;
+            report.finish(self.target.json)
+        })
+        .await
+    }
+
+    async fn directory(&self, path: &Path) -> Result<(), Failure> {
+        if self.selection.is_given() || self.undated_deletes || self.format.is_some() {
+            return Err(Failure::Usage(
+                "a selection, --key, --format, --into and --dry-run are only for files, and this is no file; for records, name all their files"
+                    .to_owned(),
             ));
         }
         let Survey {
@@ -148,9 +237,10 @@ impl Import {
             symlinks,
             others,
             unreadable,
-        } = survey(&self.path)?;
+        } = survey(path)?;
         let bucket = self
             .bucket
+            .clone()
             .ok_or_else(|| Failure::Usage("name the bucket for these files with --bucket".to_owned()))?;
         let total = files.iter().map(|file| file.size).sum();
         let mut report = Report::new("import", "stored", Some(total));
@@ -160,7 +250,7 @@ impl Import {
             report.add(path, 0, Outcome::Failed(why));
         }
         let importer = Arc::new(Importer {
-            client,
+            client: self.patient_client()?,
             bucket,
             options: self.options.options(),
             patience: Patience::new(self.transfer.deadline),

@@ -34,6 +34,7 @@ mod partial;
 mod patience;
 mod put;
 mod reach;
+mod records;
 mod regions;
 mod repair;
 mod report;

@@ -40,6 +40,9 @@ pub(crate) struct Report {
     verb: &'static str,
     #[serde(skip)]
     bar: ProgressBar,
+    /// Whether the bar counts keys instead of bytes.
+    #[serde(skip)]
+    counts_keys: bool,
     /// Whether the summary goes to stderr, because stdout has the data.
     #[serde(skip)]
     on_stderr: bool,
@@ -62,7 +65,7 @@ pub(crate) struct Report {
     gone: u64,
     #[serde(skip_serializing_if = "is_zero")]
     expired: u64,
-    skipped: Vec<(&'static str, u64)>,
+    skipped: Vec<(String, u64)>,
     /// Buckets that were declared.
     #[serde(skip_serializing_if = "is_zero")]
     declared: u64,
@@ -95,28 +98,38 @@ struct Failed {
     why: String,
 }
 
+/// `expected` is the total number of bytes, if known. The bar is shown only on a terminal.
+pub(crate) fn progress_bar(expected: Option<u64>) -> ProgressBar {
+    let (bar, template) = match expected {
+        Some(bytes) => (
+            ProgressBar::new(bytes),
+            "{bar:30} {bytes}/{total_bytes} {bytes_per_sec}, {msg}, {eta} to go",
+        ),
+        None => (
+            ProgressBar::new_spinner(),
+            "{spinner} {bytes} {bytes_per_sec}, {msg}, {elapsed}",
+        ),
+    };
+    set_template(&bar, template);
+    bar.enable_steady_tick(Duration::from_millis(200));
+    bar
+}
+
+fn set_template(bar: &ProgressBar, template: &str) {
+    // The templates are valid; an invalid one would only lose the style.
+    if let Ok(style) = ProgressStyle::with_template(template) {
+        bar.set_style(style);
+    }
+}
+
 impl Report {
-    /// `expected` is the total number of bytes, if known. The progress bar is shown only on a terminal.
+    /// `expected` is the total number of bytes, if known.
     pub(crate) fn new(command: &'static str, verb: &'static str, expected: Option<u64>) -> Self {
-        let (bar, template) = match expected {
-            Some(bytes) => (
-                ProgressBar::new(bytes),
-                "{bar:30} {bytes}/{total_bytes} {bytes_per_sec}, {msg}, {eta} to go",
-            ),
-            None => (
-                ProgressBar::new_spinner(),
-                "{spinner} {bytes} {bytes_per_sec}, {msg}, {elapsed}",
-            ),
-        };
-        // The templates above are valid; an invalid one would only lose the style.
-        if let Ok(style) = ProgressStyle::with_template(template) {
-            bar.set_style(style);
-        }
-        bar.enable_steady_tick(Duration::from_millis(200));
         Self {
             command,
             verb,
-            bar,
+            bar: progress_bar(expected),
+            counts_keys: false,
             on_stderr: false,
             is_dry: false,
             first_changes: BTreeMap::new(),
@@ -133,6 +146,13 @@ impl Report {
             failed: Vec::new(),
             more_failed: 0,
         }
+    }
+
+    /// For a source that knows how many keys it has, but not their size.
+    pub(crate) fn expect_keys(&mut self, keys: u64) {
+        self.counts_keys = true;
+        self.bar.set_length(keys);
+        set_template(&self.bar, "{bar:30} {pos}/{len} keys, {msg}, {eta} to go");
     }
 
     /// Replaces the usual advice after a failure.
@@ -161,7 +181,23 @@ impl Report {
 
     /// Counts files that are left out by design.
     pub(crate) fn skipped(&mut self, what: &'static str, count: u64) {
-        self.skipped.push((what, count));
+        self.skipped.push((what.to_owned(), count));
+    }
+
+    /// Counts one key that is left out by design.
+    pub(crate) fn skip(&mut self, what: &str) {
+        match self.skipped.iter_mut().find(|(known, _)| known == what) {
+            Some((_, count)) => *count += 1,
+            None => self.skipped.push((what.to_owned(), 1)),
+        }
+        self.advance(1, 0);
+    }
+
+    /// Counts many keys that are [done](Outcome::Done), with their total size.
+    pub(crate) fn add_done(&mut self, keys: u64, bytes: u64) {
+        self.done += keys;
+        self.bytes += bytes;
+        self.advance(keys, bytes);
     }
 
     pub(crate) fn add(&mut self, name: String, size: u64, outcome: Outcome) {
@@ -181,7 +217,11 @@ impl Report {
             Outcome::Misfit => self.leave_out(&name),
             Outcome::Failed(why) => self.failure(name, why),
         }
-        self.bar.inc(size);
+        self.advance(1, size);
+    }
+
+    fn advance(&self, keys: u64, bytes: u64) {
+        self.bar.inc(if self.counts_keys { keys } else { bytes });
         self.bar.set_message(format!(
             "{} done, {} failed",
             self.done + self.deleted + self.unchanged,
@@ -213,17 +253,13 @@ impl Report {
     }
 
     fn leave_out(&mut self, name: &str) {
-        const WHAT: &str = "ordinary values";
         self.bar.suspend(|| {
             eprintln!(
                 "warning: {name} is left out. It has an ordinary value, from a node that did not know the type of its bucket yet. Move it \
                  to another bucket."
             );
         });
-        match self.skipped.iter_mut().find(|(what, _)| *what == WHAT) {
-            Some((_, count)) => *count += 1,
-            None => self.skipped(WHAT, 1),
-        }
+        self.skip("ordinary values");
     }
 
     fn failure(&mut self, name: String, why: String) {

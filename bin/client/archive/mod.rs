@@ -34,7 +34,7 @@ use super::bucket::is_strong;
 pub(crate) use dated::Dating;
 pub(crate) use disks::Disks;
 pub(crate) use load::Load;
-pub(crate) use plan::{NOTHING, has_keys};
+pub(crate) use plan::{NOTHING, has_keys, try_put};
 pub(crate) use point::{FromBackup, values_at};
 pub(crate) use reader::Source;
 pub(crate) use save::Save;
@@ -47,6 +47,9 @@ const ONE_BUCKET: u32 = 1;
 const ALL_BUCKETS: u32 = 2;
 /// Either of these with a strong bucket. Versions that do not know this format would restore that bucket as an eventual one.
 const WITH_STRONG: u32 = 3;
+
+/// How every archive begins.
+pub(crate) const START: &[u8] = br#"{"annulus_archive":"#;
 
 /// The longest line. Nodes send each other a key in at most 128 MiB, which base64 makes a third longer.
 const MAX_LINE_BYTES: usize = 192 << 20;

@@ -380,7 +380,12 @@ fn is_about_w(problem: &Problem) -> bool {
 }
 
 /// Why a node would refuse a value of this size. Writes nothing.
-async fn try_put(client: &Client, bucket: &str, key: &[u8], size: usize) -> Result<Option<Problem>, Failure> {
+pub(crate) async fn try_put(
+    client: &Client,
+    bucket: &str,
+    key: &[u8],
+    size: usize,
+) -> Result<Option<Problem>, Failure> {
     let never = Condition::Matches(format!("\"{:032x}\"", 0));
     let put = [(key, Put::new(vec![0; size]).only_if(never))];
     Ok(match client.put_many(bucket, &put, &trial()).await?.pop() {

@@ -11,7 +11,9 @@ use annulus_backup::Wanted;
 use annulus_http::text::{Foreign, without_mark};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{Contents, Entry, Line, MAX_LINE_BYTES, ONE_BUCKET, WITH_STRONG, conflicts_of, is_stream, needs::Needs};
+use super::{
+    Contents, Entry, Line, MAX_LINE_BYTES, ONE_BUCKET, START, WITH_STRONG, conflicts_of, is_stream, needs::Needs,
+};
 use crate::client::failure::Failure;
 
 /// The longest first line. The declarations of as many buckets as a cluster can have take much less.
@@ -24,14 +26,19 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Opens an archive. Stdin is first copied to a temporary file, because nothing may be restored before all of it was checked.
+    /// Opens a file, or stdin.
     pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
-        let (name, file) = if is_stream(path) {
-            ("stdin".to_owned(), copy_stdin())
-        } else {
-            (path.display().to_string(), File::open(path).map_err(unreadable))
-        };
-        let file = file.map_err(|why| flawed(&name, &why))?;
+        if is_stream(path) {
+            return Self::copy("stdin".to_owned(), io::stdin().lock());
+        }
+        let name = path.display().to_string();
+        let file = File::open(path).map_err(|error| flawed(&name, &unreadable(error)))?;
+        Ok(Self { file, name })
+    }
+
+    /// Copies a stream to a temporary file, because nothing may be restored before all of it was checked.
+    pub(crate) fn copy(name: String, stream: impl BufRead) -> Result<Self, Failure> {
+        let file = copy_stream(stream).map_err(|why| flawed(&name, &why))?;
         Ok(Self { file, name })
     }
 
@@ -47,14 +54,13 @@ impl Source {
     }
 }
 
-/// Copies nothing unless stdin begins like an archive.
-fn copy_stdin() -> Result<File, String> {
-    let mut stdin = io::stdin().lock();
-    let (first, _) = read_first(&mut stdin)?;
+/// Copies nothing unless the stream begins like an archive.
+fn copy_stream(mut stream: impl BufRead) -> Result<File, String> {
+    let (first, _) = read_first(&mut stream)?;
     let mut copy = || {
         let mut file = tempfile::tempfile()?;
         file.write_all(&first)?;
-        io::copy(&mut stdin, &mut file)?;
+        io::copy(&mut stream, &mut file)?;
         Ok(file)
     };
     copy().map_err(unreadable)
@@ -85,21 +91,20 @@ fn read_line(source: &mut impl BufRead, limit: usize) -> io::Result<Option<Vec<u
 
 /// The first line without a byte order mark, and what it says.
 fn read_first(source: &mut impl BufRead) -> Result<(Vec<u8>, Contents), String> {
+    const RECORDS: &str = " if it is an archive. For CSV or JSON, name the field with the key with --key";
     match Foreign::recognise(source.fill_buf().map_err(unreadable)?) {
         None => {}
         Some(Foreign::Compressed(program)) => {
-            return Err(format!("it is compressed with {program}; decompress it first"));
+            return Err(format!("it is compressed with {program}; decompress it first{RECORDS}"));
         }
-        Some(Foreign::Utf16) => return Err("it is encoded as UTF-16; convert it to UTF-8 first".to_owned()),
+        Some(Foreign::Utf16) => return Err(format!("it is encoded as UTF-16; convert it to UTF-8 first{RECORDS}")),
     }
     let first = match read_line(source, MAX_FIRST_LINE_BYTES) {
         Err(error) if error.kind() == io::ErrorKind::FileTooLarge => Vec::new(),
         line => without_mark(&line.map_err(unreadable)?.unwrap_or_default()).to_vec(),
     };
     // Parsing a large document of another kind would take many times its size.
-    let line = first
-        .starts_with(br#"{"annulus_archive":"#)
-        .then(|| serde_json::from_slice(&first));
+    let line = first.starts_with(START).then(|| serde_json::from_slice(&first));
     match line {
         Some(Ok(Line::First {
             annulus_archive: ONE_BUCKET..=WITH_STRONG,
@@ -110,7 +115,7 @@ fn read_first(source: &mut impl BufRead) -> Result<(Vec<u8>, Contents), String> 
         )),
         Some(Err(error)) if error.is_eof() => Err("the archive was cut short in its first line".to_owned()),
         _ => Err(
-            "this is no archive; to store a single file, use `annulus put --file`, and for a directory tree give the directory".to_owned(),
+            "this is no archive; for CSV or JSON, name the field with the key with --key. To store a single file, use `annulus put --file`, and for a directory tree give the directory".to_owned(),
         ),
     }
 }

@@ -13,10 +13,10 @@ const HEADING: &str = "Selection";
 pub(crate) struct SelectionArgs {
     /// Only the keys that begin with this
     #[arg(long, conflicts_with = "key", help_heading = HEADING)]
-    prefix: Option<OsString>,
+    pub(crate) prefix: Option<OsString>,
     /// Only this key
     #[arg(long, help_heading = HEADING)]
-    key: Option<OsString>,
+    pub(crate) key: Option<OsString>,
     /// Only keys whose last change was at this time or later, such as 2027-01-31T18:00:00Z or "10m ago"
     #[arg(long, value_name = "TIME", help_heading = HEADING)]
     changed_from: Option<When>,
@@ -31,7 +31,7 @@ pub(crate) struct SelectionArgs {
     into: Option<String>,
     /// Check everything and print what would change, but write nothing
     #[arg(long)]
-    dry_run: bool,
+    pub(crate) dry_run: bool,
 }
 
 #[derive(Clone)]
@@ -49,6 +49,11 @@ impl SelectionArgs {
     /// Whether any of them is given.
     pub(crate) fn is_given(&self) -> bool {
         self.needs_bucket() || self.changed_from.or(self.changed_until).is_some() || self.dry_run
+    }
+
+    /// Whether any is given that has no meaning for the records of another system.
+    pub(crate) fn needs_archive(&self) -> bool {
+        self.into.is_some() || self.changed_from.or(self.changed_until).is_some()
     }
 
     pub(crate) fn needs_bucket(&self) -> bool {
