@@ -45,6 +45,11 @@ fn every_command_of_the_page_on_the_command_line_does_what_it_shows() {
 }
 
 #[test]
+fn every_command_of_the_page_on_importing_does_what_it_shows() {
+    run_document("docs/importing.md", 8);
+}
+
+#[test]
 fn every_command_of_the_page_on_ring_changes_does_what_it_shows() {
     run_document("docs/ring.md", 6);
 }
