@@ -98,7 +98,7 @@ pub(super) fn record(line: &str) -> Result<Record, String> {
         (None, None, Some(bytes)) => (decode(bytes)?, None),
         _ => return Err(foreign("it needs one of `value`, `text` and `base64`")),
     };
-    if let Some(Err(error)) = line.expires.as_deref().map(humantime::parse_rfc3339) {
+    if let Some(Err(error)) = line.expires.as_deref().map(annulus_time::parse) {
         return Err(format!(
             "`expires` must be a time such as 2027-01-31T18:00:00Z: {error}"
         ));

@@ -207,7 +207,7 @@ enum Attempt {
 impl Attempt {
     fn of(problem: &Problem, record: &Record) -> Self {
         let is_about_expiry = problem.facts.get("parameter").is_some_and(|name| name == "expires");
-        let has_passed = |time: &str| humantime::parse_rfc3339(time).is_ok_and(|time| time.elapsed().is_ok());
+        let has_passed = |time: &str| annulus_time::parse(time).is_ok_and(|time| time.elapsed().is_ok());
         match problem.status {
             400 if is_about_expiry && record.put.expires.as_deref().is_some_and(has_passed) => Self::Expired,
             413 => Self::Refused(format!(
