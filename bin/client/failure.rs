@@ -74,8 +74,7 @@ impl Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        // A file with credentials may be mounted or renewed soon, and after status 2 systemd would not try again.
-        if matches!(error.cause(), Cause::Invalid(_)) && error.attempts() == 0 && !error.is_about_credentials() {
+        if let (Cause::Invalid(_), 0) = (error.cause(), error.attempts()) {
             return Self::Usage(error.to_string());
         }
         Self::Failed {

@@ -180,8 +180,8 @@ fn a_refusal_names_the_real_flaw_and_has_status_2_only_if_it_lasts() {
         (in_pkcs7.into_bytes(), 2, "openssl pkcs7"),
         (file(parameters("n1", &others)), 1, "nodes n2, n3, but this node is n1"),
         (file(early), 1, "not valid yet"),
-        (file(late), 1, "has expired"),
-        (file(own())[..400].to_vec(), 1, "incomplete"),
+        (file(late), 2, "has expired"),
+        (file(own())[..400].to_vec(), 2, "incomplete"),
     ] {
         let (status, error) = check(content);
         assert!(status == expected && error.contains(says), "{says}: {status} {error}");
@@ -190,7 +190,7 @@ fn a_refusal_names_the_real_flaw_and_has_status_2_only_if_it_lasts() {
         "config check --name n1 --data-dir d --certificate /not/mounted",
         "status --url https://127.0.0.1:1 --certificate /not/mounted",
     ] {
-        assert_eq!(run(&command.split(' ').collect::<Vec<_>>()).status.code(), Some(1));
+        assert_eq!(run(&command.split(' ').collect::<Vec<_>>()).status.code(), Some(2));
     }
 }
 

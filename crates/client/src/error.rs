@@ -58,12 +58,6 @@ impl Error {
         Self::invalid(CREDENTIALS, why)
     }
 
-    /// Whether no client was built because its token or certificates cannot be used. Their files may not be there yet.
-    #[must_use]
-    pub fn is_about_credentials(&self) -> bool {
-        self.operation == CREDENTIALS
-    }
-
     pub(crate) fn at(operation: &str, node: &str, cause: Cause) -> Self {
         Self {
             operation: operation.to_owned(),

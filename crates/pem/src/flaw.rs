@@ -56,25 +56,3 @@ pub enum Flaw {
     #[error("its key does not belong to its certificate")]
     WrongKey,
 }
-
-impl Flaw {
-    /// Whether a file looks like this before it is mounted, or while it is being written. Then another attempt may succeed.
-    pub fn may_pass(&self) -> bool {
-        match self {
-            Flaw::In(_, flaw) => flaw.may_pass(),
-            Flaw::Unreadable(_)
-            | Flaw::NoFile(_)
-            | Flaw::Damaged(_)
-            | Flaw::NoCertificate
-            | Flaw::NoKey
-            | Flaw::WrongKey => true,
-            Flaw::TooLarge
-            | Flaw::Format { .. }
-            | Flaw::Request
-            | Flaw::Encrypted
-            | Flaw::UnsupportedKey
-            | Flaw::ExplicitCurve
-            | Flaw::UnsupportedCertificate(_) => false,
-        }
-    }
-}

@@ -75,18 +75,14 @@ pub enum CredentialsError {
 }
 
 impl CredentialsError {
-    /// Whether it may be enough to wait: for the clock, for a mount, or for a program that is writing or renewing the file.
+    /// Whether it may be enough to wait.
     pub fn may_pass(&self) -> bool {
         match self {
-            Self::Pem(flaw) | Self::Certificate(CertificateError::Pem(flaw)) => flaw.may_pass(),
-            Self::OnlyAuthorities | Self::NoAuthority(_) | Self::TooEarly(_) | Self::Expired(_) => true,
+            // The clock may be behind after a boot.
+            Self::TooEarly(_) => true,
             // A new node may start before the certificate of all nodes has got its name.
             Self::WrongHolders { holders, .. } => holders.are_nodes() && holders.only().is_none(),
-            Self::Certificate(_)
-            | Self::IsAuthority
-            | Self::SignerIsNoAuthority(_)
-            | Self::Revoked(_)
-            | Self::Unusable(_) => false,
+            _ => false,
         }
     }
 }
