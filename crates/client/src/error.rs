@@ -7,9 +7,6 @@ use crate::{
     transport::TRANSIENT,
 };
 
-/// The operation that reads the credentials of a new client.
-const CREDENTIALS: &str = "credentials";
-
 /// Why the last attempt of a request failed.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -55,7 +52,7 @@ impl Error {
     }
 
     pub(crate) fn credentials(why: String) -> Self {
-        Self::invalid(CREDENTIALS, why)
+        Self::invalid("credentials", why)
     }
 
     pub(crate) fn at(operation: &str, node: &str, cause: Cause) -> Self {
