@@ -43,7 +43,7 @@ pub use index::{Deletion, Page};
 pub use log::{Cause, Done, LogBatch, LogEntry};
 pub use replica::{
     Applied, ApplyError, Brings, DEFAULT_LOG_LIMIT, Expiring, Forgotten, GroupEntry, GroupState, LayoutError,
-    LogPosition, LoggedChange, LoggedChanges, MAX_COUNTER, Replica, ReplicaSize, Scrubbed, StoredGroup, StreamRequest,
-    Streamed, StreamedPart, Supplied, Supply, Volume,
+    LogPosition, LoggedChange, LoggedChanges, MAX_COUNTER, Replica, ReplicaSize, Sample, Scrubbed, StoredGroup,
+    StreamRequest, Streamed, StreamedPart, Supplied, Supply, Volume,
 };
 pub use transaction::{Frontier, KeyWrite, Writes};
