@@ -33,6 +33,7 @@ impl Meter {
         let measures = Measures {
             uptime: total.window,
             load: total.since(&self.readings[0]),
+            total: total.clone(),
             warnings,
         };
         if self.readings.len() == READINGS {

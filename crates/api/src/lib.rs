@@ -7,12 +7,14 @@
 //! "as RFC 3339" make a field a `date-time`.
 
 mod account;
+mod availability;
 mod backup;
 mod bucket;
 mod certificate;
 mod cluster;
 mod consumer;
 mod explanation;
+mod history;
 mod key;
 mod link;
 #[cfg(feature = "openapi")]
@@ -22,20 +24,24 @@ mod overview;
 mod replication;
 mod ring_change;
 pub mod routes;
+mod sizes;
 
 pub use account::*;
+pub use availability::*;
 pub use backup::*;
 pub use bucket::*;
 pub use certificate::*;
 pub use cluster::*;
 pub use consumer::*;
 pub use explanation::*;
+pub use history::*;
 pub use key::*;
 pub use link::*;
 pub use options::*;
 pub use overview::*;
 pub use replication::*;
 pub use ring_change::*;
+pub use sizes::*;
 
 /// The OpenAPI description that nodes serve.
 pub const OPENAPI: &str = include_str!("../openapi.json");

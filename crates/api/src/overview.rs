@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Member, PeerLag, Storage};
+use crate::{Availability, Member, PeerLag, Storage};
 
 /// The whole cluster at one moment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -14,6 +14,9 @@ pub struct Overview {
     pub cluster: String,
     /// The ring's epoch.
     pub epoch: u64,
+    /// Whether all data can be read and written. `None` if the node knows no ring yet.
+    #[serde(default)]
+    pub availability: Option<Availability>,
     /// The most urgent first. Empty if all is well.
     pub attention: Vec<Attention>,
     /// The sum over the nodes that have reported.

@@ -37,6 +37,9 @@ fn round_trip(operation: &str, sent: &Value) -> Value {
         "replication" | "repair" => again::<Replication>(sent),
         "explain" => again::<Explanation>(sent),
         "overview" => again::<Overview>(sent),
+        "history" => again::<History>(sent),
+        "events" => again::<ClusterEvents>(sent),
+        "sizes" => again::<BucketSizes>(sent),
         "health" | "ready" => again::<Status>(sent),
         _ => panic!("which document does {operation} return?"),
     }

@@ -1,6 +1,6 @@
 //! Looks inside a cluster: the copies of a key, the state of its nodes and regions, and a node's flight recorder.
 
-use annulus_api::{Explanation, Overview, Region, Regions, Traffic};
+use annulus_api::{BucketSize, BucketSizes, ClusterEvents, Explanation, History, Overview, Region, Regions, Traffic};
 use bytes::Bytes;
 use http::Method;
 
@@ -27,6 +27,35 @@ impl Client {
     /// If no node answered in time, or the account may not monitor.
     pub async fn overview(&self) -> Result<Overview, Error> {
         self.fetch("overview", "/v1/overview".to_owned()).await
+    }
+
+    /// Returns the load of the last hour: that of the node with this name, or the sum of all nodes.
+    ///
+    /// # Errors
+    /// If no node answered in time, the account may not monitor, or no member has this name.
+    pub async fn history(&self, node: Option<&str>) -> Result<History, Error> {
+        let mut path = "/v1/history".to_owned();
+        if let Some(node) = node {
+            path::parameter(&mut path, "node", node);
+        }
+        self.fetch("get the history", path).await
+    }
+
+    /// Returns what the node that answers has seen happen in the cluster. To choose that node, use a client with only its URL.
+    ///
+    /// # Errors
+    /// If no node answered in time, or the account may not monitor.
+    pub async fn events(&self) -> Result<ClusterEvents, Error> {
+        self.fetch("list the events", "/v1/events".to_owned()).await
+    }
+
+    /// Estimates the sizes of buckets from samples of their keys.
+    ///
+    /// # Errors
+    /// If no node answered in time, or the account may not monitor.
+    pub async fn bucket_sizes(&self) -> Result<Vec<BucketSize>, Error> {
+        let BucketSizes { buckets } = self.fetch("estimate the sizes", "/v1/sizes".to_owned()).await?;
+        Ok(buckets)
     }
 
     /// Returns the last events of the node that answers, as JSON lines.

@@ -65,7 +65,7 @@ pub use quorum::{PerOwner, Quorum, Verdict};
 pub use read::{ReadRound, ReadStep, ReadVerdict};
 pub use recording::{EventKind, RecordedEvent, Recording};
 pub use region::{RegionView, Served};
-pub use report::{Load, NodeReport};
+pub use report::{ClusterEvent, CopiesReport, EventsView, HistoryView, ImpairedCopy, Load, LoadSample, NodeReport};
 pub use request::{
     BucketConfig, BucketSpec, BucketView, BucketsView, Condition, Consistency, Counted, Durability, FOREVER, Found,
     KeyRequest, Level, LevelError, ListRequest, MAX_PAGE, Mode, NewValue, Operation, Options, Page, Seen, Written,

@@ -1,9 +1,10 @@
-//! What a node reports about itself to the node that makes an overview.
+//! What a node reports about itself: its state, its load, and the events that it has seen.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use annulus_api::{self as api, HintsFor, PeerLag, Storage};
+use annulus_ring::PartitionId;
 
 /// What a node says about itself. It has the histogram of its load, so that the loads of all nodes can be added up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,6 +29,78 @@ pub struct NodeReport {
     pub hints: Vec<HintsFor>,
     /// What else its operator should know, and do.
     pub warnings: Vec<String>,
+    /// What its copies can do. `None` if it runs protocol 10.
+    pub copies: Option<CopiesReport>,
+}
+
+/// What a node's copies can do for requests.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CopiesReport {
+    /// Whether the node takes part in requests at all.
+    pub is_serving: bool,
+    /// Its copies that cannot do all that an intact one can.
+    pub impaired: Vec<ImpairedCopy>,
+    /// Whether there are more of them than a report may have.
+    pub has_more: bool,
+}
+
+/// A copy that is recovering, or has not caught up with all other owners since its node restarted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ImpairedCopy {
+    /// Its partition.
+    pub partition: PartitionId,
+    /// Then it answers no reads, and coordinates no writes.
+    pub is_recovering: bool,
+    /// It counts in strict reads that require at most so many of all owners.
+    pub counts_up_to: u8,
+    /// The same for reads that count the owners in its region.
+    pub counts_in_region_up_to: u8,
+    /// Whether it coordinates sloppy writes.
+    pub coordinates_sloppy: bool,
+}
+
+/// The load of some nodes in the last hour.
+#[derive(Clone, Debug, PartialEq)]
+pub struct HistoryView {
+    /// The time that each sample covers.
+    pub step: Duration,
+    /// The nodes that have not told theirs.
+    pub missing: Vec<String>,
+    /// The oldest first.
+    pub samples: Vec<LoadSample>,
+}
+
+/// One step of a [`HistoryView`].
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct LoadSample {
+    /// Its end, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// The number of nodes that remember it.
+    pub nodes: usize,
+    /// Their sum.
+    pub load: api::Load,
+}
+
+/// What a node has seen happen in the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EventsView {
+    /// That node.
+    pub node: String,
+    /// The latest first.
+    pub events: Vec<ClusterEvent>,
+}
+
+/// See [`api::ClusterEvent`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterEvent {
+    /// When the node noticed it, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// A fixed name.
+    pub kind: &'static str,
+    /// The nodes that it is about.
+    pub nodes: Vec<String>,
+    /// What has happened.
+    pub what: String,
 }
 
 impl From<NodeReport> for api::NodeReport {

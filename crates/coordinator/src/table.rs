@@ -13,9 +13,9 @@ use annulus_ring::{Bucket, Key};
 
 use crate::{
     AccessAnswer, AccessRequest, BackedUp, BackupRequest, BackupSurvey, BucketPatch, BucketSpec, BucketView,
-    BucketsView, ChangesPage, ChangesRequest, ConsumerName, ConsumerSpec, ConsumerView, Explanation, Failure,
-    FollowRequest, Followed, Found, Inventory, InventoryRequest, KeyRequest, LinkRequest, LinkView, ListRequest, May,
-    Operation, Page, Recording, RegionView, Rights, Timeline, TrafficView, Written,
+    BucketsView, ChangesPage, ChangesRequest, ConsumerName, ConsumerSpec, ConsumerView, EventsView, Explanation,
+    Failure, FollowRequest, Followed, Found, HistoryView, Inventory, InventoryRequest, KeyRequest, LinkRequest,
+    LinkView, ListRequest, May, Operation, Page, Recording, RegionView, Rights, Timeline, TrafficView, Written,
 };
 
 /// Everything a client can ask of a node.
@@ -98,6 +98,12 @@ pub enum Request {
     ExplainKey(Bucket, Key),
     /// `GET /v1/overview`.
     Overview,
+    /// `GET /v1/history`, for all nodes or for the one with this name.
+    History(Option<String>),
+    /// `GET /v1/events`.
+    Events,
+    /// `GET /v1/sizes`.
+    Sizes,
     /// `GET /v1/recording`.
     Recording,
     /// A request whose steps are wanted. Its reply comes in an [`Answer::Explained`].
@@ -203,12 +209,12 @@ impl Request {
             Request::ListBuckets | Request::ListConsumers | Request::GetConsumer(_) => question(Needs::Nothing),
             // Client libraries need these to find the owners of keys.
             Request::Cluster | Request::Ring | Request::Regions | Request::Ready => question(Needs::Nothing),
-            // It waits for nodes that hang.
-            Request::Overview => Policy {
+            // They wait for nodes that hang.
+            Request::Overview | Request::History(_) | Request::Sizes => Policy {
                 waits: true,
                 ..question(Needs::Monitor)
             },
-            Request::Replication | Request::Traffic => question(Needs::Monitor),
+            Request::Replication | Request::Traffic | Request::Events => question(Needs::Monitor),
             Request::RingChanges | Request::RingChange(_) => question(Needs::Monitor),
             Request::PlanRing(_) => question(Needs::Admin),
             Request::ChangeRing(_) => audited("change ring"),
@@ -305,6 +311,12 @@ pub enum Answer {
     Explanation(Box<Explanation>),
     /// The answer to `/v1/overview`. Requests at about the same time share it.
     Overview(Arc<api::Overview>),
+    /// The answer to `/v1/history`.
+    History(HistoryView),
+    /// The answer to `/v1/events`.
+    Events(EventsView),
+    /// The answer to `/v1/sizes`.
+    Sizes(api::BucketSizes),
     /// The answer to `/v1/recording`.
     Recording(Box<Recording>),
     /// A reply with the steps that led to it. The answer to a [`Request::Explained`], and to some requests that were slow.
@@ -329,6 +341,9 @@ impl Rights {
             Answer::Explained(both) => return self.filter_answer(both.1.clone()?),
             Answer::Explanation(_)
             | Answer::Overview(_)
+            | Answer::History(_)
+            | Answer::Events(_)
+            | Answer::Sizes(_)
             | Answer::Recording(_)
             | Answer::Found(_)
             | Answer::Written(_)

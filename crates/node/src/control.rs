@@ -12,7 +12,7 @@ pub(crate) mod consumer;
 pub(crate) mod declare;
 pub(crate) mod declaring;
 pub(crate) mod holding;
-mod inspect;
+pub(crate) mod inspect;
 pub(crate) mod links;
 pub(crate) mod list_buckets;
 pub(crate) mod merging;

@@ -125,6 +125,8 @@ pub struct Measures {
     pub uptime: Duration,
     /// The clients' requests in the last seconds.
     pub load: Load,
+    /// All their requests since the process started.
+    pub total: Load,
     /// What an operator should know. Each says what is wrong and, after a semicolon, what to do.
     pub warnings: Vec<String>,
 }

@@ -196,7 +196,7 @@ impl Node {
             Input::StorageFailed { .. } if planted(Mutant::FailedSyncIgnored) => self.on_synced(u64::MAX),
             Input::StorageFailed { reason } => self.store.on_storage_failed(&mut self.outbox, reason),
             Input::FreeSpace { bytes } => self.cluster.on_free_space(&mut self.outbox, bytes),
-            Input::Measured(measures) => plane.overviews.measures = *measures,
+            Input::Measured(measures) => plane.overviews.on_measured(control, *measures),
         }
         self.react();
     }

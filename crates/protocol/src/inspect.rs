@@ -1,13 +1,16 @@
 //! What nodes ask each other to explain a key, or the state of the cluster.
 
 use annulus_causality::{CausalContext, Dot, Object, Timestamp};
-use annulus_coordinator::NodeReport;
-use annulus_ring::NodeId;
+use annulus_coordinator::{Load, NodeReport};
+use annulus_ring::{Bucket, NodeId, Placement};
 
 use crate::message::{Refusal, WireKey};
 
 /// The first protocol version with [`Message::Inspect`](crate::Message::Inspect).
 pub const INSPECT_SINCE: u16 = 10;
+
+/// The first protocol version with [`Question::History`] and [`Question::Sample`].
+pub const HISTORY_SINCE: u16 = 11;
 
 /// What a node is asked about.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,6 +19,15 @@ pub enum Question {
     Key(WireKey),
     /// Its own state.
     Node,
+    /// The load of its clients in the last hour.
+    History,
+    /// The sizes of some of its keys.
+    Sample {
+        /// The placement of their buckets.
+        placement: Placement,
+        /// The first position to look at.
+        from: u64,
+    },
 }
 
 /// The answer to a [`Question`].
@@ -25,6 +37,21 @@ pub enum Finding {
     Key(Box<KeyFinding>),
     /// The answer to [`Question::Node`].
     Node(Box<NodeReport>),
+    /// The answer to [`Question::History`]: the end of each step in milliseconds since 1970, and its load.
+    History(Vec<(u64, Load)>),
+    /// The answer to [`Question::Sample`].
+    Sample(Box<SizeSample>),
+}
+
+/// What a node stores in some ranges of positions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SizeSample {
+    /// The share of all possible keys that these ranges cover. All of them are 2^62.
+    pub covered: u64,
+    /// Each bucket with keys there, with their number and their bytes.
+    pub buckets: Vec<(Bucket, (u64, u64))>,
+    /// The position at which the next sample can begin. `None` at the end.
+    pub next: Option<u64>,
 }
 
 /// What a node has of a key.

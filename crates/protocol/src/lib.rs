@@ -41,7 +41,7 @@ pub use handshake::{
     RESET_SINCE, Refused, negotiate,
 };
 pub use heartbeat::{HEARTBEATS_SINCE, Heartbeat, MAX_HEARTBEAT_BYTES};
-pub use inspect::{Finding, INSPECT_SINCE, KeyFinding, Outline, Question, VersionOutline};
+pub use inspect::{Finding, HISTORY_SINCE, INSPECT_SINCE, KeyFinding, Outline, Question, SizeSample, VersionOutline};
 pub use links::{
     CHECKS_SINCE, CLUSTER_LINKS_SINCE, CheckBasis, ClusterProgress, KnownSource, LINKS_SINCE, LinkChecks, LinkPosition,
     LinkProgress, LinkRecord, SourceRole,

@@ -201,6 +201,7 @@ pub(super) const RING_OF: Parameter = query(
     TEXT,
 )
 .known_as("ringOf");
+pub(super) const HISTORY_OF: Parameter = query("node", "Show only the requests of this node's clients", TEXT);
 pub(super) const ACCESS_TAG: Parameter = query(
     "access_tag",
     "That of an earlier answer. If it still applies, `access` is `null`",

@@ -323,6 +323,19 @@ resources! {
         get("overview", "Show what all nodes report, and what needs attention")
             .answers(&[status(200, "The whole cluster at one moment", &[json!(Overview)])]),
     }
+    History Admin "/v1/history" {
+        get("history", "Show the load of the last hour")
+            .takes(&[HISTORY_OF])
+            .answers(&[status(200, "A sample for every ten seconds", &[json!(History)])]),
+    }
+    Events Admin "/v1/events" {
+        get("events", "List what this node has seen happen in the cluster")
+            .answers(&[status(200, "The last events", &[json!(ClusterEvents)])]),
+    }
+    Sizes Admin "/v1/sizes" {
+        get("sizes", "Estimate the sizes of buckets")
+            .answers(&[status(200, "The estimates", &[json!(BucketSizes)])]),
+    }
     Recording Admin "/v1/recording" {
         get("recording", "Read the flight recorder of this node")
             .answers(&[status(200, "One event per line, the oldest first", &[lines("RecordedEvent")])]),

@@ -43,6 +43,8 @@ pub(crate) async fn handle<S: Service>(
         (Resource::Replication, _) => Request::Replication,
         (Resource::Repair, _) => Request::Repair,
         (Resource::Overview, _) => Request::Overview,
+        (Resource::Events, _) => Request::Events,
+        (Resource::Sizes, _) => Request::Sizes,
 
         (Resource::Bucket, Named::Bucket(bucket)) => return buckets::one(connection, bucket, verb, head, body).await,
         (Resource::Consumer, Named::Consumer(name)) => return consumers::one(connection, name, verb, head, body).await,
@@ -57,6 +59,7 @@ pub(crate) async fn handle<S: Service>(
         (Resource::RingPlan, _) => return ring_changes::plan(connection, head, body).await,
         (Resource::RingChanges, _) => return ring_changes::begin(connection, head, body).await,
         (Resource::Explanation, Named::Key(bucket, key)) => return inspect::key(connection, bucket, key, head).await,
+        (Resource::History, _) => return history(connection, head).await,
         (Resource::Recording, _) => return inspect::recording(connection, head).await,
         _ => return Err(unexpected()),
     };
@@ -76,6 +79,15 @@ async fn ring<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handle
     respond(StatusCode::OK, connection.ask(request).await?)
 }
 
+/// `GET /v1/history`.
+async fn history<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
+    let node = match parameters::parse(head.uri.query(), ["node"])? {
+        [None] => None,
+        [Some(name)] => Some(String::from(parameters::text("node", &name)?)),
+    };
+    respond(StatusCode::OK, connection.ask(Request::History(node)).await?)
+}
+
 /// Sends the answer's document with `status`, or `204` if it has none.
 pub(super) fn respond(status: StatusCode, answer: Answer) -> Handled {
     Ok(match answer {
@@ -85,6 +97,9 @@ pub(super) fn respond(status: StatusCode, answer: Answer) -> Handled {
         Answer::Located(document) => json(status, &document),
         Answer::Replication(document) => json(status, &document),
         Answer::Overview(document) => json(status, &document),
+        Answer::History(view) => json(status, &inspect::history(view)),
+        Answer::Events(view) => json(status, &inspect::events(view)),
+        Answer::Sizes(document) => json(status, &document),
         Answer::RingPlan(document) => json(status, &document),
         Answer::RingChange(document) => json(status, &document),
         Answer::RingChanges(changes) => json(status, &api::RingChanges { changes }),

@@ -1,9 +1,9 @@
-//! Looks inside: the copies of a key, and the flight recorder.
+//! Looks inside: the copies of a key, what has happened lately, and the flight recorder.
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
 use annulus_api as api;
-use annulus_coordinator::{Answer, OwnerCopy, Request, VersionView};
+use annulus_coordinator::{Answer, EventsView, HistoryView, OwnerCopy, Request, VersionView};
 use annulus_ring::{Bucket, Key};
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header, request::Parts};
@@ -61,6 +61,35 @@ fn version(version: VersionView) -> api::StoredVersion {
         written_by: version.written_by,
         expires: version.expires_ms.map(response::time),
         state: version.state.as_str().to_owned(),
+    }
+}
+
+pub(super) fn history(view: HistoryView) -> api::History {
+    let samples = view.samples.into_iter().map(|sample| api::LoadSample {
+        time: response::time(sample.time_ms),
+        nodes: sample.nodes,
+        requests_per_second: sample.load.requests_per_second,
+        errors_per_second: sample.load.errors_per_second,
+        p50_ms: sample.load.p50_ms,
+        p99_ms: sample.load.p99_ms,
+    });
+    api::History {
+        step_seconds: view.step.as_secs(),
+        missing: view.missing,
+        samples: samples.collect(),
+    }
+}
+
+pub(super) fn events(view: EventsView) -> api::ClusterEvents {
+    let events = view.events.into_iter().map(|event| api::ClusterEvent {
+        time: response::time(event.time_ms),
+        kind: event.kind.to_owned(),
+        nodes: event.nodes,
+        what: event.what,
+    });
+    api::ClusterEvents {
+        node: view.node,
+        events: events.collect(),
     }
 }
 

@@ -192,7 +192,12 @@ impl Fake {
             Request::GetConsumer(name) => self.consumers.get(name),
             Request::DeleteConsumer(name) => self.consumers.delete(&name),
             Request::Explained(request) => Ok(Answer::Explained(Box::new((Default::default(), self.reply(*request))))),
-            Request::ExplainKey(..) | Request::Overview | Request::Recording => unreachable!("real nodes test these"),
+            Request::ExplainKey(..)
+            | Request::Overview
+            | Request::History(_)
+            | Request::Events
+            | Request::Sizes
+            | Request::Recording => unreachable!("real nodes test these"),
             Request::ListConsumers => self.consumers.list(),
             Request::Cluster => Ok(Answer::Cluster(cluster())),
             Request::Ring | Request::RingOf(_) => {

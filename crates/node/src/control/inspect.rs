@@ -1,11 +1,16 @@
-//! Answers an operator's questions: what do the owners have of a key, and what is the state of the cluster?
+//! Answers an operator's questions: what do the owners have of a key, what is the state of the cluster, and what has happened lately?
 //!
-//! Both are *surveys*: this node asks all others once, and uses the answers that come in time. A survey changes nothing, so it shows a
+//! Most answers come from *surveys*: this node asks all others once, and uses the answers that come in time. A survey changes nothing, so it shows a
 //! difference that a read would repair.
 
 mod attention;
+mod availability;
 mod copies;
+mod events;
+mod history;
 mod overview;
+mod serving;
+pub(crate) mod sizes;
 mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +18,8 @@ use std::time::Duration;
 
 use annulus_coordinator::{Answer, Failure};
 use annulus_protocol::{
-    Asks, Finding, INSPECT_SINCE, KeyFinding, Known, Message, Outline, PeerRead, Question, Refusal, WireKey,
+    Asks, Finding, HISTORY_SINCE, INSPECT_SINCE, KeyFinding, Known, Message, Outline, PeerRead, Question, Refusal,
+    WireKey,
 };
 use annulus_ring::{Address, Bucket, Key, NodeId};
 
@@ -24,13 +30,20 @@ use crate::data::request::read::own_copy;
 use crate::requester::{Requester, TaskId};
 use crate::task::Task;
 
-/// How long a survey about a key waits for a node, beyond the round trip to its region. The node may have to read its disk.
-const KEY_PATIENCE: Duration = Duration::from_secs(1);
+/// How long a survey about a key or the history waits for a node, beyond the round trip to its region. The node may have to read its disk.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+enum About {
+    Key(Address),
+    Nodes,
+    /// The load of these nodes.
+    History(BTreeSet<NodeId>),
+}
 
 #[derive(Debug)]
 struct SurveyWork {
-    /// The key. `None` if the survey is about the nodes.
-    about: Option<Address>,
+    about: About,
     waiting: BTreeSet<NodeId>,
     findings: BTreeMap<NodeId, Finding>,
 }
@@ -82,24 +95,42 @@ impl Overviews {
             .owners;
         let mut peers = control.cluster.reachable_peers();
         peers.retain(|peer| control.cluster.speaks(*peer, INSPECT_SINCE) || owners.contains(peer));
-        self.start_survey(control, requester, Some(address), peers, KEY_PATIENCE);
+        self.start_survey(control, requester, About::Key(address), peers, PATIENCE);
         Ok(())
+    }
+
+    /// Collects the load of the last hour, from the member with this name or from all.
+    pub(crate) fn start_history(&mut self, control: &mut Control<'_>, requester: Requester, name: Option<&str>) {
+        let members = control.cluster.shown_members();
+        let named = members.filter(|(_, member)| name.is_none_or(|name| member.name.as_str() == name));
+        let nodes: BTreeSet<NodeId> = named.map(|(state, _)| state.record.id()).collect();
+        if nodes.is_empty() {
+            let failure = Failure::Invalid {
+                parameter: "node",
+                detail: "the cluster has no node with this name".to_owned(),
+            };
+            return control.reply(requester, Err(failure));
+        }
+        let peers = &control.cluster.peers_that_speak(HISTORY_SINCE) & &nodes;
+        self.start_survey(control, requester, About::History(nodes), peers, PATIENCE);
     }
 
     fn start_survey(
         &mut self,
         control: &mut Control<'_>,
         requester: Requester,
-        about: Option<Address>,
+        about: About,
         peers: BTreeSet<NodeId>,
         patience: Duration,
     ) {
         let id = control.begin_task(requester, "survey");
         let round_trips = peers.iter().filter_map(|peer| control.cluster.round_trips().to(*peer));
         let deadline = control.cluster.now() + patience + round_trips.max().unwrap_or_default().min(patience * 2);
-        let question = about.as_ref().map_or(Question::Node, |at| {
-            Question::Key(control.store.wire(control.cluster, at))
-        });
+        let question = match &about {
+            About::Key(at) => Question::Key(control.store.wire(control.cluster, at)),
+            About::Nodes => Question::Node,
+            About::History(_) => Question::History,
+        };
         for &peer in &peers {
             let message = match question.clone() {
                 Question::Key(at) if !control.cluster.speaks(peer, INSPECT_SINCE) => Message::Read(PeerRead {
@@ -131,11 +162,17 @@ impl Overviews {
         match question {
             Question::Key(at) => Finding::Key(Box::new(key_finding(control, at))),
             Question::Node => Finding::Node(Box::new(self.own_report(control))),
+            Question::History => Finding::History(self.history.steps()),
+            Question::Sample { placement, from } => {
+                Finding::Sample(Box::new(sizes::own_sample(control, *placement, *from)))
+            }
         }
     }
 
     pub(crate) fn on_inspected(&mut self, control: &mut Control<'_>, id: TaskId, from: NodeId, finding: Finding) {
-        if let Some(task) = control.tasks.take(id) {
+        if let Finding::Sample(sample) = finding {
+            sizes::on_sample(control, id, from, *sample);
+        } else if let Some(task) = control.tasks.take(id) {
             self.add_finding(control, task, from, Some(finding));
         }
     }
@@ -182,15 +219,27 @@ impl Overviews {
     }
 
     fn finish_survey(&mut self, control: &mut Control<'_>, task: Task<SurveyWork>) {
-        let work = task.work;
+        let mut work = task.work;
         match work.about {
-            Some(address) => {
+            About::Key(address) => {
                 let groups = &control.data.requests.groups;
                 let explanation = explanation(control.cluster, control.catalog, groups, address, work.findings);
                 let reply = explanation.map(|explanation| Answer::Explanation(Box::new(explanation)));
                 control.reply(task.requester, reply);
             }
-            None => self.finish_overview(control, task.requester, work.findings, &work.waiting),
+            About::Nodes => self.finish_overview(control, task.requester, work.findings, &work.waiting),
+            About::History(nodes) => {
+                let (mut histories, mut missing) = (Vec::new(), Vec::new());
+                for node in nodes {
+                    match work.findings.remove(&node) {
+                        Some(Finding::History(steps)) => histories.push(steps),
+                        _ => missing.push(control.cluster.name_of(node)),
+                    }
+                }
+                missing.sort();
+                let view = history::view(control.cluster.wall_millis(), &histories, missing);
+                control.reply(task.requester, Ok(Answer::History(view)));
+            }
         }
     }
 }

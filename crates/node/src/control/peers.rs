@@ -176,6 +176,7 @@ impl ControlPlane {
             let problem = problem.map_or_else(String::new, |problem| format!(" {problem}."));
             let text = format!("{} is {}.{problem}", control.cluster.name_of(node), liveness.as_str());
             control.outbox.log(severity, text);
+            self.overviews.events.on_liveness(control.cluster, node, liveness);
         }
         if control.cluster.is_reachable(node) {
             control.cluster.try_end_startup();

@@ -8,6 +8,7 @@ use crate::control::backup::on_backup_request;
 use crate::control::bucket::read_bucket;
 use crate::control::consumer::{check_consumer_rights, consumer_views, delete_consumer, put_consumer, read_consumer};
 use crate::control::declaring::{Asked, Declaring};
+use crate::control::inspect::sizes::estimate_sizes;
 use crate::control::links::inventory::on_inventory_request;
 use crate::control::links::operator::on_link_request;
 use crate::control::list_buckets::{Purpose, list_buckets};
@@ -21,7 +22,10 @@ use crate::requester::Requester;
 impl Node {
     pub(super) fn on_client(&mut self, id: ClientId, request: Request, arrived: Instant) {
         // An open console must not slow down the background work that it shows. Nor must a standby, which asks all the time.
-        if !matches!(request, Request::Overview | Request::Inventory(_)) {
+        if !matches!(
+            request,
+            Request::Overview | Request::History(_) | Request::Events | Request::Inventory(_)
+        ) {
             self.store.note_client_work(&self.cluster);
         }
         match &request {
@@ -146,6 +150,9 @@ impl Node {
                 }),
             Request::ExplainKey(bucket, key) => return plane.overviews.explain_key(control, requester, &bucket, &key),
             Request::Overview => return plane.overviews.start_overview(control, requester),
+            Request::History(node) => return plane.overviews.start_history(control, requester, node.as_deref()),
+            Request::Events => Ok(Answer::Events(plane.overviews.events.view(control.cluster))),
+            Request::Sizes => return estimate_sizes(control, requester),
             Request::Recording => Ok(Answer::Recording(Box::new(recording_view(
                 control.cluster,
                 control.outbox,

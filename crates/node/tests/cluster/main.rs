@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod accounts;
+mod availability;
 mod clocks;
 mod closing;
 mod consumers;
@@ -17,6 +18,7 @@ mod full_disks;
 mod giving_back;
 mod handing_over;
 mod handoff;
+mod history;
 mod identity;
 mod interleavings;
 mod lost_nodes;
@@ -35,6 +37,7 @@ mod ring_changes;
 mod scripted;
 mod scrub;
 mod sessions;
+mod sizes;
 mod slow_reads;
 mod streams;
 mod strong;

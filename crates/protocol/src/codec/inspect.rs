@@ -4,13 +4,14 @@ use std::borrow::Cow;
 
 use annulus_api::{HintsFor, PeerLag, Storage};
 use annulus_causality::{DecodeError, Reader, put_bytes};
-use annulus_coordinator::{Load, Micros, NodeReport, Step, Timeline};
+use annulus_coordinator::{CopiesReport, ImpairedCopy, Load, Micros, NodeReport, Step, Timeline};
 
 use super::value::{Wire, wire_enum, wire_struct};
-use crate::inspect::{Finding, KeyFinding, Outline, Question, VersionOutline};
+use crate::inspect::{Finding, KeyFinding, Outline, Question, SizeSample, VersionOutline};
 
-wire_enum!(Question { 0 => Key(at), 1 => Node });
-wire_enum!(Finding { 0 => Key(finding), 1 => Node(report) });
+wire_enum!(Question { 0 => Key(at), 1 => Node, 2 => History, 3 => Sample { placement, from } });
+wire_enum!(Finding { 0 => Key(finding), 1 => Node(report), 2 => History(steps), 3 => Sample(sample) });
+wire_struct!(SizeSample { covered, buckets, next });
 wire_struct!(KeyFinding {
     copy,
     hinted,
@@ -36,7 +37,20 @@ wire_struct!(NodeReport {
     peers,
     unreached,
     hints,
-    warnings
+    warnings,
+    copies since 11
+});
+wire_struct!(CopiesReport {
+    is_serving,
+    impaired,
+    has_more
+});
+wire_struct!(ImpairedCopy {
+    partition,
+    is_recovering,
+    counts_up_to,
+    counts_in_region_up_to,
+    coordinates_sloppy
 });
 wire_struct!(Load {
     window,

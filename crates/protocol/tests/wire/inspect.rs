@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use annulus_api as api;
 use annulus_causality::{Actor, Dot, Timestamp};
-use annulus_coordinator::{Load, Micros, NodeReport, Step, Timeline};
-use annulus_protocol::{Finding, KeyFinding, Message, Outline, Question, Refusal, VersionOutline, WireKey};
-use annulus_ring::{Bucket, Key, NodeId, Placement};
+use annulus_coordinator::{CopiesReport, ImpairedCopy, Load, Micros, NodeReport, Step, Timeline};
+use annulus_protocol::{Finding, KeyFinding, Message, Outline, Question, Refusal, SizeSample, VersionOutline, WireKey};
+use annulus_ring::{Bucket, Key, NodeId, Partitions, Placement};
 use proptest::prelude::*;
 
 use crate::strategies::{bucket, key, number, text};
@@ -98,6 +98,33 @@ fn about_node(number: u64, text: &str) -> Finding {
             bytes: number,
         }],
         warnings: vec![text.to_owned()],
+        copies: Some(CopiesReport {
+            is_serving: true,
+            impaired: vec![ImpairedCopy {
+                partition: Partitions::new(64).unwrap().id(Placement::anywhere(3), 17),
+                is_recovering: true,
+                counts_up_to: 1,
+                counts_in_region_up_to: 2,
+                coordinates_sloppy: false,
+            }],
+            has_more: false,
+        }),
+    }))
+}
+
+fn history(number: u64) -> Finding {
+    let load = Load {
+        requests: number,
+        ..Load::default()
+    };
+    Finding::History(vec![(number, load)])
+}
+
+fn sample(number: u64, bucket: Bucket) -> Finding {
+    Finding::Sample(Box::new(SizeSample {
+        covered: number,
+        buckets: vec![(bucket, (1, number))],
+        next: Some(number),
     }))
 }
 
@@ -115,10 +142,17 @@ pub(crate) fn samples() -> [Message; 2] {
 pub(crate) fn message() -> impl Strategy<Value = Message> {
     let question = prop_oneof![
         Just(Question::Node),
+        Just(Question::History),
+        number().prop_map(|from| Question::Sample {
+            placement: Placement::anywhere(3),
+            from
+        }),
         (bucket(), key()).prop_map(|(bucket, key)| question(bucket, key))
     ];
     let finding = prop_oneof![
         number().prop_map(about_key),
+        number().prop_map(history),
+        (number(), bucket()).prop_map(|(number, bucket)| sample(number, bucket)),
         (number(), text()).prop_map(|(number, text)| about_node(number, &text)),
     ];
     prop_oneof![

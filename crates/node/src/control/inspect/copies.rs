@@ -74,7 +74,7 @@ pub(super) fn explanation(
     address.relocate(topology.ring().layout());
     let about_key = |(node, finding)| match finding {
         Finding::Key(finding) => Some((node, *finding)),
-        Finding::Node(_) => None,
+        _ => None,
     };
     let findings: BTreeMap<NodeId, KeyFinding> = findings.into_iter().filter_map(about_key).collect();
     let copies = findings.values().flat_map(|finding| &finding.copy);

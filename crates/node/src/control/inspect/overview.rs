@@ -16,7 +16,10 @@ use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::consumer::consumer_views;
 use crate::control::inspect::attention::{Facts, attention};
-use crate::control::inspect::roughly;
+use crate::control::inspect::availability::{Tallies, availability, own_copies};
+use crate::control::inspect::events::Events;
+use crate::control::inspect::history::History;
+use crate::control::inspect::{About, roughly};
 use crate::control::links::view::link_views;
 use crate::control::ring_change::view::change_views;
 use crate::control::views::cluster_view;
@@ -34,7 +37,10 @@ const MAX_RECOVERING: usize = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct Overviews {
-    pub(crate) measures: Measures,
+    pub(crate) events: Events,
+    pub(super) history: History,
+    measures: Measures,
+    tallies: Tallies,
     report: Option<(Instant, NodeReport)>,
     overview: Option<(Instant, Arc<api::Overview>)>,
     /// The clients that have joined the survey in progress. `None` if there is no survey.
@@ -45,6 +51,13 @@ impl Overviews {
     /// Drops the last overview, because it may still show the unreachable node as alive.
     pub(crate) fn on_unreachable(&mut self) {
         self.overview = None;
+    }
+
+    /// The runtime measures about once a second.
+    pub(crate) fn on_measured(&mut self, control: &Control<'_>, measures: Measures) {
+        self.history.add(control.cluster.wall_millis(), &measures.total);
+        self.events.look(control);
+        self.measures = measures;
     }
 }
 
@@ -71,7 +84,7 @@ impl Overviews {
                 && control.cluster.speaks(*node, INSPECT_SINCE)
         });
         let peers = peers.collect();
-        self.start_survey(control, requester, None, peers, PATIENCE);
+        self.start_survey(control, requester, About::Nodes, peers, PATIENCE);
     }
 
     /// Fails the requests that have joined the survey, because the disk has failed. Its own request has failed with its task.
@@ -90,7 +103,7 @@ impl Overviews {
         findings: BTreeMap<NodeId, Finding>,
         late: &BTreeSet<NodeId>,
     ) {
-        let overview = Arc::new(overview(control, findings, late));
+        let overview = Arc::new(overview(control, &mut self.tallies, findings, late));
         self.overview = Some((control.cluster.now(), Arc::clone(&overview)));
         for requester in self.joined.take().into_iter().flatten().chain([first]) {
             let answer = Answer::Overview(Arc::clone(&overview));
@@ -153,18 +166,26 @@ impl Overviews {
                 .chain(clock_warning(cluster))
                 .chain(cluster.kept_out_warnings())
                 .collect(),
+            copies: Some(own_copies(control)),
         }
     }
 }
 
-fn overview(control: &Control<'_>, mut findings: BTreeMap<NodeId, Finding>, late: &BTreeSet<NodeId>) -> api::Overview {
+fn overview(
+    control: &Control<'_>,
+    tallies: &mut Tallies,
+    mut findings: BTreeMap<NodeId, Finding>,
+    late: &BTreeSet<NodeId>,
+) -> api::Overview {
     let cluster = &*control.cluster;
     let view = cluster_view(cluster);
-    let loads = findings.values().filter_map(|finding| match finding {
-        Finding::Node(report) => Some(&report.load),
-        Finding::Key(_) => None,
+    let reports = findings.iter().filter_map(|(node, finding)| match finding {
+        Finding::Node(report) => Some((*node, &**report)),
+        _ => None,
     });
-    let load = Load::rates(loads);
+    let reports: BTreeMap<NodeId, &NodeReport> = reports.collect();
+    let load = Load::rates(reports.values().map(|report| &report.load));
+    let availability = availability(control, tallies, &reports);
     let ids = cluster.shown_members().map(|(state, _)| state.record.id());
     let nodes = view.nodes.into_iter().zip(ids).map(|(member, id)| api::NodeOverview {
         member,
@@ -180,6 +201,7 @@ fn overview(control: &Control<'_>, mut findings: BTreeMap<NodeId, Finding>, late
         node: view.node,
         cluster: view.cluster,
         epoch: view.epoch,
+        availability,
         attention: Vec::new(),
         load,
         nodes,

@@ -4,7 +4,7 @@
 //! its copies have two histories, or its leader has lost writes that no other node has. It stays closed until the operator accepts the loss. The ring
 //! then founds it again at one copy, which first catches up with the others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_api as api;
@@ -225,6 +225,13 @@ impl Groups {
             without_leader: without_leader.count() as u64,
             closed: closed.keys().filter(is_used).count() as u64,
         })
+    }
+
+    /// The groups that are closed or [orphaned](Self::is_orphaned).
+    pub(crate) fn without_leader(&self, cluster: &Cluster, store: &Store) -> BTreeSet<Group> {
+        let groups = self.generations.keys().copied();
+        let orphaned = groups.filter(|group| self.is_orphaned(cluster, *group));
+        orphaned.chain(self.closed(cluster, store).into_keys()).collect()
     }
 
     pub(crate) fn view_of(&self, cluster: &Cluster, group: Group) -> api::KeyGroup {
