@@ -48,7 +48,21 @@ fn a_key_and_the_cluster_are_explained_while_an_owner_is_down() {
     let (shown, _) = command(&cluster, first, &["explain", "b", "k"]);
     assert!(shown.contains(&format!("A hint for {name} waits at")), "{shown}");
     let (shown, _) = command(&cluster, first, &["overview"]);
-    assert!(shown.starts_with(&format!("critical: {name} is down")), "{shown}");
+    let (availability, attention) = shown.split_once("\n\n").unwrap();
+    assert!(availability.starts_with("All data can be read and written."), "{shown}");
+    assert!(attention.starts_with(&format!("critical: {name} is down")), "{shown}");
+    for (arguments, expected) in [
+        (
+            &["status"][..],
+            "Undeclared buckets: each key has at least 2 copies left.",
+        ),
+        (&["events"], &format!("{name} is down.")),
+        (&["history"], "REQUESTS/S"),
+        (&["bucket", "sizes"], "all keys"),
+    ] {
+        let (shown, _) = command(&cluster, first, arguments);
+        assert!(shown.contains(expected), "{shown}");
+    }
     eventually("the load to be measured", || {
         cluster.get(first, "/v1/kv/b/k");
         cluster.get(first, "/v1/overview").json()["load"]["requests_per_second"].as_f64() > Some(0.0)

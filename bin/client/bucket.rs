@@ -17,6 +17,11 @@ pub(crate) enum Bucket {
         #[command(flatten)]
         target: Target,
     },
+    /// Estimate the number of keys and the size of one copy of each bucket
+    Sizes {
+        #[command(flatten)]
+        target: Target,
+    },
     /// Show the declaration of a bucket
     Get {
         name: String,
@@ -154,6 +159,7 @@ impl Bucket {
                 }
                 show(&buckets, &target)
             }
+            Self::Sizes { target } => show_sizes(&target).await,
             Self::Get { name, target } => {
                 let mut bucket = target.client()?.bucket(&name).await?;
                 bucket.name = name;
@@ -172,6 +178,24 @@ impl Bucket {
             }
         }
     }
+}
+
+async fn show_sizes(target: &Target) -> Result<(), Failure> {
+    let sizes = target.client()?.bucket_sizes().await?;
+    if target.json {
+        return output::json(&sizes);
+    }
+    let mut table = Table::new(["NAME", "KEYS", "SIZE", "SAMPLE"]);
+    for size in sizes {
+        let (keys, bytes) = (size.keys.to_string(), output::bytes(size.bytes));
+        let sample = format!("{} of its keys", size.sampled_keys);
+        table.row(match size.sampled_keys {
+            _ if size.sampled_share >= 1.0 => [size.bucket, keys, bytes, "all keys".to_owned()],
+            0 => [size.bucket, "few or none".to_owned(), "?".to_owned(), sample],
+            _ => [size.bucket, format!("≈ {keys}"), format!("≈ {bytes}"), sample],
+        });
+    }
+    table.print()
 }
 
 impl Settings {

@@ -110,6 +110,10 @@ pub(crate) enum Command {
     Status(status::Status),
     /// Show what needs attention and what to do, and the load of each node
     Overview(overview::Overview),
+    /// Show the load of the last hour, in steps of ten seconds
+    History(overview::History),
+    /// List the nodes that came and went, changes of the ring, elections and switches
+    Events(overview::Events),
     /// Print the last events of each node in --url, as JSON lines; they have no values
     Recording(overview::Recording),
     /// Show how far each region is behind
@@ -161,6 +165,8 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
         Command::LockWatchdog(watch) => watch.run(),
         Command::Explain(explain) => explain.run().await,
         Command::Overview(overview) => overview.run().await,
+        Command::History(history) => history.run().await,
+        Command::Events(events) => events.run().await,
         Command::Recording(recording) => recording.run().await,
         Command::List(list) => list.run().await,
         Command::Changes(changes) => changes.run().await,

@@ -1,8 +1,8 @@
-//! `annulus overview` and `annulus recording`: what needs attention, and what a node has done last.
+//! `annulus overview`, `history`, `events` and `recording`: what needs attention, and what has happened lately.
 
 use std::io::{self, Write as _};
 
-use annulus_client::{Client, Load};
+use annulus_client::{Availability, Client, Load};
 
 use super::{
     failure::Failure,
@@ -23,6 +23,9 @@ impl Overview {
         if self.target.json {
             return output::json(&overview);
         }
+        if let Some(availability) = &overview.availability {
+            print_availability(availability)?;
+        }
         for item in &overview.attention {
             output::line(format!("{}: {}\n  {}\n", item.severity, item.what, item.advice))?;
         }
@@ -39,6 +42,16 @@ impl Overview {
     }
 }
 
+/// Says whether all data can be read and written, and ends with an empty line.
+pub(super) fn print_availability(availability: &Availability) -> Result<(), Failure> {
+    output::line(&availability.summary)?;
+    let affected = availability.affected.iter().map(|affected| &affected.what);
+    for sentence in availability.caveats.iter().chain(affected) {
+        output::line(format!("  {sentence}"))?;
+    }
+    output::line("")
+}
+
 fn row(name: &str, state: String, load: Option<Load>) -> [String; 6] {
     let millis = |millis: Option<f64>| millis.map(|millis| format!("≈ {millis:.1} ms")).unwrap_or_default();
     let [requests, errors, p50, p99] = match load {
@@ -51,6 +64,60 @@ fn row(name: &str, state: String, load: Option<Load>) -> [String; 6] {
         None => ["?"; 4].map(str::to_owned),
     };
     [name.to_owned(), state, requests, errors, p50, p99]
+}
+
+#[derive(clap::Args)]
+pub(crate) struct History {
+    /// Show only the requests of this node's clients
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
+    #[command(flatten)]
+    target: Target,
+}
+
+impl History {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        let history = self.target.client()?.history(self.node.as_deref()).await?;
+        if self.target.json {
+            return output::json(&history);
+        }
+        if !history.missing.is_empty() {
+            let nodes = history.missing.join(", ");
+            eprintln!("warning: the requests of these nodes are left out, because they have not reported: {nodes}");
+        }
+        let mut table = Table::new(["TIME", "NODES", "REQUESTS/S", "ERRORS/S", "P50", "P99"]);
+        for sample in &history.samples {
+            let load = Load {
+                requests_per_second: sample.requests_per_second,
+                errors_per_second: sample.errors_per_second,
+                p50_ms: sample.p50_ms,
+                p99_ms: sample.p99_ms,
+            };
+            table.row(row(&sample.time, sample.nodes.to_string(), Some(load)));
+        }
+        table.print()
+    }
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Events {
+    #[command(flatten)]
+    target: Target,
+}
+
+impl Events {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        let seen = self.target.client()?.events().await?;
+        if self.target.json {
+            return output::json(&seen);
+        }
+        output::line(format!("as {} has seen them\n", seen.node))?;
+        let mut table = Table::new(["TIME", "KIND", "WHAT"]);
+        for event in seen.events.into_iter().rev() {
+            table.row([event.time, event.kind, event.what]);
+        }
+        table.print()
+    }
 }
 
 #[derive(clap::Args)]

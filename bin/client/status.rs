@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_client::{
-    Client, Cluster, Groups, Liveness, Member, Readiness, Region, Replication, Ring, RingChangeStatus, Security,
-    Storage,
+    Availability, Client, Cluster, Groups, Liveness, Member, Readiness, Region, Replication, Ring, RingChangeStatus,
+    Security, Storage,
 };
 use futures_util::future::join_all;
 use serde::Serialize;
@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::{
     absent::{self, Absent},
     failure::Failure,
-    output,
+    output, overview,
     reach::Reach,
     regions,
     table::Table,
@@ -33,6 +33,9 @@ struct Report {
     cluster: String,
     epoch: u64,
     node: String,
+    /// `None` if the node does not tell.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    availability: Option<Availability>,
     nodes: Vec<Line>,
     /// Empty if there is only one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -104,6 +107,7 @@ impl Status {
         warnings.extend(nodes.iter().flat_map(security_warnings));
         warnings.extend(nodes.iter().flat_map(group_warnings));
         let report = Report {
+            availability: client.overview().await.ok().and_then(|overview| overview.availability),
             cluster,
             epoch,
             node,
@@ -306,6 +310,7 @@ impl Report {
     }
 
     fn print(&self) -> Result<(), Failure> {
+        self.availability.iter().try_for_each(overview::print_availability)?;
         let cluster = if self.cluster.is_empty() {
             "no cluster yet".to_owned()
         } else {
