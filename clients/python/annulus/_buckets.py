@@ -37,7 +37,20 @@ from ._errors import (
     error_for,
 )
 from ._http import Response
-from ._inspect import Explanation, Groups, KeyGroup, Overview, build, explanation_of, overview_of
+from ._inspect import (
+    BucketSize,
+    ClusterEvent,
+    Explanation,
+    Groups,
+    History,
+    KeyGroup,
+    Overview,
+    build,
+    event_of,
+    explanation_of,
+    history_of,
+    overview_of,
+)
 from ._methods import method
 from ._options import (
     Duration,
@@ -167,6 +180,25 @@ class BaseClient:
         """Returns what all nodes report about themselves, and what needs attention. Needs the right to monitor."""
         response = yield from self._cluster.send(Request("overview", "GET", "/v1/overview"), self._cluster.end())
         return overview_of(response.json())
+
+    @method
+    def history(self, node: str | None = None) -> Plan[History]:
+        """Returns the load of the last hour, of one node or of all. Needs the right to monitor."""
+        path = "/v1/history" if node is None else f"/v1/history?node={quote(node, safe='')}"
+        response = yield from self._cluster.send(Request("history", "GET", path), self._cluster.end())
+        return history_of(response.json())
+
+    @method
+    def events(self) -> Plan[list[ClusterEvent]]:
+        """Returns what the node that answers has seen happen, the latest first. Needs the right to monitor."""
+        response = yield from self._cluster.send(Request("events", "GET", "/v1/events"), self._cluster.end())
+        return [event_of(event) for event in response.json()["events"]]
+
+    @method
+    def bucket_sizes(self) -> Plan[list[BucketSize]]:
+        """Estimates the sizes of buckets from samples of their keys. Needs the right to monitor."""
+        response = yield from self._cluster.send(Request("bucket sizes", "GET", "/v1/sizes"), self._cluster.end())
+        return [build(BucketSize, size) for size in response.json()["buckets"]]
 
     @method
     def recording(self) -> Plan[str]:

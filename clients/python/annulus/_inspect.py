@@ -173,6 +173,46 @@ class NodeOverview:
 
 
 @dataclass(frozen=True)
+class Affected:
+    """Buckets that have the same owners and settings, and so the same trouble."""
+
+    buckets: list[str]
+    """The first 256 of them."""
+    buckets_omitted: int
+    undeclared: bool
+    """Whether the buckets without a declaration are among them. They are not named."""
+    partitions: int
+    """For strong buckets, all figures count groups instead."""
+    unreadable: int
+    below_quorum: int
+    """The partitions in which a read returns a value that it finds, which may be old, and otherwise fails."""
+    unwritable: int
+    copies_missing: int
+    fewest_copies: int
+    """How many copies are left of the partition with the fewest."""
+    failing_regions: list[str]
+    """Other regions whose nodes cannot serve all keys."""
+    what: str
+
+
+@dataclass(frozen=True)
+class Availability:
+    """What reads and writes with the settings of their bucket can do through the node that answered."""
+
+    severity: Literal["critical", "warning", "good"]
+    summary: str
+    is_readable: bool
+    is_writable: bool
+    copies: int
+    """The number of copies of partitions that the ring has."""
+    copies_missing: int
+    affected: list[Affected]
+    """The worst first."""
+    caveats: list[str]
+    """Why the answer may be inexact, or different at other nodes."""
+
+
+@dataclass(frozen=True)
 class Overview:
     """The whole cluster at one moment."""
 
@@ -186,6 +226,57 @@ class Overview:
     """The sum over the nodes that have reported."""
     nodes: list[NodeOverview]
     """Sorted by name."""
+    availability: Availability | None = None
+    """`None` if the node knows no ring yet, or runs an earlier version."""
+
+
+@dataclass(frozen=True)
+class LoadSample:
+    """The requests for data in one step of a history."""
+
+    time: datetime
+    """The end of the step."""
+    nodes: int
+    """The number of nodes that remember it."""
+    requests_per_second: float
+    errors_per_second: float
+    p50_ms: float | None
+    p99_ms: float | None
+
+
+@dataclass(frozen=True)
+class History:
+    """The requests for data in the last hour. Each node remembers its own, until it stops."""
+
+    step_seconds: int
+    missing: list[str]
+    """The nodes whose requests are left out."""
+    samples: list[LoadSample]
+    """The oldest first."""
+
+
+@dataclass(frozen=True)
+class ClusterEvent:
+    """Something that has happened in the cluster."""
+
+    time: datetime
+    kind: str
+    """A fixed name, such as `node-down`."""
+    nodes: list[str]
+    what: str
+
+
+@dataclass(frozen=True)
+class BucketSize:
+    """The estimated size of one copy of a bucket."""
+
+    bucket: str
+    keys: int
+    bytes: int
+    sampled_keys: int
+    """The usual error is one divided by the square root of this."""
+    sampled_share: float
+    """If it is 1, all keys were counted."""
 
 
 @dataclass(frozen=True)
@@ -239,7 +330,21 @@ def overview_of(members: Mapping[str, Any]) -> Overview:
         attention=[build(Attention, item) for item in members["attention"]],
         load=build(Load, members["load"]),
         nodes=[build(NodeOverview, one, report=one["report"] and report_of(one["report"])) for one in members["nodes"]],
+        availability=members.get("availability") and availability_of(members["availability"]),
     )
+
+
+def availability_of(members: Mapping[str, Any]) -> Availability:
+    return build(Availability, members, affected=[build(Affected, one) for one in members["affected"]])
+
+
+def history_of(members: Mapping[str, Any]) -> History:
+    samples = [build(LoadSample, one, time=parse_time(one["time"])) for one in members["samples"]]
+    return build(History, members, samples=samples)
+
+
+def event_of(members: Mapping[str, Any]) -> ClusterEvent:
+    return build(ClusterEvent, members, time=parse_time(members["time"]))
 
 
 def report_of(members: Mapping[str, Any]) -> NodeReport:

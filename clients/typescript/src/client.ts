@@ -6,7 +6,17 @@ import { checkName } from "./changes.js";
 import { type CallOptions, Cluster, isBrowser } from "./cluster.js";
 import { type CredentialOptions, Credentials } from "./credentials.js";
 import { AnnulusError } from "./errors.js";
-import { type Groups, type Overview, overviewOf } from "./inspect.js";
+import {
+  type BucketSize,
+  type ClusterEvent,
+  eventsOf,
+  type Groups,
+  type History,
+  historyOf,
+  type Overview,
+  overviewOf,
+  sizesOf,
+} from "./inspect.js";
 import { Links } from "./links.js";
 import type { Node, Region } from "./nodes.js";
 import { type Duration, warnOfNames } from "./options.js";
@@ -163,6 +173,25 @@ export class Client extends Buckets {
   async overview(options: CallOptions = {}): Promise<Overview> {
     const request = { operation: "overview", method: "GET", path: "/v1/overview" };
     return overviewOf((await this.cluster.send(request, this.cluster.begin(options))).body);
+  }
+
+  /** Returns the load of the last hour, of one `node` or of all. Needs the right to monitor. */
+  async history(options: CallOptions & { node?: string } = {}): Promise<History> {
+    const query = options.node === undefined ? "" : `?node=${encodeURIComponent(options.node)}`;
+    const request = { operation: "history", method: "GET", path: `/v1/history${query}` };
+    return historyOf((await this.cluster.send(request, this.cluster.begin(options, "node"))).body);
+  }
+
+  /** Returns what the node that answers has seen happen, the latest first. Needs the right to monitor. */
+  async events(options: CallOptions = {}): Promise<ClusterEvent[]> {
+    const request = { operation: "events", method: "GET", path: "/v1/events" };
+    return eventsOf((await this.cluster.send(request, this.cluster.begin(options))).body);
+  }
+
+  /** Estimates the sizes of buckets from samples of their keys. Needs the right to monitor. */
+  async bucketSizes(options: CallOptions = {}): Promise<BucketSize[]> {
+    const request = { operation: "bucket sizes", method: "GET", path: "/v1/sizes" };
+    return sizesOf((await this.cluster.send(request, this.cluster.begin(options))).body);
   }
 
   /** Returns the last events of the node that answers, as JSON lines. Only for administrators. */

@@ -48,9 +48,14 @@ export {
   UnauthenticatedError,
 } from "./errors.js";
 export type {
+  Affected,
   Attention,
+  Availability,
+  BucketSize,
+  ClusterEvent,
   Explanation,
   Groups,
+  History,
   KeyGroup,
   Load,
   NodeOverview,

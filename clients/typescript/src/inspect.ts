@@ -75,12 +75,79 @@ export interface Overview {
   node: string;
   cluster: string;
   epoch: number;
+  /** Missing if the node knows no ring yet, or runs an earlier version. */
+  availability?: Availability;
   /** The most urgent first. Empty if all is well. */
   attention: Attention[];
   /** The sum over the nodes that have reported. */
   load: Load;
   /** Sorted by name. */
   nodes: NodeOverview[];
+}
+
+/** What reads and writes with the settings of their bucket can do through the node that answered. */
+export interface Availability {
+  severity: "critical" | "warning" | "good";
+  summary: string;
+  isReadable: boolean;
+  isWritable: boolean;
+  /** The number of copies of partitions that the ring has. */
+  copies: number;
+  copiesMissing: number;
+  /** The worst first. */
+  affected: Affected[];
+  /** Why the answer may be inexact, or different at other nodes. */
+  caveats: string[];
+}
+
+/** Buckets that have the same owners and settings, and so the same trouble. */
+export interface Affected {
+  /** The first 256 of them. */
+  buckets: string[];
+  bucketsOmitted: number;
+  /** Whether the buckets without a declaration are among them. They are not named. */
+  undeclared: boolean;
+  /** For strong buckets, all figures count groups instead. */
+  partitions: number;
+  unreadable: number;
+  /** The partitions in which a read returns a value that it finds, which may be old, and otherwise fails. */
+  belowQuorum: number;
+  unwritable: number;
+  copiesMissing: number;
+  /** How many copies are left of the partition with the fewest. */
+  fewestCopies: number;
+  /** Other regions whose nodes cannot serve all keys. */
+  failingRegions: string[];
+  what: string;
+}
+
+/** The requests for data in the last hour. Each node remembers its own, until it stops. */
+export interface History {
+  stepSeconds: number;
+  /** The nodes whose requests are left out. */
+  missing: string[];
+  /** The oldest first. Each has the end of its step, and the number of nodes that remember it. */
+  samples: (Load & { time: Date; nodes: number })[];
+}
+
+/** Something that has happened in the cluster. */
+export interface ClusterEvent {
+  time: Date;
+  /** A fixed name, such as `"node-down"`. */
+  kind: string;
+  nodes: string[];
+  what: string;
+}
+
+/** The estimated size of one copy of a bucket. */
+export interface BucketSize {
+  bucket: string;
+  keys: number;
+  bytes: number;
+  /** The usual error is one divided by the square root of this. */
+  sampledKeys: number;
+  /** If it is 1, all keys were counted. */
+  sampledShare: number;
 }
 
 /** Something that an operator should know. */
@@ -94,7 +161,7 @@ export interface Attention {
   advice: string;
 }
 
-/** The requests for data in the last five seconds. Without requests, the latencies are missing. */
+/** The requests for data in the last five seconds, or in a step of a history. Without requests, the latencies are missing. */
 export interface Load {
   requestsPerSecond: number;
   /** Requests that failed through no fault of their client. */
@@ -145,11 +212,23 @@ export function overviewOf(body: Uint8Array): Overview {
   return parse(body);
 }
 
+export function historyOf(body: Uint8Array): History {
+  return parse(body);
+}
+
+export function eventsOf(body: Uint8Array): ClusterEvent[] {
+  return parse(body).events;
+}
+
+export function sizesOf(body: Uint8Array): BucketSize[] {
+  return parse(body).buckets;
+}
+
 /** Reads JSON in which all names of members are fixed. They become camel case, times become dates, and `null` is left out. */
 function parse(body: Uint8Array) {
   return JSON.parse(toText(body), (name, value) => {
     if (value === null) return undefined;
-    if (name === "modified" || name === "expires") return new Date(value);
+    if (name === "modified" || name === "expires" || name === "time") return new Date(value);
     if (typeof value !== "object" || Array.isArray(value)) return value;
     return Object.fromEntries(Object.entries(value).map(([name, member]) => [camelCase(name), member]));
   });

@@ -115,3 +115,13 @@ test("a mistake in trace or explain does not fail a write", async () => {
 test("explain must be a function", async () => {
   await assert.rejects(bucket.get("k", { explain: true as never }), /must be a function/);
 });
+
+test("a node tells whether data is available, what has happened, and how large buckets are", async () => {
+  await client.bucket("measured").put("k", 1);
+  const { availability, node: name } = await client.overview();
+  assert.deepEqual([availability?.isWritable, availability?.copiesMissing], [true, 0]);
+  const started = (await client.events()).at(-1);
+  assert(started?.kind === "node-started" && started.time instanceof Date);
+  assert.equal((await client.history({ node: name })).stepSeconds, 10);
+  assert.equal((await client.bucketSizes()).find((size) => size.bucket === "measured")?.sampledKeys, 1);
+});
