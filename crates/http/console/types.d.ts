@@ -22,6 +22,7 @@ interface NodeReport {
   partitions_recovering: number;
   recovering: number[];
   peers: { name: string; behind: number; ahead: number; partitions: number }[];
+  unreached?: string[];
   hints: { for: string; count: number; bytes: number }[];
   warnings: string[];
 }
@@ -31,6 +32,7 @@ interface Member {
   name: string;
   state: "alive" | "suspect" | "down";
   http: string;
+  peer?: string;
   region: string;
   zone: string;
   machine?: string;
@@ -51,10 +53,46 @@ interface Attention {
   advice: string;
 }
 
+interface Affected {
+  buckets: string[];
+  buckets_omitted: number;
+  what: string;
+}
+
+interface Availability {
+  severity: Tone;
+  summary: string;
+  affected: Affected[];
+  caveats: string[];
+}
+
+interface ClusterEvent {
+  time: string;
+  kind: string;
+  nodes: string[];
+  what: string;
+}
+
+interface BucketSize {
+  bucket: string;
+  keys: number;
+  bytes: number;
+  sampled_keys: number;
+  sampled_share: number;
+}
+
+/** The answer of `/v1/history`. */
+interface Past {
+  missing: string[];
+  samples: (Load & { time: string; nodes: number })[];
+}
+
 interface Overview {
   node: string;
   cluster: string;
   epoch: number;
+  /** Missing if the account lacks the monitor right. */
+  availability?: Availability | null;
   attention: Attention[];
   /** Missing if the account lacks the monitor right. */
   load?: Load;
@@ -63,6 +101,8 @@ interface Overview {
 
 interface Sample extends Load {
   time: number;
+  /** The seconds since the sample before, unless that is missing. The default is 1. */
+  step?: number;
 }
 
 /** An overview, when it arrived, and the load until then. */

@@ -3,7 +3,7 @@
 import { json } from "./api.js";
 import { BUCKET_NAME, badName, copies, declaration } from "./bucket.js";
 import { fromUrl, label, toBytes, toText, toUrl, utf8 } from "./bytes.js";
-import { plural } from "./format.js";
+import { count, plural, size } from "./format.js";
 import { Key } from "./key.js";
 import { html, useState } from "./lib.js";
 import { useLoad } from "./load.js";
@@ -13,7 +13,32 @@ import { card, facts, loaded, note, onSubmit, table } from "./ui.js";
 /** @param {Bucket} bucket */
 const levels = ({ consistency, r, w }) => consistency ?? `${r} / ${w}`;
 
-function Buckets() {
+/** The sizes by name. Only an account that may monitor gets them. @param {Cluster} cluster @returns {Loaded<Map<string, BucketSize>>} */
+const useSizes = ({ load }) =>
+	useLoad(async () => {
+		/** @type {BucketSize[]} */
+		const sizes = load ? (await json("sizes")).buckets : [];
+		return new Map(sizes.map((size) => [size.bucket, size]));
+	}, []);
+
+/** @param {BucketSize | undefined} estimate @param {"keys" | "bytes"} field */
+function estimated(estimate, field) {
+	const format = field === "keys" ? count : size;
+	if (!estimate || estimate.sampled_share >= 1) return format(estimate?.[field]);
+	const title = `Estimated from ${plural(estimate.sampled_keys, "key")}`;
+	return estimate.sampled_keys
+		? html`<span title=${title}>≈ ${format(Number(estimate[field].toPrecision(2)))}</span>`
+		: "–";
+}
+
+/** @param {{cluster: Cluster}} props */
+function Buckets({ cluster }) {
+	const sizes = useSizes(cluster);
+	/** @type {Column<Bucket>[]} */
+	const figures = [
+		["Keys", ({ bucket }) => estimated(sizes.data?.get(bucket), "keys"), "number wide"],
+		["Size", ({ bucket }) => estimated(sizes.data?.get(bucket), "bytes"), "number"],
+	];
 	/** @type {Loaded<{buckets: Bucket[], complete: boolean}>} */
 	const state = useLoad(() => json("buckets"), []);
 	const [filter, setFilter] = useState("");
@@ -36,9 +61,16 @@ function Buckets() {
 							["Read / write", levels, "wide"],
 							["Expiry", (row) => row.ttl ?? "never", "wide"],
 							["Settings", (row) => (row.declared === false ? "defaults" : "declared"), "wide"],
+							...(cluster.load ? figures : []),
 						)
 					: note("No bucket found."),
 			]),
+			cluster.load &&
+				note(
+					sizes.error
+						? `The sizes are not known. ${sizes.error.message}.`
+						: "Sizes are those of one copy. ≈ marks an estimate from a sample, and a dash a bucket that the sample has missed.",
+				),
 		)}`;
 }
 
@@ -119,7 +151,7 @@ function InBucket({ cluster, bucket, name, query }) {
 
 /** @param {{cluster: Cluster, path: string[], query: string}} props */
 export function Data({ cluster, path: [bucket, ...key], query }) {
-	if (!bucket) return html`<${Buckets} />`;
+	if (!bucket) return html`<${Buckets} cluster=${cluster} />`;
 	if (!BUCKET_NAME.test(bucket)) return badName();
 	return html`<${InBucket} key=${bucket} cluster=${cluster} bucket=${bucket} name=${fromUrl(key.join("/"))} query=${query} />`;
 }

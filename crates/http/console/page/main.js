@@ -3,14 +3,16 @@
 import { getToken, setToken } from "./api.js";
 import { useCluster } from "./cluster.js";
 import { Data } from "./data.js";
+import { Events } from "./events.js";
 import { date } from "./format.js";
 import { html, render, useLayoutEffect, useState } from "./lib.js";
+import { NodePage } from "./node.js";
 import { Now } from "./now.js";
 import { Replication } from "./replication.js";
 import { RingView } from "./ring.js";
-import { button, failure, note, onSubmit, prose } from "./ui.js";
+import { button, failure, note, onSubmit, prose, status } from "./ui.js";
 
-const VIEWS = { Now, Ring: RingView, Replication, Data };
+const VIEWS = { Now, Events, Ring: RingView, Replication, Data };
 const root = document.body;
 
 /** Starts again with another token, and forgets all that the last one has seen. @param {string} token */
@@ -63,11 +65,16 @@ function App() {
 		if (route && document.activeElement === root) root.querySelector("main")?.focus({ preventScroll: true });
 	}, [route]);
 
+	const availability = cluster?.availability;
+	const alarm =
+		(name !== "Now" || path[0]) &&
+		availability?.severity === "critical" &&
+		html`<p class="box critical">${status("critical", availability.summary)} <a href="#/now">Show the buckets</a></p>`;
 	const link = (/** @type {string} */ view) =>
 		html`<a href="#/${view.toLowerCase()}" aria-current=${view === name && "page"}>${view}
 			${view === "Now" && !!urgent && html`<b title="Needs attention">${urgent}</b>`}</a>`;
 	const view = cluster
-		? html`<${View} cluster=${cluster} path=${path} query=${query} old=${!!error} />`
+		? html`<${first === "now" && path[0] ? NodePage : View} cluster=${cluster} path=${path} query=${query} old=${!!error} />`
 		: !error && note("Loading…");
 	return html`<header>
 			<strong><img src="console/icon.svg" alt="" />annulus</strong>
@@ -76,7 +83,7 @@ function App() {
 				${getToken() && !locked && button("Sign out", () => signIn(""))}</span>
 		</header>
 		<main tabindex="-1">
-			${locked ? signInForm(error) : [error && outage(error, cluster), html`<div class="stack ${error && "old"}">${view}</div>`]}
+			${locked ? signInForm(error) : [error && outage(error, cluster), html`<div class="stack ${error && "old"}">${alarm}${view}</div>`]}
 		</main>`;
 }
 

@@ -1,15 +1,15 @@
-// The view "Now": what needs attention, the load, and the nodes.
+// The view "Now": whether all data is available, what needs attention, the load, and the nodes.
 
 import { getToken, request, save } from "./api.js";
-import { Chart } from "./chart.js";
 import { health } from "./cluster.js";
 import { count, duration, millis, plural, rate, size } from "./format.js";
+import { Graphs } from "./graphs.js";
 import { html } from "./lib.js";
 import { useAction } from "./load.js";
-import { button, card, failure, needsMonitor, note, prose, status, table } from "./ui.js";
+import { button, card, failure, needsMonitor, nodeLink, note, prose, status, table } from "./ui.js";
 
 /** @param {Attention} item */
-function finding({ severity, what, advice }) {
+export function finding({ severity, what, advice }) {
 	const [headline = "", ...details] = what.split(/(?<=\.) /);
 	return html`<div class="box finding ${severity}">
 		${status(severity, severity)}
@@ -17,8 +17,28 @@ function finding({ severity, what, advice }) {
 	</div>`;
 }
 
+/** @param {Affected} affected */
+const trouble = ({ buckets, buckets_omitted, what }) =>
+	html`<li>${what}${
+		buckets.length > 9 &&
+		html`<details><summary>${plural(buckets.length + buckets_omitted, "bucket")}</summary>
+			<p class="row">${buckets.map((name) => html`<a href="#/data/${name}">${name}</a>`)}${buckets_omitted > 0 && "…"}</p></details>`
+	}</li>`;
+
+/** @param {Availability} availability @param {boolean} old */
+function verdict({ severity, summary, affected, caveats }, old) {
+	const [headline, copies] = summary.split(/(?<=\.) /);
+	return html`<section class="box verdict ${severity}" aria-label="Availability">
+		<h1 aria-live="polite">${status(severity, `${old ? "Last known: " : ""}${headline}`)}</h1>
+		<p><b>${copies}</b></p>
+		${caveats.map((caveat) => html`<p>${prose(caveat)}</p>`)}
+		<ul>${affected.slice(0, 5).map(trouble)}</ul>
+		${affected.length > 5 && html`<details><summary>${count(affected.length - 5)} more</summary><ul>${affected.slice(5).map(trouble)}</ul></details>`}
+	</section>`;
+}
+
 /** @param {Member} node */
-function remarks({ problem, report, state, silent_seconds }) {
+export function remarks({ problem, report, state, silent_seconds }) {
 	const silence = state !== "alive" && silent_seconds && `Silent for ${duration(silent_seconds)}`;
 	const lines = [problem ?? silence, report?.not_ready, ...(report?.warnings ?? [])];
 	return lines.map((line) => (line ? html`<small>${prose(line)}</small>` : null));
@@ -41,7 +61,7 @@ function nodeTable(nodes, withFigures) {
 	const machines = nodes.some((node) => node.machine) ? [["Machine", (node) => node.machine, "wide"]] : [];
 	return table(
 		nodes.sort((a, b) => isWell(a) - isWell(b)),
-		["Node", (node) => html`<b title="${node.http}, version ${node.version}">${node.name}</b>`],
+		["Node", (node) => html`<b>${nodeLink(node.name)}</b>`],
 		["State", (node) => [status(...health(node)), remarks(node)], "wrap state"],
 		["Zone", (node) => node.zone, "wide"],
 		...machines,
@@ -50,36 +70,34 @@ function nodeTable(nodes, withFigures) {
 }
 
 /** @param {{cluster: Cluster, old: boolean}} props */
-export function Now({ cluster: { attention, history, load, node, nodes }, old }) {
+export function Now({ cluster: { attention, availability, history, load, node, nodes }, old }) {
 	const { error, run } = useAction();
 	const urgent = attention.filter((item) => item.severity !== "note").length;
 	const regions = [...new Set(nodes.map((node) => node.region))];
 	const up = (/** @type {Member[]} */ some) =>
 		`${some.filter((node) => node.state === "alive").length} of ${plural(some.length, "node")} up`;
 	const download = async () => save(await (await request("recording")).blob(), `${node}-recording.jsonl`);
-	/** @param {string} title @param {unknown} figure @param {...keyof Load} fields */
-	const tile = (title, figure, ...fields) =>
-		html`<section class="card tile"><h2>${title}</h2><p>${figure}</p><${Chart} ...${{ history, fields, title }} /></section>`;
 	const limits = getToken() ? " Only an administrator can download it. A node sends at most two at a time." : "";
-	const calm = old ? "Last known state" : load ? "All is well" : "All nodes are up";
+	const isWell = !availability || availability.severity === "good";
+	const calm = old
+		? "Last known state"
+		: !load
+			? "All nodes are up"
+			: isWell
+				? "All is well"
+				: "Nothing else needs attention";
+	const Heading = availability ? "h2" : "h1";
 
-	return html`<div class="row title">
-			<h1 aria-live="polite">${urgent ? `${plural(urgent, "thing needs", "things need")} attention` : calm}</h1>
+	return html`${availability && verdict(availability, old)}
+		<div class="row title">
+			<${Heading} aria-live="polite">${urgent ? `${plural(urgent, "thing needs", "things need")} attention` : calm}<//>
 			${note(up(nodes))}
 		</div>
 		<div class="findings">
 			${attention.slice(0, 4).map(finding)}
 			${attention.length > 4 && html`<details><summary>${count(attention.length - 4)} more</summary>${attention.slice(4).map(finding)}</details>`}
 		</div>
-		${
-			load
-				? html`<div class="grid">
-			${tile("Requests per second", rate(load.requests_per_second), "requests_per_second")}
-			${tile("Latency, estimated", html`${millis(load.p99_ms)} <small class="note">p99</small> ${millis(load.p50_ms)} <small>p50</small>`, "p99_ms", "p50_ms")}
-			${tile("Errors per second", rate(load.errors_per_second), "errors_per_second")}
-		</div>`
-				: needsMonitor("load, disks and advice")
-		}
+		${load ? html`<${Graphs} load=${load} live=${history} />` : needsMonitor("whether all data is available, load, disks and advice")}
 		${regions.map((region) => {
 			const members = nodes.filter((node) => node.region === region);
 			const title = regions.length > 1 ? html`Region ${region} <small>${up(members)}</small>` : "Nodes";

@@ -16,6 +16,9 @@ export const prose = (text) => text.split("`").map((part, i) => (i % 2 ? html`<c
 /** @param {unknown} text */
 export const note = (text) => html`<p class="muted">${text}</p>`;
 
+/** @param {string} name */
+export const nodeLink = (name) => html`<a href="#/now/${encodeURIComponent(name)}">${name}</a>`;
+
 /** @param {string} what */
 export const needsMonitor = (what) => note(`To see ${what}, an account needs the monitor right.`);
 

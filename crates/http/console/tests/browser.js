@@ -11,7 +11,7 @@ import { PATIENCE } from "./nodes.js";
 /** @typedef {import("playwright-core").Page} Page */
 
 export const PHONE = { viewport: { width: 375, height: 740 } };
-export const VIEWS = ["Now", "Ring", "Replication", "Data"];
+export const VIEWS = ["Now", "Events", "Ring", "Replication", "Data"];
 
 export function launch() {
   const candidates = (process.env.PATH ?? "")

@@ -19,6 +19,7 @@ test("a graph has a round scale, and a gap where a figure is missing", () =>
       const load = { requests_per_second: 1500, errors_per_second: 0, p50_ms: 3, p99_ms };
       await route.fulfill({ json: { ...(await (await nodes.send("GET", "overview")).json()), load } });
     });
+    await page.route(/v1\/history/, (route) => route.fulfill({ json: { missing: [], samples: [] } }));
     await page.reload();
     const graph = page.getByRole("img", { name: "Graph: Latency" });
     const strokes = async () => (await graph.locator("path").first().getAttribute("d"))?.replace(/[^ML]/g, "");

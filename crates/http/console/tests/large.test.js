@@ -47,6 +47,30 @@ test("100 nodes, 10,000 buckets and 65,536 partitions stay readable", () =>
     assert.equal(await page.locator("[name=node]").inputValue(), "db-9");
   }));
 
+test("the page opens with an hour of graphs, and shows what nodes say as text", () =>
+  visit(browser, mock.url, PHONE, async (page) => {
+    const availability = page.getByRole("region", { name: "Availability" });
+    await see(availability, "db-1 says <i>maybe</i>.");
+    await availability.getByText("259 buckets").first().click();
+    await availability.getByRole("link", { name: "bucket-255" }).waitFor();
+    const graph = page.getByRole("img", { name: "Graph: Requests" });
+    await see(graph, "40 min");
+    assert.match((await graph.locator("path").getAttribute("d"))?.replace(/[^ML]/g, "") ?? "", /^ML{359,}$/);
+    await see(page, "The earlier load lacks the requests of db-42.");
+
+    await page.getByRole("link", { name: "db-7", exact: true }).click();
+    await see(page, "db-7 is <u>down</u>.");
+    await see(page, "Some data cannot be read or written");
+    await see(graph, "40 min");
+    await keep(page, "large-node");
+    await page.goto(`${mock.url}#/now/%3Cimg%20src=x%3E`);
+    await see(page.locator("h1"), "<img src=x>");
+    await see(page, "no node with this name");
+
+    await go(page, "Data");
+    await see(page.locator("tr", { hasText: "bucket-0" }), "≈ 4.66 GiB");
+  }));
+
 test("a link shows all of its addresses, its error and its warning as text, also on a phone", () =>
   visit(browser, `${mock.url}#/replication`, { ...PHONE, refusals: /503/ }, async (page) => {
     await see(page.getByRole("article", { name: "archive" }), "no full copy yet");

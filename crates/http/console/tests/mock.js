@@ -89,10 +89,22 @@ const links = [
 ];
 
 export async function startMock() {
+  // The cluster's clock is far from the browser's.
+  const hour = range(360).map((i) => ({ ...load, nodes: 99, time: new Date(1e12 + i * 1e4).toISOString() }));
   const overview = {
     node: "db-1",
     cluster: "c",
     epoch: 3,
+    availability: {
+      severity: "critical",
+      summary: "Some data cannot be read or written through db-1. 1966 of 196608 copies are missing.",
+      caveats: ["db-1 says <i>maybe</i>."],
+      affected: range(7).map((i) => ({
+        buckets: range(256).map((k) => `bucket-${256 * i + k}`),
+        buckets_omitted: 3,
+        what: `Buckets bucket-${256 * i} and 258 others: reads fail for about 1 % of the keys.`,
+      })),
+    },
     attention: [down, ...range(30).map(note)],
     load,
     nodes: range(100).map(member),
@@ -116,6 +128,20 @@ export async function startMock() {
         behind_bytes: i * 5e4,
         round_trip_ms: i * 70,
       })),
+    },
+    history: { missing: ["db-42"], samples: hour },
+    "history?node=db-7": { missing: [], samples: hour },
+    events: {
+      node: "db-1",
+      events: range(500).map((i) => ({
+        time: "2027-01-31T18:00:00.000Z",
+        kind: "node-down",
+        nodes: [name(i)],
+        what: `${name(i)} is <u>down</u>.`,
+      })),
+    },
+    sizes: {
+      buckets: [{ bucket: "bucket-0", keys: 1_234_567, bytes: 5e9, sampled_keys: 800, sampled_share: 0.0006 }],
     },
     consumers: { consumers: [] },
     replication: {},

@@ -45,6 +45,9 @@ test("a token signs in until it is removed or its user signs out", () =>
 
     await go(page, "Now");
     await see(page, "Only an administrator can download it");
+    await see(page, "All data can be read and written.");
+    await go(page, "Events");
+    await see(page, "n1 has started.");
 
     await page.reload();
     await press(page, "Sign out");
@@ -97,6 +100,14 @@ test("an account that may only read meets no errors", () =>
       await go(page, view);
       await keep(page, `reader-${view.toLowerCase()}`);
       assert.equal(await page.getByRole("alert").count(), 0);
+    }
+    assert.equal(await page.getByRole("columnheader", { name: "Size" }).count(), 0);
+    for (const path of ["overview", "history", "events", "sizes"]) {
+      const status = await page.evaluate(async (path) => {
+        const authorization = `Bearer ${sessionStorage.getItem("annulus-token:/")}`;
+        return (await fetch(`v1/${path}`, { headers: { authorization } })).status;
+      }, path);
+      assert.equal(status, 403, path);
     }
     await page.getByRole("link", { name: "carts" }).click();
     await see(page, "enter that prefix");
