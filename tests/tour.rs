@@ -246,7 +246,7 @@ const FOLDERS: [&str; 11] = [
 ];
 
 /// The commands whose options the documents may name. `config check` has the same options as `serve`.
-const COMMANDS: [&str; 30] = [
+const COMMANDS: [&str; 31] = [
     "backup run",
     "backup status",
     "backup serve",
@@ -267,6 +267,7 @@ const COMMANDS: [&str; 30] = [
     "changes",
     "connect kafka",
     "status",
+    "history",
     "ring",
     "ring remove",
     "ring recover",
