@@ -47,8 +47,8 @@ pub(super) struct Tally {
     pub(super) fewest_copies: u64,
 }
 
-/// What becomes of a read. The worst sorts first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// What becomes of a read.
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Read {
     Fails,
     BelowQuorum,
@@ -273,25 +273,31 @@ impl<'a> Judge<'a> {
             return Read::Fails;
         }
         let counts_all = self.level_in(ring, level).counted() == Counted::All;
-        let outcome = |quorum: &Quorum| {
+        let quorums = self.quorums(ring, level, self.near());
+        let (mut is_met, mut fewest, mut unconfirmed) = (true, usize::MAX, 0);
+        for Quorum { owners, required } in &quorums {
             let is_confirmed = |copy: &ImpairedCopy| {
                 let up_to = if counts_all {
                     copy.counts_up_to
                 } else {
                     copy.counts_in_region_up_to
                 };
-                self.is_sloppy() || usize::from(up_to) >= quorum.required
+                usize::from(up_to) >= *required
             };
-            if quorum.is_met(|owner| self.answers(owner) && self.impairment(owner).is_none_or(is_confirmed)) {
-                Read::Succeeds
-            } else if self.is_sloppy() && quorum.owners.iter().any(|owner| self.answers(*owner)) {
-                Read::BelowQuorum
-            } else {
-                Read::Fails
-            }
-        };
-        let quorums = self.quorums(ring, level, self.near());
-        quorums.iter().map(outcome).min().unwrap_or(Read::Fails)
+            let confirmed = count(owners, |owner| {
+                self.answers(owner) && self.impairment(owner).is_none_or(is_confirmed)
+            });
+            is_met &= confirmed >= *required;
+            fewest = fewest.min(confirmed);
+            unconfirmed += count(owners, |owner| self.answers(owner)) - confirmed;
+        }
+        // A sloppy read also counts restarted owners, in whichever region they are.
+        match fewest + unconfirmed {
+            _ if is_met => Read::Succeeds,
+            answers if answers == 0 || !self.is_sloppy() => Read::Fails,
+            answers if answers < quorums[0].required => Read::BelowQuorum,
+            _ => Read::Succeeds,
+        }
     }
 
     fn can_write(&self) -> bool {
@@ -305,10 +311,28 @@ impl<'a> Judge<'a> {
             quorums.extend(self.quorums_of_other_ring(other, near));
         }
         let main = &quorums[0].owners;
-        let Some(coordinator) = self.coordinator(main) else {
+        let has_full_owner = main.iter().any(|owner| self.serves(*owner) && !self.stores(*owner));
+        // Fallbacks do not take a write that the owners would not show.
+        if has_full_owner && !main.iter().any(|owner| self.stores(*owner)) {
             return false;
-        };
-        let mut spare = self.fallbacks(main, coordinator);
+        }
+        for (turn, coordinator) in self.coordinators(main).into_iter().enumerate() {
+            if !self.coordinates(coordinator) {
+                continue;
+            }
+            if self.are_met(&quorums, coordinator) {
+                return true;
+            }
+            // The next one is asked only if a forwarded write is refused because of full disks.
+            if !has_full_owner || (turn == 0 && Some(coordinator) == self.state.me) {
+                break;
+            }
+        }
+        false
+    }
+
+    fn are_met(&self, quorums: &[Quorum], coordinator: NodeId) -> bool {
+        let mut spare = self.fallbacks(&quorums[0].owners, coordinator);
         let mut replaced = Vec::new();
         for &owner in quorums.iter().flat_map(|quorum| &quorum.owners) {
             if spare > 0 && !self.stores(owner) && !replaced.contains(&owner) && self.is_local(owner, coordinator) {
@@ -344,13 +368,9 @@ impl<'a> Judge<'a> {
         fallbacks.filter(move |node| self.is_sloppy() && self.stores(*node) && !others.contains(node))
     }
 
-    /// `main` has the owners whose answers count first.
-    fn coordinator(&self, main: &[NodeId]) -> Option<NodeId> {
+    /// The nodes that are asked to coordinate a write, in order. `main` has the owners whose answers count first.
+    fn coordinators(&self, main: &[NodeId]) -> Vec<NodeId> {
         let ring = self.topology.ring();
-        // Fallbacks do not take a write that the owners would not show.
-        if !main.iter().any(|owner| self.stores(*owner)) && main.iter().any(|owner| self.serves(*owner)) {
-            return None;
-        }
         let owners = self.owners(ring).iter().copied();
         let mut live = owners.filter(|owner| self.stores(*owner)).peekable();
         if live.peek().is_none() {
@@ -362,15 +382,19 @@ impl<'a> Judge<'a> {
             let is_reached = |node| self.is_sloppy() && Some(node) == self.state.me && self.region(node) == self.here;
             let mut nodes = self.topology.preference_list(self.partition).nodes();
             let first = nodes.find(|node| is_reached(*node) || is_spare(*node));
-            return first.filter(|node| self.stores(*node));
+            return first.filter(|node| self.stores(*node)).into_iter().collect();
         }
         let home = ring.regions_of(self.rules.placement).and_then(Regions::home);
-        live.filter(|owner| self.coordinates(*owner)).min_by_key(|owner| {
+        // Only of itself does a node know in advance that it would refuse.
+        let asked = live.filter(|owner| Some(*owner) != self.state.me || self.coordinates(*owner));
+        let mut coordinators: Vec<NodeId> = asked.collect();
+        coordinators.sort_by_key(|owner| {
             let region = self.region(*owner);
             let distance = (self.rank(region) != self.rank(self.here), self.rank(region));
             self.is_regional(ring)
                 .then(|| (home != Some(region), !main.contains(owner), distance))
-        })
+        });
+        coordinators
     }
 
     /// How many fallbacks can stand in for owners.
