@@ -77,6 +77,7 @@ test("a standby follows, refuses a merge, loses its source, and is promoted", ()
     assert.equal((await current()).standby, false);
     await link.getByRole("button", { name: "Promote…" }).waitFor({ state: "detached" });
     assert.equal(await fact("Standby"), "no");
+    await eventually(async () => (await (await nodes.send("GET", "events")).text()).includes("link-promoted"));
     await merge();
     await see(page, "The merged value was written");
 
@@ -84,6 +85,9 @@ test("a standby follows, refuses a merge, loses its source, and is promoted", ()
     await card.waitFor();
     await nodes.send("DELETE", "links/dr");
     await card.waitFor({ state: "detached" });
+    await go(page, "Events");
+    await see(page, "Link dr was removed.");
+    await see(page, "Link dr has made its buckets a standby");
   }));
 
 test("a standby with a write of its own is verified and repaired", () =>
