@@ -288,7 +288,7 @@ pub(super) fn availability(
     let mut answer = api::Availability {
         severity: String::new(),
         summary: String::new(),
-        is_readable: affected.iter().all(|one| one.unreadable == 0),
+        is_readable: affected.iter().all(|one| one.unreadable + one.below_quorum == 0),
         is_writable: affected.iter().all(|one| one.unwritable == 0),
         copies: placements.values().map(|tally| tally.copies).sum(),
         copies_missing: placements.values().map(|tally| tally.copies_missing).sum(),
@@ -302,14 +302,18 @@ pub(super) fn availability(
 /// `writes_fail` leaves out the buckets of a standby, which refuse writes on purpose.
 fn summarise(answer: &mut api::Availability, me: &str, writes_fail: bool) {
     let fails_elsewhere = answer.affected.iter().any(|one| !one.failing_regions.is_empty());
-    let is_below_quorum = answer.affected.iter().any(|one| one.below_quorum > 0);
+    // The owners that still answer may lack a value, so nobody can tell whether all data can be read.
+    let is_only_below_quorum = answer.affected.iter().all(|one| one.unreadable == 0);
     let verdict = match (answer.is_readable, writes_fail) {
+        (false, true) if is_only_below_quorum => {
+            format!("Some data cannot be written through {me}, and some reads may fail.")
+        }
+        (false, false) if is_only_below_quorum => format!("Some reads lack their quorum, and may fail through {me}."),
         (false, true) => format!("Some data cannot be read or written through {me}."),
         (false, false) => format!("Some data cannot be read through {me}."),
         (true, true) => format!("All data can be read, but some cannot be written through {me}."),
         _ if fails_elsewhere => format!("Requests succeed through {me}, but some fail in other regions."),
         _ if !answer.is_writable => "All data can be read, and standby buckets take no writes.".to_owned(),
-        _ if is_below_quorum => "All data can be read and written, but some reads lack their quorum.".to_owned(),
         _ => "All data can be read and written.".to_owned(),
     };
     answer.summary = match answer.copies_missing {

@@ -274,6 +274,11 @@ impl<'a> Judge<'a> {
         }
         let counts_all = self.level_in(ring, level).counted() == Counted::All;
         let quorums = self.quorums(ring, level, self.near());
+        // An owner in the region that serves the read coordinates it, unless the client has reached an owner.
+        let own = (self.state.me).filter(|me| quorums.iter().any(|quorum| quorum.owners.contains(me)));
+        if !quorums[0].owners.iter().chain(&own).any(|owner| self.answers(*owner)) {
+            return Read::Fails;
+        }
         let (mut is_met, mut fewest, mut unconfirmed) = (true, usize::MAX, 0);
         for Quorum { owners, required } in &quorums {
             let is_confirmed = |copy: &ImpairedCopy| {
@@ -375,13 +380,18 @@ impl<'a> Judge<'a> {
         let mut live = owners.filter(|owner| self.stores(*owner)).peekable();
         if live.peek().is_none() {
             let is_regional = self.rings().any(|ring| self.is_regional(ring));
+            let reached = self
+                .state
+                .me
+                .filter(|me| self.is_sloppy() && self.region(*me) == self.here);
             let is_spare = |node| {
-                self.spare_nodes().any(|spare| spare == node) && (!is_regional || self.region(node) == self.here)
+                let is_apart = ring.share_a_machine(main) || !ring.is_beside(node, reached.into_iter());
+                let is_near = !is_regional || self.region(node) == self.here;
+                is_apart && is_near && self.spare_nodes().any(|spare| spare == node)
             };
             // The node that the client reached takes its turn even if its disk is full, and then refuses.
-            let is_reached = |node| self.is_sloppy() && Some(node) == self.state.me && self.region(node) == self.here;
             let mut nodes = self.topology.preference_list(self.partition).nodes();
-            let first = nodes.find(|node| is_reached(*node) || is_spare(*node));
+            let first = nodes.find(|node| Some(*node) == reached || is_spare(*node));
             return first.filter(|node| self.stores(*node)).into_iter().collect();
         }
         let home = ring.regions_of(self.rules.placement).and_then(Regions::home);
