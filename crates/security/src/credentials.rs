@@ -123,6 +123,9 @@ pub struct Credentials {
     /// When the certificate or its authority expires.
     pub(crate) expires: SystemTime,
     pub(crate) is_limited_by_authority: bool,
+    /// Whether a trusted root may be above the node's authority, with a missing one between them. Then only what the authorities
+    /// themselves have signed counts.
+    pub(crate) has_gap: bool,
     pub(crate) for_clients: Arc<ServerConfig>,
     pub(crate) for_peers: Arc<ServerConfig>,
     pub(crate) for_dialling: Arc<ClientConfig>,
@@ -159,6 +162,9 @@ impl Credentials {
         let is_lowest =
             |one: &&Certificate| one.has_signed(&certificate) || !authorities.iter().any(|other| one.has_signed(other));
         let mut trusted = authorities.iter().filter(is_lowest);
+        let lacks_signer =
+            |one: &Certificate| one.subject != one.issuer && !authorities.iter().any(|above| above.has_signed(one));
+        let has_gap = authorities.iter().any(lacks_signer) && trusted.clone().any(|one| one.subject == one.issuer);
         trusted.try_for_each(|one| roots.add(one.der.clone()))?;
         let roots = Arc::new(roots);
         let verifier = || WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
@@ -195,6 +201,7 @@ impl Credentials {
             for_dialling: Arc::new(for_dialling),
             verifier: required,
             is_limited_by_authority: authorities.iter().any(|one| one.expires == expires),
+            has_gap,
             expires,
             authorities,
             serial,
@@ -204,8 +211,11 @@ impl Credentials {
 
     /// Whether these authorities would have accepted a chain of certificates at that time.
     pub(crate) fn would_accept(&self, chain: &[CertificateDer<'_>], at: UnixTime) -> bool {
-        let verify = |(first, rest)| self.verifier.verify_client_cert(first, rest, at).is_ok();
-        chain.split_first().is_some_and(verify)
+        let Some((first, rest)) = chain.split_first() else {
+            return false;
+        };
+        let intermediates = if self.has_gap { &[] } else { rest };
+        self.verifier.verify_client_cert(first, intermediates, at).is_ok()
     }
 }
 

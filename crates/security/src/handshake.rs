@@ -218,6 +218,9 @@ fn opened(
     credentials: &Arc<Credentials>,
 ) -> Result<Opened, HandshakeError> {
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    if credentials.has_gap && chain.len() > 1 && !credentials.would_accept(chain, UnixTime::now()) {
+        return Err(HandshakeError::Tls(rustls::CertificateError::UnknownIssuer.into()));
+    }
     let presented = chain.first().map(|first| {
         let certificate = Certificate::parse(first.clone())?;
         let holders = certificate.holders.clone();

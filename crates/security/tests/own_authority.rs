@@ -71,6 +71,16 @@ async fn a_root_in_the_file_admits_none_of_its_other_authorities() {
 }
 
 #[tokio::test]
+async fn nor_does_it_if_the_file_lacks_an_authority_below_it() {
+    let root = authority("root", 999, None);
+    let [middle, theirs] = ["middle", "theirs"].map(|name| authority(name, 999, Some(&root)));
+    let ours = authority("ours", 999, Some(&middle));
+    let own = node(&[&ours, &root]).unwrap();
+    assert!(accepts(&own, &node(&[&ours, &middle, &root]).unwrap()).await);
+    assert!(!accepts(&own, &node(&[&theirs, &ours]).unwrap()).await);
+}
+
+#[tokio::test]
 async fn a_certificate_ends_with_the_first_authority_above_it() {
     let [soon, expired] = [2, -2].map(|days| authority("root", days, None));
     let [below_soon, below_expired] = [&soon, &expired].map(|root| authority("ours", 999, Some(root)));
