@@ -36,7 +36,7 @@ pub enum Flaw {
     #[error("it has no key")]
     NoKey,
     /// The key needs a password.
-    #[error("its key is encrypted; `openssl pkey -in FILE -out NEW` decrypts it")]
+    #[error("its key is encrypted; `openssl pkey -in FILE -out NEW` decrypts it, and writes only the key")]
     Encrypted,
     /// TLS cannot sign with the key.
     #[error(

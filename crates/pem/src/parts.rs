@@ -39,6 +39,15 @@ impl Parts {
             let (label, rest) = block.split_once(DASHES).unwrap_or((block, ""));
             parts.add(label, rest)?;
         }
+        // DER and UTF-16 have these bytes, and text has not.
+        if content.iter().any(|byte| *byte < 4) {
+            let flaw = |command| Flaw::Format {
+                format: "partly DER or UTF-16",
+                command,
+            };
+            (parts.other_key).get_or_insert(flaw("openssl pkey -inform DER -in PART -out NEW"));
+            (parts.other_certificate).get_or_insert(flaw("openssl x509 -inform DER -in PART -out NEW"));
+        }
         Ok(parts)
     }
 
