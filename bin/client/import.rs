@@ -228,7 +228,7 @@ impl Import {
     async fn directory(&self, path: &Path) -> Result<(), Failure> {
         if self.selection.is_given() || self.undated_deletes || self.format.is_some() {
             return Err(Failure::Usage(
-                "a selection, --key, --format, --into and --dry-run are only for files, and this is no file; for records, name all their files"
+                "this is no file, and a selection, --key, --format, --into and --dry-run are only for files; for the records in a directory, name all its files"
                     .to_owned(),
             ));
         }

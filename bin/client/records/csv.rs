@@ -60,7 +60,11 @@ impl Table {
             if fields.iter().all(|field| matches!(field.trim(), "" | "\x1a")) {
                 continue;
             }
-            if self.header.is_repeated_by(&fields) {
+            if self
+                .header
+                .is_repeated_by(&fields)
+                .map_err(|why| Fault::new(line, why))?
+            {
                 self.repeated.add(line);
                 continue;
             }

@@ -67,6 +67,10 @@ fn embedded(text: &str, content_type: Option<&str>) -> Option<Box<RawValue>> {
     if essence != JSON && !essence.ends_with("+json") {
         return None;
     }
+    // Half of a surrogate pair would stop jq.
+    if text.contains("\\u") {
+        serde_json::from_str::<serde_json::Value>(text).ok()?;
+    }
     // In valid JSON, line ends are only between tokens.
     let valid: &RawValue = serde_json::from_str(text).ok()?;
     RawValue::from_string(valid.get().replace(['\n', '\r'], "")).ok()
@@ -139,6 +143,7 @@ mod tests {
         for (bytes, expected) in [
             ("{\r\n \"n\": 1.10\n}\n", r#""value":{ "n": 1.10}"#),
             ("null", r#""value":null"#),
+            (r#""\ud800""#, r#""text":"\"\\ud800\"""#),
             ("\"a\nb\"", r#""text":"\"a\nb\"""#),
             ("1\n2", r#""text":"1\n2""#),
         ] {

@@ -18,6 +18,8 @@ pub(super) struct Header {
     pub(super) line: u64,
     pub(super) delimiter: u8,
     pub(super) has_title: bool,
+    /// Whether it may be a title that has the word which names the key.
+    is_doubtful: bool,
     /// Without spaces around them. Some may be empty.
     pub(super) names: Vec<String>,
     /// The column of each field of the template.
@@ -52,8 +54,7 @@ impl Header {
             .flat_map(|delimiter| Self::candidates(start, delimiter, template));
         let (found, others): (Vec<_>, Vec<_>) =
             rows.partition(|row| row.key_columns.len() == template.fields().count());
-        // A title can be the very word that names the key.
-        let best = |row: &Self| (row.named().count() == 1, row.line, Reverse(row.named().count()));
+        let best = |row: &Self| (row.is_doubtful, row.line, Reverse(row.named().count()));
         if let Some(header) = found.into_iter().min_by_key(best) {
             return Ok(header);
         }
@@ -81,22 +82,34 @@ impl Header {
         Err(Fault::new(line, why))
     }
 
-    /// The first rows with text, each as if it were the header.
+    /// The first rows with text, each as if it were the header. They end before a row that is clearly within a table.
     fn candidates(start: &[u8], delimiter: u8, template: &Template) -> Vec<Self> {
-        let (mut text, mut rows, mut found) = (Text::of(start), Rows::new(delimiter), Vec::new());
+        let (mut text, mut rows, mut found) = (Text::of(start), Rows::new(delimiter), Vec::<Self>::new());
         while found.len() < SEARCHED_ROWS
             && let Ok(Some(row)) = rows.next(&mut text)
         {
             let names: Vec<String> = row.cells().map(|cell| name(&String::from_utf8_lossy(cell))).collect();
-            if names.iter().any(|name| !name.is_empty()) {
-                found.push(Self {
-                    line: row.line,
-                    delimiter,
-                    has_title: !found.is_empty(),
-                    key_columns: template.fields().filter_map(|field| column_of(&names, field)).collect(),
-                    names,
-                });
+            let width = names.iter().filter(|name| !name.is_empty()).count();
+            if width == 0 {
+                continue;
             }
+            let key_columns: Vec<usize> = template.fields().filter_map(|field| column_of(&names, field)).collect();
+            if let Some(above) = found.last_mut() {
+                let names_key = key_columns.len() == template.fields().count();
+                let is_other_header = names_key && row.line > above.line + 1 && names != above.names;
+                above.is_doubtful |= names.len() == 1 || is_other_header;
+            }
+            if width > 1 && found.iter().filter(|above| above.named().count() == width).count() > 1 {
+                break;
+            }
+            found.push(Self {
+                line: row.line,
+                delimiter,
+                has_title: !found.is_empty(),
+                is_doubtful: width == 1,
+                key_columns,
+                names,
+            });
         }
         found
     }
@@ -114,17 +127,32 @@ impl Header {
     }
 
     /// Files that were joined have their header several times. In a single column, the same word may be a value.
-    pub(super) fn is_repeated_by(&self, fields: &[&str]) -> bool {
-        let names = fields.iter().map(|field| field.trim_start_matches('\u{feff}').trim());
-        self.named_width() > 1 && names.eq(&self.names)
+    ///
+    /// # Errors
+    /// If the row has the same names in another order.
+    pub(super) fn is_repeated_by(&self, fields: &[&str]) -> Result<bool, &'static str> {
+        let is_same = |field: &str, name: &String| bare(field).eq_ignore_ascii_case(name);
+        let is_name = |field: &&str| self.names.iter().any(|name| is_same(field, name));
+        let is_field = |name: &String| fields.iter().any(|field| is_same(field, name));
+        if self.named_width() <= 1 || !fields.iter().all(is_name) || !self.names.iter().all(is_field) {
+            Ok(false)
+        } else if fields.iter().zip(&self.names).all(|(field, name)| is_same(field, name)) {
+            Ok(true)
+        } else {
+            Err("this is the header of another file, with its columns in another order: name the files one by one")
+        }
     }
 }
 
-/// After a space, the parser takes quotes for a part of the field.
 fn name(cell: &str) -> String {
-    let cell = cell.trim();
+    bare(cell).to_owned()
+}
+
+/// After a space or a byte order mark, the parser takes quotes for a part of the field.
+fn bare(cell: &str) -> &str {
+    let cell = cell.trim_start_matches('\u{feff}').trim();
     let unquoted = cell.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-    unquoted.unwrap_or(cell).trim().to_owned()
+    unquoted.unwrap_or(cell).trim()
 }
 
 /// The same spelling wins over another letter case.

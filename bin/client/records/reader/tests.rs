@@ -59,6 +59,9 @@ fn a_table_gives_the_same_records_however_it_was_saved() {
         format!("\u{feff}{plain}\x1a"),
         format!("Customers, all of them; by id\n\n,,\n{plain}"),
         format!("ID,,\n{plain}"),
+        format!("Customer,ID\n\n{plain}"),
+        format!("Users, id, name and zip\n{}", plain.replace(',', ";")),
+        plain.replace("\n8", "\n\u{feff}\"ID\",\"Name\",\"Zip\"\n8"),
         format!("[Report] \"A\"\n{plain}"),
         format!("sep=;\n{}", plain.replace(',', ";")),
     ];
@@ -92,6 +95,7 @@ fn the_header_decides_the_delimiter_and_the_names() {
         shown(",ID,id\n0,a,b\n", "{id}/{ID}"),
         [r#"b/a {"column 1":"0","ID":"a","id":"b"}"#]
     );
+    assert_eq!(shown("id\na\nid;old\nb\n", "id").len(), 3);
     assert!(shown("id,name\n", "id").is_empty());
 }
 
@@ -133,7 +137,9 @@ fn a_fault_names_its_line_and_its_cause() {
     let long = format!("id\n{}\n", "k".repeat(1025));
     let whole = gzip(b"id\n1\n2\n");
     let lone_surrogate = [utf16("id\n1\n", u16::to_le_bytes), vec![0, 0xd8, b'a', 0]].concat();
-    let cases: [(&[u8], u64, &str); 31] = [
+    let cases: [(&[u8], u64, &str); 33] = [
+        (b"sku,type\nA1,x\nA2,id\nA3,y\n", 1, "no field \"id\""),
+        (b"id,a\n1,x\na,id\ny,2\n", 3, "another order"),
         (b"id,a\n1,\"x\r\ny\"\r\n\r\n,z\n", 5, "no key"),
         (b"a,id\r1,2\r3\r", 3, "no key"),
         (b"Title\n\nnumber;a\n1;2\n", 3, "\"number\", \"a\""),

@@ -24,6 +24,10 @@ impl Address {
         let has_tls = match &*scheme.to_ascii_lowercase() {
             "redis" | "valkey" => false,
             "rediss" | "valkeys" => true,
+            // An error about a file with this name would show the password.
+            other if other.starts_with("redis") || other.starts_with("valkey") => {
+                return Some(Err("the URL must begin with redis://, or rediss:// for TLS".to_owned()));
+            }
             _ => return None,
         };
         let invalid = |why| format!("the URL {why}; write it as redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE]");
