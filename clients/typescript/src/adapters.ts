@@ -33,6 +33,7 @@ export class Checked<B extends Bucket<unknown> | CounterBucket> {
   readonly #bucket: B;
   readonly #need: Need;
   #check: Promise<B> | undefined;
+  #wasStrong = false;
 
   constructor(bucket: B, need: Need) {
     this.#bucket = bucket;
@@ -52,9 +53,20 @@ export class Checked<B extends Bucket<unknown> | CounterBucket> {
     this.#check = undefined;
   }
 
+  /** Whether a write with this revision went to a bucket that no longer fits. Only strong buckets have revisions. */
+  async hasChanged(revision: number | undefined): Promise<boolean> {
+    if (!this.#wasStrong || revision !== undefined) return false;
+    this.forget();
+    const declaration = await this.#bucket.declaration();
+    return !declaration || !this.#need.isMetBy(declaration);
+  }
+
   async #verify(): Promise<B> {
     const declaration = (await this.#bucket.declaration()) ?? (await this.#declare());
-    if (this.#need.isMetBy(declaration)) return this.#bucket;
+    if (this.#need.isMetBy(declaration)) {
+      this.#wasStrong = declaration.consistency === "strong";
+      return this.#bucket;
+    }
     const { bucket, consistency = "eventual", conflicts } = declaration;
     throw this.#refusal(`the bucket ${bucket} is ${consistency}, with conflicts "${conflicts}"`);
   }
@@ -71,7 +83,8 @@ export class Checked<B extends Bucket<unknown> | CounterBucket> {
     // After a failure too: another process may have been faster.
     const declaration = await this.#bucket.declaration();
     if (declaration) return declaration;
-    const reason = failure ? `, and declaring it has failed (${failure.message})` : "";
+    let reason = failure ? `, and declaring it has failed (${failure.message})` : "";
+    if (failure?.type === "urn:annulus:problem:bucket-holds-keys") reason = ", and already holds keys";
     throw this.#refusal(`the bucket ${this.#bucket.name} is not declared${reason}`, failure);
   }
 
@@ -157,8 +170,11 @@ export interface Item {
 export class Values {
   readonly #bucket: Checked<Bucket<unknown>>;
   readonly #prefix: string;
+  readonly #oldValue: "keep" | "delete";
 
-  constructor(bucket: Checked<Bucket<unknown>>, prefix: string) {
+  /** `oldValue` says what becomes of a value if the nodes refuse its successor as too large. */
+  constructor(bucket: Checked<Bucket<unknown>>, prefix: string, oldValue: "keep" | "delete" = "keep") {
+    this.#oldValue = oldValue;
     this.#bucket = bucket;
     this.#prefix = prefix;
   }
@@ -178,7 +194,16 @@ export class Values {
   async set({ key, value, ttl }: Item): Promise<void> {
     if (ttl <= 0) return void (await this.delete(key));
     const [bucket, name] = await this.#locate(key);
-    await bucket.put(name, pack(name, key, value), { ttl: lifetime(ttl), idempotent: true });
+    const write = () => bucket.write(name, pack(name, key, value), { ttl: lifetime(ttl), idempotent: true });
+    const { revision } = await write().catch(async (error) => {
+      if (isTooLarge(error) && this.#oldValue === "delete") await remove(bucket, name);
+      throw error;
+    });
+    if (!(await this.#bucket.hasChanged(revision))) return;
+    // Only an empty bucket can be declared as strong again.
+    await remove(bucket, name);
+    await this.#bucket.open();
+    await write();
   }
 
   /** As `set`, but does nothing if the key has no value. */
@@ -201,12 +226,19 @@ export class Values {
       const batch = batches.get(item.ttl) ?? new Map<string, Item>();
       batches.set(item.ttl, batch.set(await nameOf(this.#prefix, item.key), item));
     }
+    // A value that is too large must not stop the others, or their old values would stay.
+    let refusal: unknown;
+    const postpone = (error: unknown) => {
+      if (!isTooLarge(error)) throw error;
+      refusal ??= error;
+    };
     const write = async ([ttl, batch]: [number, Map<string, Item>]) => {
       const values = Array.from(batch, ([name, { key, value }]) => [name, pack(name, key, value)] as const);
       const writing = ttl <= 0 ? bucket.deleteMany(batch.keys()) : bucket.putMany(values, { ttl: lifetime(ttl) });
-      for (const name of await failedIn(writing)) await this.set(batch.get(name) as Item);
+      for (const name of await failedIn(writing)) await this.set(batch.get(name) as Item).catch(postpone);
     };
     await Promise.all(Array.from(batches, write));
+    if (refusal) throw refusal;
   }
 
   async touch(key: string, ttl: number): Promise<void> {
@@ -247,6 +279,8 @@ export class Values {
     return [await this.#bucket.open(), await nameOf(this.#prefix, key)];
   }
 }
+
+const isTooLarge = (error: unknown) => error instanceof AnnulusError && error.status === 413;
 
 async function remove(bucket: Bucket<unknown>, name: string): Promise<boolean> {
   try {

@@ -16,7 +16,7 @@ export interface SessionStoreOptions {
 
 /** What the store reads of a session. */
 export interface StoredSession {
-  cookie: { expires?: Date | string | null | undefined };
+  cookie: { expires?: Date | string | null | undefined; originalMaxAge?: number | null | undefined };
 }
 
 type Callback<T = void> = (error: unknown, result?: T) => void;
@@ -60,26 +60,29 @@ export function sessionStore<S extends BaseStore>(
   if (usualTtl === 0) throw new TypeError('the option "ttl" must not be 0: no session would be stored');
   const values = new Values(new Checked(clientOf(connection).bucket(bucket), NEED), prefix);
 
-  /** The objects of sessions that have been in the bucket, with their IDs. Saving one must not create it again. */
-  const stored = new WeakMap<object, string>();
+  /** The objects of sessions that have been in the bucket, with the expiry that was read. Saving one must not create it again. */
+  const stored = new WeakMap<object, { id: string; expires: number }>();
 
-  function ttlOf({ cookie }: StoredSession): number {
-    const left = cookie?.expires ? new Date(cookie.expires).getTime() - Date.now() : Number.NaN;
+  function ttlOf(data: StoredSession): number {
+    const expires = expiryOf(data);
+    // A touch prolongs the key, but not the cookie in its value. So an expiry that was read may be long past.
+    const age = stored.get(data)?.expires === expires ? data.cookie.originalMaxAge : undefined;
+    const left = Math.max(expires - Date.now(), age ?? 0);
     return Number.isNaN(left) ? usualTtl : left;
   }
 
   function parse(id: string, text: unknown): StoredSession {
     const data = JSON.parse(text as string);
-    stored.set(data, id);
+    stored.set(data, { id, expires: expiryOf(data) });
     return data;
   }
 
   async function save(id: string, data: StoredSession): Promise<void> {
     // As text, because express-session expects the rules of `JSON.stringify` and `JSON.parse`.
     const item = { key: id, value: JSON.stringify(data), ttl: ttlOf(data) };
-    if (stored.get(data) === id) return values.replace(item);
+    if (stored.get(data)?.id === id) return values.replace(item);
     await values.set(item);
-    stored.set(data, id);
+    stored.set(data, { id, expires: Number.NaN });
   }
 
   async function list(): Promise<(StoredSession & { id: string })[]> {
@@ -92,8 +95,8 @@ export function sessionStore<S extends BaseStore>(
     /** express-session copies what `get` has returned into the object that it saves later. */
     override createSession(request: never, data: never): object {
       const created = super.createSession(request, data);
-      const id = stored.get(data);
-      if (id !== undefined) stored.set(created, id);
+      const origin = stored.get(data);
+      if (origin) stored.set(created, origin);
       return created;
     }
 
@@ -128,6 +131,11 @@ export function sessionStore<S extends BaseStore>(
     }
   }
   return new AnnulusStore() as unknown as S & SessionMethods;
+}
+
+/** In milliseconds since 1970. `NaN` if the cookie has no expiry. */
+function expiryOf({ cookie }: StoredSession): number {
+  return cookie?.expires ? new Date(cookie.expires).getTime() : Number.NaN;
 }
 
 /** Calls the callback once. Without a callback, a failure is logged: a logout that has failed must not go unnoticed. */

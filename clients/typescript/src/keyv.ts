@@ -1,6 +1,6 @@
 /** A storage adapter for Keyv 5 and 6. */
 
-import { Checked, type Connection, clientOf, hasStrongValues, type Need, Values } from "./adapters.js";
+import { Checked, type Connection, clientOf, hasStrongValues, type Need, SetupError, Values } from "./adapters.js";
 import type { Bucket } from "./buckets.js";
 import { AnnulusError } from "./errors.js";
 import { checkNames } from "./options.js";
@@ -29,6 +29,8 @@ export class KeyvStore {
   readonly opts = { dialect: "etcd", url: "" };
   readonly #bucket: Checked<Bucket<unknown>>;
   #namespace: string | undefined;
+  /** All namespaces that the store was given. With several, it cannot tell which `Keyv` calls it. */
+  readonly #namespaces = new Set<string | undefined>();
   #isKeyv6 = false;
   /** The kinds of failures that were logged. */
   readonly #logged = new Set<string>();
@@ -44,7 +46,8 @@ export class KeyvStore {
   }
 
   set namespace(namespace: string | undefined) {
-    if (this.#namespace !== undefined && this.#namespace !== namespace) {
+    this.#namespaces.add(namespace);
+    if (this.#namespaces.size > 1 && this.#namespace !== namespace) {
       const change = `${JSON.stringify(this.#namespace)} to ${JSON.stringify(namespace)}`;
       warn(`the namespace of a KeyvStore has changed from ${change}. Give each Keyv a store of its own`);
     }
@@ -110,7 +113,11 @@ export class KeyvStore {
   }
 
   async clear(): Promise<void> {
-    await this.#use((values) => values.clear());
+    await this.#use(async (values) => {
+      if (this.#namespaces.size <= 1) return values.clear();
+      const finding = "this KeyvStore has had several namespaces, so clear could delete the keys of another Keyv";
+      throw new SetupError(`${finding}. Nothing was deleted. Give each Keyv a store of its own`);
+    });
   }
 
   async *iterator<Value>(): AsyncGenerator<[key: string, value: Awaited<Value>], void> {
@@ -118,7 +125,7 @@ export class KeyvStore {
   }
 
   #values(): Values {
-    return new Values(this.#bucket, this.#namespace ?? "");
+    return new Values(this.#bucket, this.#namespace ?? "", "delete");
   }
 
   /** By default, Keyv 5 hides failures. With a mistake in the set-up, the cache would just be empty for ever. */

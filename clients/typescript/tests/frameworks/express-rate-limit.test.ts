@@ -99,7 +99,7 @@ test("an undeclared bucket with keys of another program is refused", async () =>
   await client.bucket("limits-used").put("k", "v");
   const store = new RateLimitStore(client, { bucket: "limits-used" });
   store.init({ windowMs: HOUR });
-  await expect(store.increment("k")).rejects.toThrow("is not declared, and declaring it has failed");
+  await expect(store.increment("k")).rejects.toThrow("is not declared, and already holds keys. Choose another one");
   expect(await client.bucket("limits-used").get("k")).toBe("v");
 });
 

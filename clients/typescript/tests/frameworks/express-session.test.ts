@@ -1,11 +1,12 @@
 /** The store in real applications with express-session, which publishes no tests for stores. */
 
 import { promisify } from "node:util";
+import { Client } from "annulus";
 import { type SessionStoreOptions, sessionStore } from "annulus/express-session";
 import express from "express";
 import session, { type SessionData, type SessionOptions } from "express-session";
 import { expect, test } from "vitest";
-import { client, errorsLogged, serve, Visitor } from "./support.js";
+import { client, errorsLogged, serve, urls, Visitor } from "./support.js";
 
 declare module "express-session" {
   interface SessionData {
@@ -25,6 +26,9 @@ async function start(options: SessionStoreOptions, settings: Partial<SessionOpti
   });
   app.get("/logout", (request, response, next) => {
     request.session.destroy((error) => (error ? next(error) : response.send("bye")));
+  });
+  app.get("/save", (request, response, next) => {
+    request.session.save((error) => (error ? next(error) : response.send("saved")));
   });
   app.get("/user", (request, response) => response.send(request.session.user ?? "nobody"));
   app.get("/slow/:action", async (request, response) => {
@@ -80,6 +84,32 @@ test("a session lasts as long as its cookie, and a request prolongs it", async (
 
   const ageless = await start({ ttl: "2h" });
   expect(await secondsLeft(`:${(await mia.open(`${ageless.url}/login`)).text}`)).toBeCloseTo(7200, -2);
+});
+
+test("a save keeps a session that only touches have prolonged", async () => {
+  const { url } = await start({ prefix: "rolling" }, { rolling: true, cookie: { maxAge: 3_600_000 } });
+  const mia = new Visitor();
+  const name = `rolling:${(await mia.open(`${url}/login`)).text}`;
+  // A touch changes the ttl of the key, but not the cookie in its value.
+  const bucket = client.bucket<string>("express-session");
+  const data = JSON.parse((await bucket.get(name)) as string);
+  await bucket.put(name, JSON.stringify({ ...data, cookie: { ...data.cookie, expires: new Date(1) } }), { ttl: "1m" });
+  expect((await mia.open(`${url}/save`)).text).toBe("saved");
+  expect((await mia.open(`${url}/user`)).text).toBe("mia");
+});
+
+test("a deleted bucket is declared again", async () => {
+  const bucket = client.bucket("sessions-deleted");
+  const { url, store } = await start({ bucket: bucket.name });
+  await promisify(store.length).call(store);
+  for (const node of urls) {
+    await fetch(`${node}/v1/buckets/${bucket.name}`, { method: "DELETE" });
+    await expect.poll(() => new Client(node).bucket(bucket.name).declaration(), { timeout: 10_000 }).toBeFalsy();
+  }
+  const mia = new Visitor();
+  await mia.open(`${url}/login`);
+  expect(await bucket.declaration()).toMatchObject({ consistency: "strong" });
+  expect((await mia.open(`${url}/user`)).text).toBe("mia");
 });
 
 test("the optional methods see only their prefix", async () => {

@@ -50,12 +50,44 @@ describe.each([
     expect([await keyv.delete("b"), await keyv.delete("b")]).toEqual([true, false]);
   });
 
+  test("clear refuses a store that two namespaces share", async () => {
+    const logged = errorsLogged();
+    vi.spyOn(console, "warn").mockImplementation(() => {});
+    const Keyv = (version === 5 ? Keyv5 : Keyv6) as typeof Keyv6;
+    const store = new KeyvStore(client);
+    const first = new Keyv(store, { namespace: `v${version}-first` });
+    first.on("error", () => {});
+    const second = new Keyv(store, { namespace: `v${version}-second` });
+    await second.set("k", 1);
+    await first.clear();
+    expect(await second.get("k")).toBe(1);
+    expect(logged).toEqual([expect.stringContaining("a store of its own")]);
+    await expect(store.clear()).rejects.toThrow(SetupError);
+  });
+
   test("the nodes remove what has expired", async () => {
     const keyv = open("expiry");
     await keyv.set("k", 1, 300);
     const names = async () => (await client.bucket("keyv").keys(`v${version}-expiry:`).next()).value;
     await expect.poll(names, { timeout: 10_000 }).toBeUndefined();
   });
+});
+
+test("a value that is too large deletes the old one", async () => {
+  errorsLogged();
+  const store = new KeyvStore(client);
+  store.namespace = "large";
+  const [keys, value] = [["a", "b", "c", "d", "e"], "x".repeat(2 ** 20 + 1)];
+  await store.setMany(keys.map((key) => ({ key, value: "old" })));
+  await expect(store.set("a", value)).rejects.toMatchObject({ status: 413 });
+  const entries = [
+    { key: "b", value },
+    { key: "c", value },
+    { key: "d", value, ttl: 60_000 },
+    { key: "e", value: "new" },
+  ];
+  await expect(store.setMany(entries)).rejects.toMatchObject({ status: 413 });
+  expect(await store.getMany(keys)).toEqual([undefined, undefined, undefined, undefined, "new"]);
 });
 
 test("a value without a ttl outlasts the ttl of its bucket", async () => {
