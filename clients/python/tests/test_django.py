@@ -217,7 +217,7 @@ def test_wrong_bucket_is_refused_until_it_is_repaired(cluster: LocalCluster, cli
         SessionStore("x" * 32).load()
 
     client.bucket("django-used").put("k", "of another program")
-    with pytest.raises(ImproperlyConfigured, match="annulus bucket declare django-used --consistency strong"):
+    with pytest.raises(ImproperlyConfigured, match=r"already holds keys\. .*declare django-used --consistency strong"):
         open_cache(cluster, "", bucket="django-used").clear()
 
 

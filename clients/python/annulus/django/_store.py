@@ -103,6 +103,8 @@ class Store(Values):
         if declaration := (yield from self._declaration()):
             return declaration
         reason = f", and declaring it has failed ({failure})" if failure else ""
+        if failure and failure.type == "urn:annulus:problem:bucket-holds-keys":
+            reason = ", and already holds keys"
         raise self._refusal(f"the bucket {self.name} is not declared{reason}") from failure
 
     def _refusal(self, finding: str) -> ImproperlyConfigured:
