@@ -88,6 +88,9 @@ class Pod:
         folder.mkdir(parents=True, exist_ok=True)
         os.chown(folder, 0, self.group)
         folder.chmod(0o2775)
+        if settings := volume.get("configMap"):
+            for name, text in self.read("configmaps", settings["name"]).items():
+                (folder / name).write_text(text)
         if files := volume.get("secret") or volume.get("projected"):
             content = folder / f"..{time.monotonic_ns()}"
             content.mkdir()

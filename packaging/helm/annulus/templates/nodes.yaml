@@ -5,16 +5,24 @@
 {{- $scheme := include "annulus.scheme" . -}}
 {{- $selector := include "annulus.selector" (list . "node") -}}
 # What depends on the number of nodes. It is not in the pod's template, so scaling restarts no node.
-# A new cluster needs all pods, and each pod dials only these. So pods that are added later cannot form a second cluster.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- include "annulus.metadata" (list . "node" "-members") | nindent 2 }}
 data:
   ANNULUS_JOIN: {{ include "annulus.addresses" (list . "" .Values.ports.peer) | quote }}
-  # Empty means not set.
-  ANNULUS_BOOTSTRAP_EXPECT: "{{ if .Values.bootstrap }}{{ .Values.replicas }}{{ end }}"
   ANNULUS_REPLICAS: "{{ .Values.copies }}"
+---
+# Each pod has a file, and a new cluster needs all of these pods. So pods that are added later cannot form a second cluster.
+# A pod that `kubectl scale` adds has no file, and does not start. With a shared `bootstrap-expect = 1`, it would found a cluster alone.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "annulus.metadata" (list . "node" "-pods") | nindent 2 }}
+data:
+  {{- range until (int .Values.replicas) }}
+  {{ $name }}-{{ . }}.toml: "{{ if $.Values.bootstrap }}bootstrap-expect = {{ $.Values.replicas }}{{ end }}"
+  {{- end }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -63,6 +71,7 @@ spec:
         args:
         - serve
         - --name=$(POD_NAME)
+        - --config=/pods/$(POD_NAME).toml
         - --data-dir=/data/node
         - --http={{ .Values.listenAddress }}:{{ .Values.ports.http }}
         - --peer={{ .Values.listenAddress }}:{{ .Values.ports.peer }}
@@ -113,6 +122,7 @@ spec:
         volumeMounts:
         - {name: data, mountPath: /data}
         - {name: tmp, mountPath: /tmp}
+        - {name: pods, mountPath: /pods, readOnly: true}
         {{- if $secret }}
         - {name: node, mountPath: /tls/node, readOnly: true}
         {{- include "annulus.adminMount" . | nindent 8 }}
@@ -122,6 +132,7 @@ spec:
         {{- end }}
       volumes:
       - {name: tmp, emptyDir: {}}
+      - {name: pods, configMap: {name: {{ $name }}-pods}}
       {{- if $secret }}
       - name: node
         secret: {secretName: {{ quote $secret }}, defaultMode: 0440}
