@@ -155,8 +155,9 @@ def defaults(kubelet: Kubelet) -> None:
     zones = {node["name"]: node["zone"] for node in json.loads(release.annulus("status --json"))["nodes"]}
     assert zones == {pod.name: pod.metadata["labels"][ZONE] for pod in first}, zones
     assert sorted(zones.values()) == ["a", "b", "c"], zones
-    said = refusal(lambda: release.upgrade("storage.size=20Gi,fullnameOverride=other"))
+    said = refusal(lambda: release.upgrade("storage.size=20Gi,fullnameOverride=other,tls.pemSecret=files"))
     assert "storage.size is 20Gi" in said and "new, empty volumes" in said, said
+    assert "would split the cluster" in said, said
 
     old = release.pod("annulus-2")
     kubelet.stale[f"annulus-2.annulus-nodes.{release.namespace}.{DOMAIN}"] = old.address
@@ -296,6 +297,13 @@ def other_values(kubelet: Kubelet) -> None:
     release.say("the API server accepts all other values")
     release.helm("uninstall", "annulus")
 
+    release = Release(kubelet, "switch")
+    release.install("nodeSelector.disk=ssd")
+    release.upgrade("tls.pemSecret=files,options.allow-plain=all")
+    release.upgrade("tls.pemSecret=,options.allow-plain=null")
+    release.say("allow-plain permits the switch to certificates, and back")
+    release.helm("uninstall", "annulus")
+
     release = Release(kubelet, "secret")
     # Any authority would do. This one is at hand.
     manifests = run(
@@ -320,6 +328,15 @@ def other_values(kubelet: Kubelet) -> None:
     with socket.create_connection((pod.address, HTTP_PORT), 10) as connection:
         ssl.create_default_context(cafile=public).wrap_socket(connection, server_hostname="db.example.com").close()
     release.say("a node serves with the certificates of a secret")
+
+    said = refusal(lambda: release.upgrade("tls.secret=,tls.adminSecret=,tls.httpSecret="))
+    assert "without credentials" in said, said
+
+    run("kubectl", "scale", "--namespace=secret", "statefulset/annulus", "--replicas=2")
+    added = release.pod("annulus-1")
+    until("the end of the added node", lambda: added.restarts, 30)
+    assert "annulus-1.toml" in (added.folder / "log").read_text()
+    release.say("a pod that the chart does not know cannot found a cluster")
     release.helm("uninstall", "annulus")
 
 

@@ -38,6 +38,10 @@ WRONG = [
         "restore.arguments={--accounts}": "restore.place is missing",
     },
     {
+        "env[0].name=ANNULUS_ENGINE,env[0].value=memory": "ANNULUS_ENGINE",
+        "env[1].name=ANNULUS_CACHE_BYTES,env[1].value=2GiB": "cache-bytes is 2GiB",
+        "options.drain-timeout=1m30s,terminationGracePeriodSeconds=97": "terminationGracePeriodSeconds is 97",
+        "options.config=/tmp/a": "options.config",
         "tls.pemSecret=files,tls.certManager.enabled=true": "tls.certManager.enabled and tls.pemSecret",
         "backup.enabled=true": "backup.tokenSecret is missing",
         "backup.place=/backup/shop": "needs backup.claim",
@@ -55,7 +59,7 @@ OTHERS = [
     "backup.enabled=true,backup.place=s3://backups/shop,backup.tokenSecret=token,backup.envSecret=s3",
     "backup.serviceAccountName=backup,restore.place=s3://backups/old,podSecurityContext.fsGroup=null",
     "monitoring.podMonitor=true,monitoring.tokenSecret=token,monitoring.rules=true,monitoring.dashboard=true",
-    "monitoring.labels.release=prometheus",
+    "monitoring.labels.release=prometheus,options.drain-timeout=1min 30s,terminationGracePeriodSeconds=98",
 ]
 
 

@@ -21,8 +21,25 @@
 {{- include "annulus.number" (list . $units) -}}
 {{- end -}}
 
+{{- /* Adds the parts of a time, such as 1m30s or "1min 30sec". */ -}}
 {{- define "annulus.seconds" -}}
-{{- include "annulus.number" (list . (dict "ms" 0.001 "s" 1 "m" 60 "h" 3600)) -}}
+{{- $units := dict -}}
+{{- range $names, $factor := dict "ms msec millis" 0.001 "s sec secs second seconds" 1 "m min mins minute minutes" 60 "h hr hrs hour hours" 3600 "d day days" 86400 "w wk wks week weeks" 604800 -}}
+{{- range splitList " " $names }}{{ $_ := set $units . $factor }}{{ end -}}
+{{- end -}}
+{{- $sum := 0 -}}
+{{- range regexFindAll "[0-9.]+ *[a-zA-Z]+" (toString .) -1 }}{{ $sum = addf $sum (include "annulus.number" (list . $units)) }}{{ end -}}
+{{- $sum -}}
+{{- end -}}
+
+{{- /* The options of the nodes as JSON, with those that `env` sets. As in the nodes, `options` overrides `env`. */ -}}
+{{- define "annulus.options" -}}
+{{- $options := dict -}}
+{{- range .Values.env -}}
+{{- if and (hasPrefix "ANNULUS_" .name) .value }}{{ $_ := set $options (trimPrefix "ANNULUS_" .name | lower | replace "_" "-") .value }}{{ end -}}
+{{- end -}}
+{{- range $option, $value := .Values.options }}{{ $_ := set $options $option $value }}{{ end -}}
+{{- toJson $options -}}
 {{- end -}}
 
 {{- /* Each check prints one line for each problem, so that the user sees all of them at once. */ -}}
@@ -33,7 +50,7 @@
 {{- with trim . }}{{ $problems = append $problems . }}{{ end -}}
 {{- end -}}
 {{- end -}}
-{{- if $problems }}{{ fail (printf "the values are refused, and nothing was changed:\n- %s" (join "\n- " $problems)) }}{{ end -}}
+{{- if $problems }}{{ fail (printf "the values are refused, and nothing was changed:\n- %s" (uniq $problems | join "\n- ")) }}{{ end -}}
 {{- end -}}
 
 {{- define "annulus.check.names" }}
@@ -65,7 +82,7 @@
 
 {{- define "annulus.check.options" }}
 {{ $options := .Values.options | default dict }}
-{{ $owners := dict "replicas" "copies" "bootstrap-expect" "bootstrap" "join" "replicas" "data-dir" "storage" "certificate" "tls" "http-certificate" "tls.httpSecret" }}
+{{ $owners := dict "replicas" "copies" "config" "options" "bootstrap-expect" "bootstrap" "join" "replicas" "data-dir" "storage" "certificate" "tls" "http-certificate" "tls.httpSecret" }}
 {{ $owners = merge $owners (dict "name" "fullnameOverride" "http" "ports.http" "peer" "ports.peer" "advertise-http" "clusterDomain" "advertise-peer" "clusterDomain") }}
 {{ range $option, $owner := $owners }}
   {{ if hasKey $options $option }}
@@ -76,8 +93,9 @@
     env: the chart sets the option of {{ $variable }}; use the setting {{ $owner }}
   {{ end }}{{ end }}
 {{ end }}
+{{ $options = include "annulus.options" . | fromJson }}
 {{ if eq (toString $options.engine) "memory" }}
-  options.engine is memory, so each upgrade would empty the nodes; remove it
+  options.engine, or ANNULUS_ENGINE in env, is memory, so each upgrade would empty the nodes; remove it
 {{ end }}
 {{ $delay := get $options "drain-delay" | default "7s" }}
 {{ $timeout := get $options "drain-timeout" | default "20s" }}
@@ -87,7 +105,7 @@
 {{ end -}}
 
 {{- define "annulus.check.sizes" }}
-{{ $options := .Values.options | default dict }}
+{{ $options := include "annulus.options" . | fromJson }}
 {{ range $setting, $resources := dict "resources" .Values.resources "backup.resources" .Values.backup.resources }}
   {{ range $kind, $limit := ($resources).limits }}
     {{ $request := get ($resources.requests | default dict) $kind }}
@@ -172,9 +190,11 @@
 {{- /* Compares the values with what runs. `helm template` sees nothing here. */ -}}
 {{- define "annulus.check.upgrade" }}
 {{ $name := include "annulus.name" . }}
+{{ $pods := list }}
 {{ range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
   {{ $labels := .metadata.labels | default dict }}
   {{ if and (eq (get $labels "app.kubernetes.io/name") "annulus") (eq (get $labels "app.kubernetes.io/instance") $.Release.Name) }}
+    {{ $pods = append $pods .spec.template }}
     {{ $claim := (first .spec.volumeClaimTemplates).spec }}
     {{ $size := $claim.resources.requests.storage }}
     {{ if ne .metadata.name $name }}
@@ -188,4 +208,21 @@
     {{ end }}
   {{ end }}
 {{ end }}
+{{/* While an upgrade is in progress, some pods still run with the template before it. */}}
+{{ $selector := include "annulus.selector" (list . "node") | fromYaml }}
+{{ range (lookup "v1" "Pod" .Release.Namespace "").items }}
+  {{ $labels := pick (.metadata.labels | default dict) "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/component" }}
+  {{ if and (deepEqual $labels $selector) (eq .status.phase "Running") }}{{ $pods = append $pods . }}{{ end }}
+{{ end }}
+{{ $secure := include "annulus.nodeSecret" . }}
+{{ $allowsPlain := eq (toString (get (.Values.options | default dict) "allow-plain")) "all" }}
+{{ $steps := "see docs/security.md#switch-a-running-cluster" }}
+{{ range $pods }}{{ range .spec.containers }}{{ if eq .name "annulus" }}
+  {{ $hasCertificate := contains " --certificate=" (join " " .args) }}
+  {{ if and $secure (not $hasCertificate) (not $allowsPlain) }}
+    tls is set, but nodes run without certificates, so this upgrade would split the cluster; set options.allow-plain to all until all pods have restarted; {{ $steps }}
+  {{ else if and (not $secure) $hasCertificate (not (has "--allow-plain=all" .args)) }}
+    tls is not set, but nodes run with certificates, so they would serve all data without credentials; pass your settings with -f, or first restart all pods with options.allow-plain set to all; {{ $steps }}
+  {{ end }}
+{{ end }}{{ end }}{{ end }}
 {{ end -}}
