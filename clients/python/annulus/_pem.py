@@ -75,7 +75,10 @@ class Parts:
             if label in KEYS and "Proc-Type: 4,ENCRYPTED" in rest:
                 self._no_key = ENCRYPTED
             elif label in KEYS:
-                self._keys.append(regular(path, label, rest))
+                try:
+                    self._keys.append(regular(path, label, rest))
+                except ValueError:
+                    self._no_key = f"its block {label} is damaged or incomplete"
             elif label in CERTIFICATES:
                 self._certificates.append(regular(path, label, rest).replace("X509 ", ""))
             self._no_key = OTHER_KEYS.get(label, self._no_key)
