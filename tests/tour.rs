@@ -280,8 +280,16 @@ const COMMANDS: [&str; 31] = [
     "export",
 ];
 
-/// Options of cargo, systemctl and `tests/released`, and common to all programs, that the documents may name.
-const OTHER_OPTIONS: [&str; 5] = ["--changed", "--help", "--now", "--test", "--workspace"];
+/// Options of cargo, Helm, systemctl and `tests/released`, and common to all programs, that the documents may name.
+const OTHER_OPTIONS: [&str; 7] = [
+    "--changed",
+    "--help",
+    "--now",
+    "--test",
+    "--workspace",
+    "--force-conflicts",
+    "--no-hooks",
+];
 
 /// The files that declare the options of the other tools in this repository.
 const TOOLS: [&str; 4] = [
