@@ -44,6 +44,26 @@ impl Cluster {
 }
 
 #[test]
+fn a_repair_of_all_buckets_spares_one_that_the_source_has_lost_entirely() {
+    let (mut source, standby) = (Cluster::start(3), Cluster::start(1));
+    source.command("bucket declare single --n 1");
+    source.write("single/k", "v");
+    standby.follow_all(&source);
+    let owner = source.get(0, "/v1/ring/single/k").json()["owners"][0].clone();
+    source.wipe((0..3).find(|node| owner == source.flag(*node, "--name")).unwrap());
+    standby.await_difference("dr");
+    standby.command_ending(1, "link verify dr");
+    let refused = standby.command_ending(1, "link repair dr --keep source");
+    assert!(refused.contains("or has lost all its keys"), "{refused}");
+    assert_eq!(standby.get(0, "/v1/kv/single/k").text(), "v");
+
+    source.write("single/other", "w");
+    standby.command_ending(1, "link verify dr");
+    standby.command("link repair dr --keep source");
+    assert_eq!(standby.contents("single"), source.contents("single"));
+}
+
+#[test]
 fn what_a_source_has_lost_stays_at_its_standby_and_is_brought_back_once() {
     const KEYS: usize = 24;
     let (mut source, standby) = (Cluster::start(3), Cluster::start(1));

@@ -198,7 +198,7 @@ pub struct KnownSource {
     pub role: SourceRole,
     /// Whether it follows this bucket.
     pub follows_back: bool,
-    /// Whether its bucket is not declared, has no link, and has shown no key.
+    /// Whether its bucket has shown no key, and is either not declared and without links, or may have been lost.
     pub lacks_bucket: bool,
     /// The link that has made it a standby of this bucket: [`LinkRecord::created`] there, and [`Link::declared`] here at that time.
     pub standby_link: Option<(u64, u64)>,

@@ -276,6 +276,27 @@ pub(super) fn new_value(number: u64) -> NewValue {
     }
 }
 
+/// Gives a key of such a bucket a value.
+pub(super) fn any_write(policy: ConflictPolicy) -> Operation {
+    let change = match policy {
+        ConflictPolicy::Counter => Change::Increment(NonZeroI64::new(1).expect("it is not 0")),
+        ConflictPolicy::Set => Change::Add(Element::parse("0".into()).expect("it is short")),
+        ConflictPolicy::Map => Change::Set {
+            field: Field::parse("f0".to_owned()).expect("it is short"),
+            value: "0".into(),
+            content_type: None,
+        },
+        ConflictPolicy::Siblings | ConflictPolicy::LastWriteWins => {
+            return Operation::Write {
+                value: Some(new_value(0)),
+                token: None,
+                condition: None,
+            };
+        }
+    };
+    Operation::Change { change, token: None }
+}
+
 pub(super) fn strict() -> Options {
     Options {
         mode: Some(Mode::Strict),

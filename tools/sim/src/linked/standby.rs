@@ -47,6 +47,7 @@ impl Run<'_> {
         // A link that has stopped notices a further restore only when it goes on, and then ends its order.
         self.order_all(1, LinkTask::Verify)?;
         if self.plan.seed.is_multiple_of(3) {
+            self.allow_to_empty()?;
             self.order_all(1, LinkTask::Repair(Keep::Source))?;
         } else {
             self.keep_both()?;
@@ -104,6 +105,18 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// A link for all buckets refuses to empty one whose keys the source has lost. The operator does what its message says.
+    fn allow_to_empty(&mut self) -> Stage {
+        if !self.links.for_all {
+            return Ok(());
+        }
+        for bucket in self.clients.buckets {
+            let write = clients::any_write(bucket.1);
+            self.insist(0, &clients::request((bucket, KEYS), write, clients::strict()))?;
+        }
+        self.order_all(1, LinkTask::Verify).map(drop)
+    }
+
     /// Does what `annulus link repair --keep both` does. A counter may not allow that, and then the operator keeps the source.
     fn keep_both(&mut self) -> Stage {
         // A verification can make a link doubt what it has believed so far.
@@ -125,6 +138,7 @@ impl Run<'_> {
                 .iter()
                 .any(|link| link.differs && link.covers.bucket() == counters)
         {
+            self.allow_to_empty()?;
             self.insist(1, &order(0, counters, LinkTask::Repair(Keep::Source)))?;
         }
         Ok(())

@@ -12,6 +12,7 @@ use crate::catalog::origins::consumer_name;
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::declare::{Declaration, declare};
+use crate::control::links::view::would_empty_bucket;
 use crate::control::links::view::{link_view, link_views};
 use crate::io::{Call, Effect};
 use crate::requester::Requester;
@@ -143,10 +144,7 @@ fn order_link(control: &mut Control<'_>, name: LinkName, task: LinkTask) -> Resu
     };
     let at_risk = parts.filter_map(|part| links.progress_of(part)).find(is_at_risk);
     if let Some(progress) = at_risk.filter(|_| task == LinkTask::Repair(Keep::Source)) {
-        let (parameter, bucket) = ("keep", &progress.source_bucket);
-        let detail = format!(
-            "the source has no bucket {bucket}, so this would delete all keys; if you want that, declare the bucket there first"
-        );
+        let (parameter, detail) = ("keep", would_empty_bucket(progress));
         return Err(Failure::Invalid { parameter, detail });
     }
     let link = link.clone();

@@ -98,6 +98,21 @@ pub(super) fn waits_for(progress: &LinkProgress, task: LinkTask) -> Option<&Stri
     progress.error.as_ref().or(checks.hindrance.as_ref()).or(difference)
 }
 
+/// Why a link does not repair a bucket that its source lacks, and what an operator can do.
+pub(super) fn would_empty_bucket(progress: &LinkProgress) -> String {
+    let bucket = &progress.source_bucket;
+    if progress.is_part {
+        format!(
+            "the source has no bucket {bucket}, or has lost all its keys, so this would delete their last copies; `--keep both` brings \
+             them to the source; to delete them instead, write any key to that bucket there, and run `annulus link verify` first"
+        )
+    } else {
+        format!(
+            "the source has no bucket {bucket}, so this would delete all keys; if you want that, declare the bucket there first"
+        )
+    }
+}
+
 pub(super) fn link_warning(cluster: &Cluster, catalog: &Catalog, progress: &LinkProgress) -> Option<String> {
     if let Some(warning) = warning_about_writes(cluster, catalog, progress) {
         return Some(warning);

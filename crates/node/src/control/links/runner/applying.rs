@@ -77,8 +77,7 @@ impl Runner {
         match errand {
             Errand::Follow if question.since.is_none() => {
                 self.begin_copy(&tools.control, question.is_bucket_empty);
-                self.progress.source.lacks_bucket =
-                    facts.is_some_and(|facts| !facts.is_declared && facts.links.is_empty());
+                self.progress.source.lacks_bucket = facts.is_some_and(|facts| self.may_lack_bucket(facts));
             }
             Errand::Follow => {}
             Errand::Ends => {

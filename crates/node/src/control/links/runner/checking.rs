@@ -10,6 +10,7 @@ use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::links::runner::check::{Aim, Check, Pass};
 use crate::control::links::runner::{Errand, Runner};
+use crate::control::links::view::would_empty_bucket;
 use crate::data::store::Store;
 use crate::io::Severity;
 use crate::outbox::Outbox;
@@ -103,9 +104,10 @@ impl Runner {
             && let Some(check) = self.check.as_mut().filter(would_empty)
         {
             check.aim = Aim::Verify;
-            let (link, bucket) = (self.title(), &self.progress.source_bucket);
             let text = format!(
-                "Link {link} repairs nothing, because its source has no bucket {bucket}. To delete all keys, declare the bucket there first."
+                "Link {} repairs nothing: {}.",
+                self.title(),
+                would_empty_bucket(&self.progress)
             );
             outbox.log(Severity::Warn, text);
         }

@@ -1,7 +1,7 @@
 //! Keeps what a source says about itself.
 
 use annulus_causality::Reach;
-use annulus_coordinator::{Followed, LinkRole};
+use annulus_coordinator::{Followed, LinkRole, SourceFacts};
 use annulus_protocol::SourceRole;
 
 use crate::catalog::Catalog;
@@ -21,6 +21,7 @@ impl Runner {
         let Some(facts) = &followed.facts else {
             return self.hear_first_version(followed);
         };
+        self.progress.source.lacks_bucket &= self.may_lack_bucket(facts);
         let source = &mut self.progress.source;
         let standbys = || facts.links.iter().filter(|link| link.is_standby);
         source.role = match (standbys().next(), standbys().all(|link| link.leads_back)) {
@@ -29,7 +30,6 @@ impl Runner {
             (Some(_), false) => SourceRole::OtherStandby,
         };
         source.follows_back = facts.links.iter().any(|link| link.leads_back);
-        source.lacks_bucket &= !facts.is_declared && facts.links.is_empty();
         (source.origin, source.loss) = (Some(facts.origin), facts.losses.last);
         hear_standby_link(&mut source.standby_link, &self.link, &facts.links);
         let basis = &mut self.progress.checks.basis;
@@ -37,6 +37,13 @@ impl Runner {
             basis.source_loss = facts.losses.hidden;
             self.doubt();
         }
+    }
+
+    /// Whether the source lacks the bucket, unless it shows a key. A declaration outlives the loss of all keys. And an order for all buckets
+    /// does not show that the operator has thought of this one.
+    pub(super) fn may_lack_bucket(&self, facts: &SourceFacts) -> bool {
+        let is_unknown = !facts.is_declared && facts.links.is_empty();
+        is_unknown || (self.progress.is_part && facts.losses.certain > 0)
     }
 
     /// Such a source does not name its origin, but most of its keys show it.
