@@ -238,7 +238,7 @@ fn a_bucket_begins_anew_only_when_the_standby_has_its_last_deletes() {
     standby.await_following("dr");
     assert_eq!(
         ["few/k", "locks/k"].map(|key| standby.get(0, &format!("/v1/kv/{key}")).status),
-        [404; 2]
+        [404, 409]
     );
 }
 

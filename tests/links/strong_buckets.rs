@@ -118,6 +118,11 @@ fn a_standby_that_lacks_a_strong_bucket_says_so_and_does_not_switch() {
         standby.declaration("locks")["consistency"] == "strong"
     });
     assert_eq!(standby.put(0, "/v1/kv/locks/k", b"v").status, 409);
+    for path in ["/v1/kv/locks/k", "/v1/kv/locks/k?stale=true"] {
+        let read = standby.get(0, path);
+        assert_eq!(read.status, 409, "the lock must not look free");
+        assert!(read.text().contains("only the source has the keys"), "{}", read.text());
+    }
     assert!(standby.command("link promote dr").contains("lacks the keys of locks"));
 
     // Programs repeat their declarations. They must not find the lock free.

@@ -184,9 +184,10 @@ pub enum Failure {
         "this Idempotency-Key was used for another request; use a new key for each request, and the same one only for its retries"
     )]
     IdempotencyKeyReused,
-    /// `409`: a strong bucket cannot follow another cluster.
+    /// `409`: a strong bucket would follow another cluster, or a standby is asked for a key that no link can bring.
     #[error(
-        "bucket {bucket} cannot be strong and follow another cluster, because the writes of a link ignore conditions"
+        "bucket {bucket} cannot be strong and follow another cluster, because the writes of a link ignore conditions; \
+         only the source has the keys of a strong bucket"
     )]
     StrongFollower {
         /// The name of the bucket.
@@ -210,9 +211,7 @@ pub enum Failure {
         outcome: Outcome,
     },
     /// `503`: too few replicas can answer.
-    #[error(
-        "{required} replicas are required and only {answered} of {n} can answer: others are down, or are catching up after a restart"
-    )]
+    #[error("{}", too_few(*required, *answered, *n))]
     QuorumUnreachable {
         /// The number of answers that the request needs.
         required: u8,
@@ -280,6 +279,17 @@ pub enum Failure {
         /// Which record.
         detail: String,
     },
+}
+
+fn too_few(required: u8, answered: u8, n: u8) -> String {
+    let others = "others are down, or are catching up after a restart";
+    if answered < required {
+        format!("{required} replicas are required and only {answered} of {n} can answer: {others}")
+    } else {
+        format!(
+            "{answered} of {n} replicas can answer, but too few of the further ones that a change of the ring or a region requires: {others}"
+        )
+    }
 }
 
 impl Failure {

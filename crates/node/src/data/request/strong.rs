@@ -295,8 +295,8 @@ impl Requests {
         let is_awaited = work.asked == Some((from, attempt));
         let reason = match told {
             Told::Transacted(transacted) if transacted.results.len() == work.transaction.lines.len() => {
-                let answer = answer_of(cx, work, transacted);
-                return self.reply(cx, task.requester, Ok(answer));
+                let reply = check_absent_keys(cx, work, &transacted).map(|()| answer_of(cx, work, transacted));
+                return self.reply(cx, task.requester, reply);
             }
             // These are remembered like a success, so they hold for all attempts.
             Told::Failed(
@@ -353,6 +353,19 @@ fn nearest_copy(cluster: &Cluster, group: Group, refusals: u32) -> Option<NodeId
         )
     });
     owners.get((refusals as usize).checked_rem(owners.len())?).copied()
+}
+
+/// A standby cannot know that a key is absent. Otherwise a program would find a lock free that somebody holds at the source.
+fn check_absent_keys(cx: &Context<'_>, work: &StrongWork, transacted: &Transacted) -> Result<(), Failure> {
+    let Transaction { bucket, lines, .. } = &work.transaction;
+    let mut results = lines.iter().zip(&transacted.results);
+    let has_absent =
+        results.any(|(line, result)| line.action == Action::Get && !matches!(result, LineResult::Found(_)));
+    if has_absent && !work.transaction.writes() && cx.catalog.links().check_no_standby(bucket).is_err() {
+        let bucket = bucket.to_string();
+        return Err(Failure::StrongFollower { bucket });
+    }
+    Ok(())
 }
 
 /// The answer in the form that the client expects.
