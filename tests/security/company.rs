@@ -269,6 +269,28 @@ fn clients_get_the_public_certificate_whose_authority_admits_nobody() {
 }
 
 #[test]
+fn the_public_certificate_is_the_renewed_one_and_that_of_an_authority_gets_a_warning() {
+    let mut cluster = Cluster::start_secure(1, &[]);
+    let (file, key) = (cluster.path().join("public"), KeyPair::generate().unwrap());
+    let mut expired = parameters("old", &["db.example"]);
+    expired.not_after = (SystemTime::now() - DAY).into();
+    let [expired, renewed, authority] = [
+        expired,
+        parameters("new", &["db.example"]),
+        as_authority(parameters("root", &["db.example"])),
+    ]
+    .map(|parameters| parameters.self_signed(&key).unwrap().pem());
+    fs::write(&file, [key.serialize_pem(), expired, renewed].concat()).unwrap();
+    cluster.kill(0);
+    cluster.add_flag(0, "--http-certificate", file.to_str().unwrap());
+    cluster.restart(0);
+    let warns = || cluster.get(0, "/v1/overview").text().contains("that of an authority");
+    assert!(!warns());
+    fs::write(&file, key.serialize_pem() + &authority).unwrap();
+    eventually("the warning", warns);
+}
+
+#[test]
 fn a_certificate_that_names_nobody_gives_no_rights_and_takes_none() {
     let cluster = Cluster::start_secure(1, &[]);
     let (token, file) = (cluster.add_account("a --monitor"), cluster.path().join("scraper"));

@@ -18,9 +18,14 @@ pub(crate) struct HttpCertificate {
 
 impl HttpCertificate {
     pub(crate) fn of(parts: &Parts) -> Result<HttpCertificate, CredentialsError> {
-        let CertifiedKey { cert: all, key, .. } = parts.identity()?;
+        let all = parts.identity()?.cert;
         let mut others = all.into_iter().map(Certificate::parse).collect::<Result<Vec<_>, _>>()?;
-        let certificate = others.remove(0);
+        // After a renewal with the same key, a file may still have the earlier certificate too.
+        let is_usable = |one: &Certificate| {
+            parts.key_of(&one.der).is_ok() && !one.is_authority && check_time(one.begins, one.expires).is_ok()
+        };
+        let certificate = others.remove(others.iter().position(is_usable).unwrap_or(0));
+        let key = parts.key_of(&certificate.der)?;
         check_time(certificate.begins, certificate.expires)?;
         // TLS 1.2 wants each certificate to be followed by the one that has signed it.
         let (mut chain, mut last) = (vec![certificate.der.clone()], certificate.clone());

@@ -308,6 +308,12 @@ impl Security {
             let remedy = "renew the one in --http-certificate";
             warning_of_end("certificate for clients", http.begins, http.expires, remedy)
         }));
+        if http.is_some_and(|http| http.is_authority) {
+            let remedy = "get one with `basicConstraints=CA:FALSE`";
+            warnings.push(format!(
+                "the certificate in --http-certificate is that of an authority, so the commands and some clients refuse it; {remedy}"
+            ));
+        }
         if trust.access.revoked.contains(&own.serial) {
             warnings.push(format!(
                 "the certificate is revoked, so other nodes refuse this one; {renew}"
