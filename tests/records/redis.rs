@@ -110,6 +110,10 @@ fn a_real_redis_is_copied() {
         &many("'RPUSH', 'a*long', i"),
         &many("'SADD', 'huge', string.rep('x', 4000) .. i"),
         r#"HSET binary a "\xff""#,
+        "SELECT 3",
+        "SETRANGE large 2000000 x",
+        "SET small x",
+        "EVAL \"for i = 1, 600 do redis.call('SET', string.rep('k', 20000) .. i, i) end\" 0",
         "QUIT\r\n",
     ];
     let mut socket = TcpStream::connect((host, port)).unwrap();
@@ -141,4 +145,9 @@ fn a_real_redis_is_copied() {
         said.contains("b/huge: it has more than 8 MiB") && said.contains("not UTF-8"),
         "{said}"
     );
+
+    let dry = format!("import redis://:s%40cret@{host}:{port}/3 -b other --dry-run");
+    assert!(fails(&cluster, &dry, "", "601 failed").contains("would store 1 "));
+    fails(&cluster, &(dry + " --prefix large"), "", "other/large");
+    assert_eq!(cluster.get(0, "/v1/kv/other/small").status, 404);
 }

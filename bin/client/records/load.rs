@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 
 use super::{Found, Record};
 use crate::client::{
+    archive::try_put,
     each::Pool,
     failure::Failure,
     output,
@@ -68,7 +69,11 @@ impl Load {
         let reading = tokio::task::spawn_blocking(move || collect(source, &sender));
         let (load, mut is_hopeless) = (Arc::new(self), false);
         let mut pool = Pool::new(load.concurrency, IN_PROGRESS);
-        while let Some(Batch { found, bytes }) = batches.recv().await {
+        let mut fitting_bytes = 0;
+        while let Some(Batch { mut found, bytes }) = batches.recv().await {
+            if load.is_dry {
+                load.try_sizes(&mut found, &mut fitting_bytes).await?;
+            }
             let records = load.sort_out(found, report);
             let mut done = |written| is_hopeless |= load.count(written, report);
             pool.make_room(bytes, &mut done).await?;
@@ -89,6 +94,31 @@ impl Load {
             .await
             .map_err(|error| Failure::new(format!("a task failed: {error}")))?;
         read.map_err(Failure::new)
+    }
+
+    /// Finds the records that a node refuses as too large, without writing. Values up to `fitting_bytes` are known to fit.
+    async fn try_sizes(&self, found: &mut [Found], fitting_bytes: &mut usize) -> Result<(), Failure> {
+        for found in found {
+            if let Found::Record(Record { key, put, .. }) = found
+                && put.bytes.len() > *fitting_bytes
+            {
+                match try_put(&self.client, &self.bucket, key, put.bytes.len()).await? {
+                    // Twice the size is tried too, so that growing values need few requests.
+                    None if try_put(&self.client, &self.bucket, key, 2 * put.bytes.len())
+                        .await?
+                        .is_none() =>
+                    {
+                        *fitting_bytes = 2 * put.bytes.len();
+                    }
+                    None => *fitting_bytes = put.bytes.len(),
+                    Some(problem) => {
+                        let (key, why) = (take(key), problem.to_string());
+                        *found = Found::Failed { key, why };
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Reports what needs no request, and returns the rest.

@@ -53,6 +53,7 @@ impl Connection {
 
     fn log_in(&mut self, address: &Address) -> Result<(), String> {
         let variable = std::env::var_os(PASSWORD_VARIABLE).filter(|password| !password.is_empty());
+        let is_overridden = variable.is_some() && address.password.is_some();
         let password = address
             .password
             .clone()
@@ -76,7 +77,14 @@ impl Connection {
             // The error for an unknown command repeats its arguments.
             Reply::Error(error) if password.is_some() => {
                 let error = error.split(", with args").next().unwrap_or_default();
-                return Err(format!("{address} refuses the user or the password: {error}"));
+                let hint = if is_overridden {
+                    format!(
+                        " The URL has a password, so {PASSWORD_VARIABLE} was not used. For a user alone, write redis://USER:@HOST"
+                    )
+                } else {
+                    String::new()
+                };
+                return Err(format!("{address} refuses the user or the password: {error}{hint}"));
             }
             _ => {}
         }

@@ -33,7 +33,16 @@ impl Scan {
         let Some(cursor) = self.cursor.take() else {
             return Ok(None);
         };
-        let reply = connection.ask(&[b"SCAN", &cursor, b"MATCH", &self.pattern, b"COUNT", b"500"])?;
+        let mut reply = Reply::TooLarge;
+        // Keys can be so long that fewer must be asked for.
+        for count in [&b"500"[..], b"20", b"1"] {
+            if reply == Reply::TooLarge {
+                reply = connection.ask(&[b"SCAN", &cursor, b"MATCH", &self.pattern, b"COUNT", count])?;
+            }
+        }
+        if reply == Reply::TooLarge {
+            return Err("Redis has a key whose name has megabytes; leave it out with --prefix".to_owned());
+        }
         let (cursor, keys) = page(&reply).ok_or_else(|| connection.unexpected("SCAN", &reply))?;
         self.cursor = (cursor != b"0").then(|| cursor.to_vec());
         let new = keys.iter().filter_map(|key| match key {
