@@ -40,15 +40,16 @@ fn limit_in(read: impl Fn(&Path) -> Option<String>) -> Option<Size> {
 }
 
 impl Options {
-    /// Lowers these defaults until they take less than 60 % of the limit together. The rest is for the index, the queues and the system's cache.
+    /// Lowers these defaults until they take half of the limit together. The rest is for the index, the queues and the system's cache.
+    /// A large value in progress needs many times its size: every owner receives, encodes and logs it, and freed memory is returned late.
     /// `chosen` has the options that the operator has set.
     pub(super) fn within(self, Size(limit): Size, chosen: &Options) -> Options {
         let mebibytes = |share: u64| Size((limit / share) >> 20 << 20);
         let count = |share: u64, each: u64| usize::try_from(limit / share / each).unwrap_or(usize::MAX).max(1);
         let one_value = chosen.max_value_bytes.or(self.max_value_bytes);
         Options {
-            cache_bytes: self.cache_bytes.min(Some(mebibytes(5))),
-            max_inflight_bytes: self.max_inflight_bytes.min(Some(mebibytes(16))).max(one_value),
+            cache_bytes: self.cache_bytes.min(Some(mebibytes(6))),
+            max_inflight_bytes: self.max_inflight_bytes.min(Some(mebibytes(64))).max(one_value),
             max_log_entries: self.max_log_entries.min(Some(count(16, LOG_ENTRY_BYTES))),
             max_connections: self.max_connections.min(Some(count(4, CONNECTION_BYTES))),
             ..self
@@ -101,13 +102,13 @@ mod tests {
     #[test]
     fn a_limit_lowers_only_the_defaults() {
         let load = |flags: &str, limit| load_within(&format!("--name n --data-dir d {flags}"), limit).expect(flags);
-        assert_eq!(load("", Some(Size(8 << 30))).to_toml(), load("", None).to_toml());
+        assert_eq!(load("", Some(Size(16 << 30))).to_toml(), load("", None).to_toml());
 
         let limit = Size(512 << 20);
         let small = load("", Some(limit));
         assert_eq!(
             (small.cache_bytes, small.max_inflight_bytes, small.max_connections),
-            (Size(102 << 20), Size(32 << 20), 8192)
+            (Size(85 << 20), Size(8 << 20), 8192)
         );
         assert_eq!(small.exceeds(limit), None);
 

@@ -9,6 +9,7 @@ use std::sync::{
 use bytes::Bytes;
 
 use crate::limits::{Limits, PAGE_BYTES};
+use crate::read_turns::ReadTurns;
 
 /// Counts and their limits, shared by all threads that serve clients.
 #[derive(Debug)]
@@ -18,6 +19,7 @@ pub(crate) struct Gate {
     feeds: Counted,
     bytes: Counted,
     page_bytes: Counted,
+    pub(crate) read_turns: ReadTurns,
 }
 
 /// A count with a limit.
@@ -61,6 +63,7 @@ impl Gate {
             feeds: Counted::new(limits.max_feeds()),
             bytes: Counted::new(limits.max_inflight_bytes),
             page_bytes: Counted::new(limits.max_inflight_bytes.max(PAGE_BYTES)),
+            read_turns: ReadTurns::new(limits),
         })
     }
 

@@ -23,6 +23,7 @@ mod parameters;
 mod percent;
 mod problem;
 mod range;
+mod read_turns;
 mod recent_bytes;
 pub mod recording;
 mod request_head;

@@ -20,7 +20,7 @@ pub struct Limits {
     /// A connection must have a lower file descriptor than this. The others are for the storage engine and for peers.
     pub files: usize,
     /// Most memory for the request bodies of all connections, in bytes. A request that would exceed it gets `429`. The pages of change feeds may
-    /// use as much again.
+    /// use as much again, and so may the values that are being read.
     pub max_inflight_bytes: usize,
     /// Most requests in progress on all connections. Further ones get `429`.
     pub max_inflight_requests: usize,

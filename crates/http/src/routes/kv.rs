@@ -108,7 +108,16 @@ pub(super) async fn ask<S: Service>(
         Operation::Write { condition, .. } => condition.clone(),
         _ => None,
     };
+    let (is_read, turns) = (request.operation == Operation::Get, &connection.server.gate.read_turns);
+    let _turn = if is_read && turns.are_needed() {
+        Some(Box::pin(turns.wait(request.options.timeout)).await?)
+    } else {
+        None
+    };
     let reply = connection.ask(session.with(request)).await;
+    if is_read {
+        turns.note(&reply);
+    }
     reply.map_err(|failure| match (failure, condition) {
         (Failure::ConditionFailed { etag, region }, Some(condition)) => {
             conditions::failed(&condition, etag).in_region(region.as_deref())

@@ -1,0 +1,99 @@
+//! Lets reads of large values take turns, so that their answers fit into memory.
+//!
+//! Nobody knows the size of a value before it is read. So each read reserves what recent ones have needed on average.
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use annulus_coordinator::{Answer, Reply};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::limits::Limits;
+use crate::problem::{OVERLOADED, Problem};
+
+/// Memory is reserved in these units. Smaller answers need no turn: the limit of requests bounds them well enough.
+const UNIT_BYTES: usize = 4 << 10;
+
+/// The average is that of about so many answers.
+const ANSWERS: usize = 8;
+
+/// How long a read without a `timeout` waits for its turn.
+const LONGEST_WAIT: Duration = Duration::from_secs(5);
+
+/// Shared by all threads that serve clients.
+#[derive(Debug)]
+pub(crate) struct ReadTurns {
+    free_units: Semaphore,
+    all_units: u32,
+    /// The average size of an answer. It is the largest value's at first, because all clients return at once after a restart.
+    usual_bytes: AtomicUsize,
+}
+
+impl ReadTurns {
+    pub(crate) fn new(limits: &Limits) -> ReadTurns {
+        let all_units = (limits.max_inflight_bytes / UNIT_BYTES).clamp(1, 1 << 28);
+        ReadTurns {
+            free_units: Semaphore::new(all_units),
+            all_units: all_units as u32,
+            usual_bytes: AtomicUsize::new(limits.max_value_bytes),
+        }
+    }
+
+    pub(crate) fn are_needed(&self) -> bool {
+        self.usual_bytes.load(Relaxed) >= UNIT_BYTES
+    }
+
+    /// Waits until there is memory for a usual answer. Keep the turn until the answer is there.
+    pub(crate) async fn wait(&self, timeout: Option<Duration>) -> Result<SemaphorePermit<'_>, Problem> {
+        let units = u32::try_from(self.usual_bytes.load(Relaxed) / UNIT_BYTES).unwrap_or(u32::MAX);
+        let turn = self.free_units.acquire_many(units.min(self.all_units));
+        match tokio::time::timeout(timeout.unwrap_or(LONGEST_WAIT), turn).await {
+            Ok(Ok(turn)) => Ok(turn),
+            _ => Err(OVERLOADED
+                .because("the node's memory for large values is used up by other reads; retry")
+                .fact("outcome", "none")),
+        }
+    }
+
+    /// Learns from the reply to a read. If threads overwrite each other's result, the average only changes a little later.
+    pub(crate) fn note(&self, reply: &Reply) {
+        let (usual, bytes) = (self.usual_bytes.load(Relaxed), reply.as_ref().map_or(0, value_bytes));
+        // Small values leave it alone. Otherwise each of their reads would write to memory that all threads share.
+        if usual.max(bytes) >= UNIT_BYTES {
+            self.usual_bytes
+                .store(usual - usual / ANSWERS + bytes / ANSWERS, Relaxed);
+        }
+    }
+}
+
+fn value_bytes(answer: &Answer) -> usize {
+    match answer {
+        Answer::Found(found) => found.versions.iter().map(|version| version.value.len()).sum(),
+        Answer::InSession { answer, .. } => value_bytes(answer),
+        _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use annulus_coordinator::Failure;
+
+    use super::*;
+
+    const AT_ONCE: Option<Duration> = Some(Duration::ZERO);
+
+    #[tokio::test]
+    async fn reads_take_turns_until_their_answers_prove_small() {
+        let turns = ReadTurns::new(&Limits {
+            max_inflight_bytes: 2 << 20,
+            ..Limits::default()
+        });
+        let (first, second) = (turns.wait(AT_ONCE).await, turns.wait(AT_ONCE).await);
+        assert!(first.is_ok() && second.is_ok() && turns.wait(AT_ONCE).await.is_err());
+        drop(first);
+        assert!(turns.wait(AT_ONCE).await.is_ok());
+
+        (0..50).for_each(|_| turns.note(&Err(Failure::IdempotencyKeyReused)));
+        assert!(!turns.are_needed());
+    }
+}
