@@ -313,6 +313,20 @@ fn a_region_whose_requests_fail_is_named_at_other_nodes() {
 }
 
 #[test]
+fn the_answer_says_if_a_dark_region_harms_only_undeclared_buckets() {
+    let mut world = cluster(false);
+    let spec = BucketSpec {
+        regions: Regions::new([("eu", 3), ("us", 3)], None).ok(),
+        ..BucketSpec::default()
+    };
+    declare(&mut world, "carts", spec);
+    ["n2", "n4", "n6"].into_iter().for_each(|node| world.kill(id(node)));
+    world.advance(30 * SECOND);
+    let said = availability(&mut world, id("n1"));
+    assert!(said.summary.contains("only undeclared buckets"), "{said:?}");
+}
+
+#[test]
 fn a_node_of_the_last_release_counts_but_is_named() {
     let mut world = World::with(3, |settings| {
         if settings.name.as_str() == "n3" {

@@ -316,6 +316,16 @@ fn summarise(answer: &mut api::Availability, me: &str, writes_fail: bool) {
         _ if !answer.is_writable => "All data can be read, and standby buckets take no writes.".to_owned(),
         _ => "All data can be read and written.".to_owned(),
     };
+    // Where all buckets are declared with regions, the others may not exist at all.
+    let mut failing = (answer.affected.iter())
+        .filter(|one| one.unreadable + one.below_quorum + one.unwritable > 0 || !one.failing_regions.is_empty())
+        .peekable();
+    let are_others_fine = failing.peek().is_some() && failing.all(|one| one.buckets.is_empty());
+    let verdict = if are_others_fine && answer.affected.len() > 1 {
+        format!("{verdict} This concerns only undeclared buckets.")
+    } else {
+        verdict
+    };
     answer.summary = match answer.copies_missing {
         0 => format!("{verdict} No copies are missing."),
         1 => format!("{verdict} 1 of {} copies is missing.", answer.copies),
