@@ -283,6 +283,17 @@ impl Ring {
         Some(&self.members[self.index_of(node)?])
     }
 
+    /// The region that this ring gives a member.
+    pub fn region_of(&self, node: NodeId) -> Option<&str> {
+        self.member(node).map(|member| member.region.as_str())
+    }
+
+    /// The owners of a partition in one region.
+    pub fn owners_in(&self, partition: PartitionId, region: &str) -> impl Iterator<Item = NodeId> {
+        let owners = self.preference_list(partition).owners.iter().copied();
+        owners.filter(move |owner| self.region_of(*owner) == Some(region))
+    }
+
     fn index_of(&self, node: NodeId) -> Option<usize> {
         let at = self.by_id.binary_search_by_key(&node, |&(id, _)| id).ok()?;
         Some(usize::from(self.by_id[at].1))

@@ -337,6 +337,12 @@ impl Topology {
         self.rings().find_map(|ring| ring.member(node))
     }
 
+    /// The region of a member. If a change gives it another one, that counts from the moment when the new owners answer reads.
+    pub fn region_of(&self, node: NodeId) -> Option<&str> {
+        let mut rings = [self.ring()].into_iter().chain(self.rings());
+        rings.find_map(|ring| ring.region_of(node))
+    }
+
     /// The epoch in which a node was added to the ring. What it stored before may be outdated.
     pub fn member_since(&self, node: NodeId) -> Option<u64> {
         let added = || {

@@ -60,9 +60,9 @@ impl Copies<'_> {
 impl Cluster {
     /// The region of a node, as the ring says, or else the node itself.
     pub(crate) fn region_of(&self, node: NodeId) -> &str {
-        let in_ring = self.topology().and_then(|topology| topology.member(node));
-        let member = in_ring.or_else(|| self.membership.record(node).map(|record| &record.member));
-        member.map_or("", |member| &member.region)
+        let in_ring = self.topology().and_then(|topology| topology.region_of(node));
+        let own = || self.membership.record(node).map(|record| record.member.region.as_str());
+        in_ring.or_else(own).unwrap_or_default()
     }
 
     /// Whether the owners that answer reads of a placement live in given regions.

@@ -251,8 +251,7 @@ impl World {
 
     /// The region of `node` in the ring that `viewer` knows. An operator may have moved it there from the one in which its machine is.
     pub(crate) fn region_in_ring(&self, node: usize, viewer: usize) -> usize {
-        let member = topology(self, viewer).and_then(|topology| topology.member(self.processes[node].id));
-        let named = member.and_then(|member| regions::named(&member.region));
-        named.unwrap_or(self.region_of(node))
+        let name = topology(self, viewer).and_then(|topology| topology.region_of(self.processes[node].id));
+        name.and_then(regions::named).unwrap_or(self.region_of(node))
     }
 }

@@ -139,12 +139,11 @@ impl<'a> Judge<'a> {
     }
 
     fn region(&self, node: NodeId) -> &'a str {
-        self.topology.member(node).map_or("", |member| &member.region)
+        self.topology.region_of(node).unwrap_or_default()
     }
 
     fn owners_in(&self, ring: &'a Ring, region: &str) -> Vec<NodeId> {
-        let owners = self.owners(ring).iter().copied();
-        owners.filter(|owner| self.region(*owner) == region).collect()
+        ring.owners_in(self.partition, region).collect()
     }
 
     /// The regions that have owners, the nearest first.

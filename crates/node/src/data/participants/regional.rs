@@ -44,7 +44,19 @@ pub(super) fn regional_participants<K: Ord>(
     let is_near = |owner: &NodeId| cluster.region_of(*owner) == near || planted(Mutant::CrossRegionCountsAsNear);
     let counted_of_others = options.other_w_level.counted();
     let counts = |owner: &NodeId| counted == Counted::All || is_near(owner);
-    let other_counts = |owner: &NodeId| counted_of_others == Counted::All || is_near(owner);
+    // Reads of a ring count its owners by the regions that this ring gives them, so writes must do the same.
+    let other_region = |node: NodeId| other_ring.and_then(|ring| ring.region_of(node)).unwrap_or_default();
+    let other_near = if others.iter().any(|owner| other_region(*owner) == near) {
+        near
+    } else {
+        // The region may be getting another name.
+        other_region(options.near)
+    };
+    let other_counts = |owner: &NodeId| {
+        counted_of_others == Counted::All
+            || other_region(*owner) == other_near
+            || planted(Mutant::CrossRegionCountsAsNear)
+    };
     let group = |owners: Vec<NodeId>, required: u8| FurtherOwners {
         reachable: owners
             .iter()
@@ -66,15 +78,8 @@ pub(super) fn regional_participants<K: Ord>(
                 cluster.round_trip_to(cluster.region_of(**owner)),
             )
         };
-        let nearest = others
-            .iter()
-            .min_by_key(distance)
-            .map(|owner| cluster.region_of(*owner));
-        new.extend(
-            others
-                .iter()
-                .filter(|owner| Some(cluster.region_of(**owner)) == nearest),
-        );
+        let nearest = others.iter().min_by_key(distance).map(|owner| other_region(*owner));
+        new.extend(others.iter().filter(|owner| Some(other_region(**owner)) == nearest));
     }
     if !new.is_empty() {
         let required = options.required_of_others(new.len());
@@ -82,15 +87,20 @@ pub(super) fn regional_participants<K: Ord>(
     }
     let all = || owners.iter().chain(others).copied();
     let mut regions: Vec<&str> = all().map(|owner| cluster.region_of(owner)).collect();
+    regions.extend(others.iter().map(|owner| other_region(*owner)));
     regions.sort_unstable();
     regions.dedup();
-    let in_each = [(owners, counted), (others, counted_of_others)];
-    for region in regions.iter().filter(|region| **region != near) {
-        for (owners, _) in in_each.iter().filter(|(_, counted)| *counted == Counted::EachRegion) {
-            let there = |owner: &NodeId| cluster.region_of(*owner) == *region;
-            let there: Vec<NodeId> = owners.iter().copied().filter(there).collect();
-            let required = majority(there.len());
-            further.push(group(there, required));
+    let in_each = [
+        (Some(topology.ring()), counted, near),
+        (other_ring, counted_of_others, other_near),
+    ];
+    for region in &regions {
+        for (ring, counted, near) in in_each {
+            if let Some(ring) = ring.filter(|_| counted == Counted::EachRegion && *region != near) {
+                let there: Vec<NodeId> = ring.owners_in(address.partition, region).collect();
+                let required = majority(there.len());
+                further.push(group(there, required));
+            }
         }
     }
     let mut remote = Vec::new();
@@ -180,9 +190,7 @@ pub(crate) fn check_each_region(
     let regions = topology.regions_of(partition.placement);
     for (region, copies) in regions.into_iter().flat_map(Regions::iter) {
         let can_answer = |ring: &Ring| {
-            let owners = ring.preference_list(partition).owners.iter().copied();
-            let there = owners.filter(|owner| cluster.region_of(*owner) == region);
-            there
+            ring.owners_in(partition, region)
                 .filter(|owner| can_take_part(cluster, store, partition, options.mode, stores, *owner))
                 .count()
         };
