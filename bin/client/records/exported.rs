@@ -67,8 +67,8 @@ fn embedded(text: &str, content_type: Option<&str>) -> Option<Box<RawValue>> {
     if essence != JSON && !essence.ends_with("+json") {
         return None;
     }
-    // Half of a surrogate pair would stop jq.
-    if text.contains("\\u") {
+    // Half of a surrogate pair would stop jq, and so would deep nesting. serde_json refuses both.
+    if text.contains("\\u") || text.matches(['[', '{']).nth(100).is_some() {
         serde_json::from_str::<serde_json::Value>(text).ok()?;
     }
     // In valid JSON, line ends are only between tokens.

@@ -47,14 +47,25 @@ impl Redis {
     pub(super) fn connect(address: &Address, prefix: Vec<u8>, patience: Duration) -> Result<Self, String> {
         let mut connection = Connection::open(address, patience)?;
         // An account may lack the right to these two.
-        if let Reply::Bytes(info) = connection.ask(&[b"INFO", b"cluster"])?
-            && String::from_utf8_lossy(&info).contains("cluster_enabled:1")
-        {
+        let info = match connection.ask(&[b"INFO"])? {
+            Reply::Bytes(info) => String::from_utf8_lossy(&info).into_owned(),
+            _ => String::new(),
+        };
+        if info.contains("master_link_status:down") {
+            eprintln!(
+                "warning: {address} is a replica that does not reach its primary, so it may lack keys, or have old values."
+            );
+        }
+        if info.contains("cluster_enabled:1") {
             eprintln!(
                 "warning: {address} is a node of a cluster, and has only some of its keys. Import from each primary."
             );
         }
         let expected = match connection.ask(&[b"DBSIZE"])? {
+            Reply::Number(0) => {
+                eprintln!("warning: database {} of {address} has no keys.", address.database);
+                None
+            }
             Reply::Number(keys) if prefix.is_empty() => Some(keys.unsigned_abs()),
             _ => None,
         };
