@@ -11,6 +11,8 @@ pub(super) struct Table {
     rows: Rows,
     header: Header,
     template: Template,
+    /// Where the last row with text has ended.
+    last_line: u64,
     short: Oddity,
     repeated: Oddity,
 }
@@ -45,6 +47,7 @@ impl Table {
         let (rows, header) = Header::read(text, template)?;
         Ok(Self {
             rows,
+            last_line: header.line,
             header,
             template: template.clone(),
             short: Oddity::default(),
@@ -60,9 +63,10 @@ impl Table {
             if fields.iter().all(|field| matches!(field.trim(), "" | "\x1a")) {
                 continue;
             }
+            let follows_gap = line > std::mem::replace(&mut self.last_line, row.last_line()) + 1;
             if self
                 .header
-                .is_repeated_by(&fields)
+                .is_repeated_by(&fields, follows_gap)
                 .map_err(|why| Fault::new(line, why))?
             {
                 self.repeated.add(line);
@@ -118,11 +122,7 @@ fn document(header: &Header, fields: &[&str]) -> Result<Vec<u8>, String> {
             continue;
         }
         document.push(if document.is_empty() { b'{' } else { b',' });
-        if name.is_empty() {
-            push_string(&mut document, &format!("column {}", column + 1));
-        } else {
-            push_string(&mut document, name);
-        }
+        push_string(&mut document, &header.member(column));
         document.push(b':');
         push_string(&mut document, field);
     }

@@ -1,6 +1,6 @@
 //! Finds the header of a CSV file, and with it the delimiter: it is the first row that names all fields of the key.
 
-use std::{cmp::Reverse, collections::BTreeSet};
+use std::{borrow::Cow, cmp::Reverse, collections::BTreeSet};
 
 use super::row::Rows;
 use crate::client::records::{
@@ -20,6 +20,8 @@ pub(super) struct Header {
     pub(super) has_title: bool,
     /// Whether it may be a title that has the word which names the key.
     is_doubtful: bool,
+    /// Whether an empty row sets it apart from another row that names the key. Then it is a title.
+    is_set_apart: bool,
     /// Without spaces around them. Some may be empty.
     pub(super) names: Vec<String>,
     /// The column of each field of the template.
@@ -39,7 +41,8 @@ impl Header {
             }
         }
         let mut seen = BTreeSet::new();
-        match header.names.iter().find(|name| !name.is_empty() && !seen.insert(*name)) {
+        let mut members = (0..header.named_width()).map(|column| header.member(column).into_owned());
+        match members.find(|name| !seen.insert(name.clone())) {
             Some(name) => Err(Fault::new(
                 header.line,
                 format!("the header has the name {name:?} twice"),
@@ -52,11 +55,12 @@ impl Header {
         let rows = DELIMITERS
             .into_iter()
             .flat_map(|delimiter| Self::candidates(start, delimiter, template));
-        let (found, others): (Vec<_>, Vec<_>) =
+        let (mut found, others): (Vec<_>, Vec<_>) =
             rows.partition(|row| row.key_columns.len() == template.fields().count());
         let best = |row: &Self| (row.is_doubtful, row.line, Reverse(row.named().count()));
-        if let Some(header) = found.into_iter().min_by_key(best) {
-            return Ok(header);
+        found.sort_by_key(best);
+        if !found.is_empty() {
+            return found.remove(0).prevail_over(found);
         }
         let likely = others.iter().min_by_key(|row| (Reverse(row.named().count()), row.line));
         let line = likely.map_or(1, |row| row.line);
@@ -82,10 +86,30 @@ impl Header {
         Err(Fault::new(line, why))
     }
 
-    /// The first rows with text, each as if it were the header. They end before a row that is clearly within a table.
+    /// Refuses to guess if another row is about as likely to be the header. The wrong one would lose records, or store them under other keys.
+    fn prevail_over(self, mut rivals: Vec<Self>) -> Result<Self, Fault> {
+        rivals.retain(|rival| rival.delimiter == self.delimiter && rival.named().count() > 1 && !rival.is_set_apart);
+        rivals.retain(|rival| rival.line < self.line || (rival.line == self.line + 1 && rival.names != self.names));
+        match rivals.into_iter().min_by_key(|rival| rival.line) {
+            None => Ok(self),
+            Some(rival) if rival.names == self.names => Ok(rival),
+            Some(rival) => Err(Fault::new(
+                self.line.min(rival.line),
+                format!(
+                    "this line and line {} both name the key, so either may be the header: remove the title, or move the record further down",
+                    self.line.max(rival.line)
+                ),
+            )),
+        }
+    }
+
+    /// The first rows with text, each as if it were the header, except those that are clearly within a table.
     fn candidates(start: &[u8], delimiter: u8, template: &Template) -> Vec<Self> {
         let (mut text, mut rows, mut found) = (Text::of(start), Rows::new(delimiter), Vec::<Self>::new());
-        while found.len() < SEARCHED_ROWS
+        // The widths of the rows since the last empty one, and the cells of a table that has begun there.
+        let (mut widths, mut table_cells) = (Vec::new(), 0);
+        let (mut searched, mut last_line) = (0, 0);
+        while searched < SEARCHED_ROWS
             && let Ok(Some(row)) = rows.next(&mut text)
         {
             let names: Vec<String> = row.cells().map(|cell| name(&String::from_utf8_lossy(cell))).collect();
@@ -93,20 +117,30 @@ impl Header {
             if width == 0 {
                 continue;
             }
+            let follows_gap = row.line > std::mem::replace(&mut last_line, row.last_line()) + 1;
+            if follows_gap {
+                (widths, table_cells) = (Vec::new(), 0);
+            }
+            searched += 1;
             let key_columns: Vec<usize> = template.fields().filter_map(|field| column_of(&names, field)).collect();
             if let Some(above) = found.last_mut() {
                 let names_key = key_columns.len() == template.fields().count();
-                let is_other_header = names_key && row.line > above.line + 1 && names != above.names;
-                above.is_doubtful |= names.len() == 1 || is_other_header;
+                above.is_set_apart = names_key && follows_gap && names != above.names;
+                above.is_doubtful |= names.len() == 1 || above.is_set_apart;
             }
-            if width > 1 && found.iter().filter(|above| above.named().count() == width).count() > 1 {
-                break;
+            if width > 1 && widths.iter().filter(|above| **above == width).count() > 1 {
+                table_cells = table_cells.max(names.len());
+            }
+            widths.push(width);
+            if names.len() <= table_cells {
+                continue;
             }
             found.push(Self {
                 line: row.line,
                 delimiter,
                 has_title: !found.is_empty(),
                 is_doubtful: width == 1,
+                is_set_apart: false,
                 key_columns,
                 names,
             });
@@ -116,6 +150,14 @@ impl Header {
 
     fn named(&self) -> impl Iterator<Item = &str> {
         self.names.iter().map(String::as_str).filter(|name| !name.is_empty())
+    }
+
+    /// The name under which the values of a column are stored.
+    pub(super) fn member(&self, column: usize) -> Cow<'_, str> {
+        match self.names[column].as_str() {
+            "" => format!("column {}", column + 1).into(),
+            name => name.into(),
+        }
     }
 
     /// The number of columns up to the last one with a name.
@@ -129,17 +171,26 @@ impl Header {
     /// Files that were joined have their header several times. In a single column, the same word may be a value.
     ///
     /// # Errors
-    /// If the row has the same names in another order.
-    pub(super) fn is_repeated_by(&self, fields: &[&str]) -> Result<bool, &'static str> {
-        let is_same = |field: &str, name: &String| bare(field).eq_ignore_ascii_case(name);
-        let is_name = |field: &&str| self.names.iter().any(|name| is_same(field, name));
-        let is_field = |name: &String| fields.iter().any(|field| is_same(field, name));
-        if self.named_width() <= 1 || !fields.iter().all(is_name) || !self.names.iter().all(is_field) {
-            Ok(false)
-        } else if fields.iter().zip(&self.names).all(|(field, name)| is_same(field, name)) {
+    /// If the row is the header of another table: it names the key, and either another column too, or it follows an empty row.
+    pub(super) fn is_repeated_by(&self, fields: &[&str], follows_gap: bool) -> Result<bool, &'static str> {
+        let is_same = |field: &str, name: &str| bare(field).eq_ignore_ascii_case(name);
+        let is_field = |name: &str| fields.iter().any(|field| is_same(field, name));
+        if self.named_width() <= 1 || !self.key_columns.iter().all(|column| is_field(&self.names[*column])) {
+            return Ok(false);
+        }
+        let field = |column: usize| fields.get(column).copied().unwrap_or_default();
+        let name = |column: usize| self.names.get(column).map_or("", String::as_str);
+        let is_in_place = |column| is_same(field(column), name(column));
+        if (0..fields.len().max(self.names.len())).all(is_in_place) {
             Ok(true)
-        } else {
+        } else if self.named().all(is_field) {
             Err("this is the header of another file, with its columns in another order: name the files one by one")
+        } else if self.key_columns.iter().copied().all(is_in_place)
+            && (follows_gap || self.named().filter(|name| is_field(name)).count() > self.key_columns.len())
+        {
+            Err("this seems to be the header of another table: remove what is above it, or name the files one by one")
+        } else {
+            Ok(false)
         }
     }
 }

@@ -88,6 +88,12 @@ impl Rows {
 }
 
 impl<'r> Row<'r> {
+    /// Where it ends. Quoted fields can have line ends.
+    pub(super) fn last_line(&self) -> u64 {
+        let count = |end: u8| self.unquoted.iter().filter(|&&byte| byte == end).count() as u64;
+        self.line + count(b'\n').max(count(b'\r'))
+    }
+
     /// The fields, without any check.
     pub(super) fn cells(&self) -> impl Iterator<Item = &'r [u8]> {
         let (unquoted, starts) = (self.unquoted, [0].iter().chain(self.ends));

@@ -62,6 +62,10 @@ fn a_table_gives_the_same_records_however_it_was_saved() {
         format!("Customer,ID\n\n{plain}"),
         format!("Users, id, name and zip\n{}", plain.replace(',', ";")),
         plain.replace("\n8", "\n\u{feff}\"ID\",\"Name\",\"Zip\"\n8"),
+        format!("Account,DE1\nFrom,May\nTo,June\n\n{plain}"),
+        format!("Account,DE1\nFrom,May\nTo,June\n{plain}"),
+        format!("a,b,c\nd,e,f\ng,h,i\n\n{plain}"),
+        plain.replace("zip\n", "zip,,\n").replace("\n8", "\nid,name,zip\n8"),
         format!("[Report] \"A\"\n{plain}"),
         format!("sep=;\n{}", plain.replace(',', ";")),
     ];
@@ -96,6 +100,8 @@ fn the_header_decides_the_delimiter_and_the_names() {
         [r#"b/a {"column 1":"0","ID":"a","id":"b"}"#]
     );
     assert_eq!(shown("id\na\nid;old\nb\n", "id").len(), 3);
+    assert_eq!(shown("id,name\n1\n2\nid,name\n4,Bo\n", "id").len(), 3);
+    assert_eq!(shown("word,meaning\na,b\nword,a unit\n", "word").len(), 2);
     assert!(shown("id,name\n", "id").is_empty());
 }
 
@@ -137,7 +143,16 @@ fn a_fault_names_its_line_and_its_cause() {
     let long = format!("id\n{}\n", "k".repeat(1025));
     let whole = gzip(b"id\n1\n2\n");
     let lone_surrogate = [utf16("id\n1\n", u16::to_le_bytes), vec![0, 0xd8, b'a', 0]].concat();
-    let cases: [(&[u8], u64, &str); 33] = [
+    let cases: [(&[u8], u64, &str); 38] = [
+        (
+            b"Sorted by name, id, zip\nid,name,zip\n1,Mia,2\n",
+            1,
+            "either may be the header",
+        ),
+        (b"id,note\nMia\nJo,id\nAl,x\n", 1, "either may be the header"),
+        (b"ID,4711\nDate,May\n\nid,name\n1,Mia\n", 4, "another table"),
+        (b"id,name,zip\n1,a,b\nid,zip,city\n2,c,d\n", 3, "another table"),
+        (b"id,,column 2\n", 1, "twice"),
         (b"sku,type\nA1,x\nA2,id\nA3,y\n", 1, "no field \"id\""),
         (b"id,a\n1,x\na,id\ny,2\n", 3, "another order"),
         (b"id,a\n1,\"x\r\ny\"\r\n\r\n,z\n", 5, "no key"),
