@@ -31,6 +31,8 @@ function values(DefaultApi $api): void
     equal('bytes', contents($api->read('php', 'bytes', read_quorum: ['r' => 'all'])), BYTES);
     $api->write('php', 'empty', w: '1', expires: date(DATE_RFC3339, time() + 3600));
     equal('an empty value', contents($api->read('php', 'empty')), '');
+    $api->write('php', 'zero', body: '0');
+    equal('a value that PHP takes for false', contents($api->read('php', 'zero')), '0');
     $api->write('php', 'page', body: '<p>', contentType: 'text/html');
     [$file, , $headers] = $api->readWithHttpInfo('php', 'page');
     equal('a value with a type', [contents($file), $headers['content-type']], ['<p>', ['text/html']]);
