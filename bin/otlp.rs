@@ -157,8 +157,10 @@ impl Exporter {
 fn is_from_collector(headers: &HeaderMap, body: Option<&[u8]>, answer: &Value) -> bool {
     let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
     let kind = kind.unwrap_or_default().to_ascii_lowercase();
-    let is_empty = body.is_some_and(<[u8]>::is_empty) && !kind.starts_with("text/html");
-    answer.is_object() || is_empty || kind.starts_with("application/x-protobuf")
+    let is_empty = body.is_some_and(<[u8]>::is_empty) && !kind.starts_with("text/");
+    let is_answer =
+        |members: &serde_json::Map<String, Value>| members.is_empty() || members.contains_key("partialSuccess");
+    answer.as_object().is_some_and(is_answer) || is_empty || kind.starts_with("application/x-protobuf")
 }
 
 /// The pause that a collector asks for, in seconds or as a date. A date is compared with the collector's own clock, if it says its time.
@@ -208,6 +210,9 @@ mod tests {
             ("text/html; charset=utf-8", "<!doctype html>", false),
             ("text/html", "", false),
             ("text/plain", "OK", false),
+            ("text/plain", "", false),
+            ("application/json", r#"{"partialSuccess":{}}"#, true),
+            ("application/json", r#"{"error":"no such route"}"#, false),
         ] {
             let answer = serde_json::from_str(body).unwrap_or_default();
             let found = is_from_collector(&headers(&[("content-type", kind)]), Some(body.as_bytes()), &answer);
