@@ -13,7 +13,7 @@ tests:
       - {series: 'annulus_http_requests_total{job="shop", instance="a", route="write_key", status="503"}', values: 0+6x90}
       - {series: 'annulus_http_requests_total{job="shop", instance="a", route="read_key", status="404"}', values: 0+600x90}
       - {series: 'annulus_http_requests_total{job="shop", instance="a", route="operations", status="503"}', values: 0+600x90}
-      - {series: 'annulus_shed_total{job="shop", instance="a"}', values: 0+1x90}
+      - {series: 'annulus_overloaded_total{job="shop", instance="a"}', values: 0+1x90}
       - {series: 'annulus_http_request_duration_seconds_bucket{job="shop", instance="a", route="write_key", le="1"}', values: 0+6000x90}
       - {series: 'annulus_http_request_duration_seconds_bucket{job="shop", instance="a", route="write_key", le="5"}', values: 0+6006x90}
       - {series: 'annulus_http_request_duration_seconds_bucket{job="shop", instance="a", route="write_key", le="+Inf"}', values: 0+6006x90}
@@ -192,7 +192,7 @@ tests:
       - {series: 'annulus_http_requests_total{job="shop", instance="a", route="write_key", status="204"}', values: 0+900x60}
       - {series: 'annulus_http_requests_total{job="shop", instance="a", route="write_key", status="503"}', values: 0+50x60}
       - {series: 'annulus_http_requests_total{job="shop", instance="a", route="write_key", status="429"}', values: 0+50x60}
-      - {series: 'annulus_shed_total{job="shop", instance="a"}', values: 0+50x60}
+      - {series: 'annulus_overloaded_total{job="shop", instance="a"}', values: 0+50x60}
       - {series: 'annulus_http_request_duration_seconds_bucket{job="shop", instance="a", route="write_key", le="1"}', values: 0+900x60}
       - {series: 'annulus_http_request_duration_seconds_bucket{job="shop", instance="a", route="write_key", le="5"}', values: 0+1000x60}
       - {series: 'annulus_http_request_duration_seconds_bucket{job="shop", instance="a", route="write_key", le="+Inf"}', values: 0+1000x60}
@@ -205,6 +205,18 @@ tests:
           - {labels: '{alertname="AnnulusOverloaded", job="shop"}', value: 1}
           - {labels: '{alertname="AnnulusRequestsSlow", job="shop"}', value: 1}
 
+  - name: the lines of batches fail
+    interval: 1m
+    input_series:
+      - {series: 'annulus_http_requests_total{job="shop", instance="a", route="batch", status="200"}', values: 0+10x60}
+      - {series: 'annulus_http_batch_lines_total{job="shop", instance="a"}', values: 0+1000x60}
+      - {series: 'annulus_http_batch_lines_failed_total{job="shop", instance="a"}', values: 0+50x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="AnnulusRequestsFailing", job="shop"}', value: 1}
+
   - name: an account at its limit is no overload
     interval: 1m
     input_series:
@@ -212,7 +224,7 @@ tests:
       - {series: 'annulus_ready{job="shop", instance="a"}', values: 1x60}
       - {series: 'annulus_http_requests_total{job="shop", instance="a", route="write_key", status="429"}', values: 0+500x60}
       - {series: 'annulus_shed_total{job="shop", instance="a"}', values: 0+500x60}
-      - {series: 'annulus_account_limited_total{job="shop", instance="a", account="import"}', values: 0+500x60}
+      - {series: 'annulus_overloaded_total{job="shop", instance="a"}', values: 0x60}
     promql_expr_test:
       - {expr: *firing, eval_time: 20m, exp_samples: []}
 

@@ -72,6 +72,7 @@ groups:
           sum by (job) (rate(annulus_http_requests_total{route=~"read_key|write_key|delete_key|list|batch", status=~"500|503|504"}[5m]))
           / sum by (job) (rate(annulus_http_requests_total{route=~"read_key|write_key|delete_key|list|batch"}[5m]))
           > 0.01
+          or sum by (job) (rate(annulus_http_batch_lines_failed_total[5m])) / sum by (job) (rate(annulus_http_batch_lines_total[5m])) > 0.01
         # Longer than the window, so that one short burst of errors wakes nobody.
         for: 6m
         labels: {severity: critical}
@@ -81,13 +82,11 @@ groups:
             Run `annulus status`, and bring back the nodes that are away or have full disks. The body of each failed
             response names the reason.
 
-      # annulus_shed_total includes the requests that exceed the limits of an account. Those are refused on purpose.
+      # Unlike annulus_shed_total, this leaves out the requests that exceed the limits of an account. Those are refused on purpose.
       - alert: AnnulusOverloaded
         expr: |
-          (
-            sum by (job) (rate(annulus_shed_total[5m]))
-            - (sum by (job) (rate(annulus_account_limited_total[5m])) or 0 * job:annulus_targets:count)
-          ) / sum by (job) (rate(annulus_http_requests_total[5m])) > 0.01
+          sum by (job) (rate(annulus_overloaded_total[5m]))
+          / sum by (job) (rate(annulus_http_requests_total[5m])) > 0.01
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -11,6 +11,9 @@ use bytes::Bytes;
 use crate::limits::{Limits, PAGE_BYTES};
 use crate::read_turns::ReadTurns;
 
+/// The requests in progress that operators may have beyond the limit.
+const FOR_OPERATORS: usize = 16;
+
 /// Counts and their limits, shared by all threads that serve clients.
 #[derive(Debug)]
 pub(crate) struct Gate {
@@ -39,7 +42,11 @@ impl Counted {
 
     /// Adds `more`, unless the limit would be exceeded.
     fn add(&self, more: usize) -> bool {
-        let is_within = self.now.fetch_add(more, Relaxed).saturating_add(more) <= self.most;
+        self.add_within(more, self.most)
+    }
+
+    fn add_within(&self, more: usize, most: usize) -> bool {
+        let is_within = self.now.fetch_add(more, Relaxed).saturating_add(more) <= most;
         if !is_within {
             self.subtract(more);
         }
@@ -75,6 +82,12 @@ impl Gate {
     /// Admits a request until the guard is dropped; `None` if too many are in progress.
     pub(crate) fn enter(self: &Arc<Self>) -> Option<Entered> {
         self.requests.add(1).then(|| Entered(Arc::clone(self)))
+    }
+
+    /// The same for a request that is not about data. A few more of these fit, so that operators can see why a node is overloaded.
+    pub(crate) fn enter_as_operator(self: &Arc<Self>) -> Option<Entered> {
+        let most = self.requests.most.saturating_add(FOR_OPERATORS);
+        self.requests.add_within(1, most).then(|| Entered(Arc::clone(self)))
     }
 
     /// Admits a feed until the guard is dropped; `None` if too many are open.
@@ -230,6 +243,18 @@ impl Drop for Held {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn operators_get_in_when_clients_have_reached_the_limit() {
+        let gate = Gate::new(&Limits {
+            max_inflight_requests: 1,
+            ..Limits::default()
+        });
+        let _client = gate.enter();
+        assert!(gate.enter().is_none());
+        let operators: Vec<Entered> = std::iter::from_fn(|| gate.enter_as_operator()).collect();
+        assert_eq!(operators.len(), FOR_OPERATORS);
+    }
 
     #[test]
     fn a_page_counts_until_it_was_sent() {

@@ -8,7 +8,7 @@ use std::{
 use annulus_coordinator::Load;
 use annulus_metrics::Text;
 
-use crate::{activity::Overdue, gate::Gate};
+use crate::{activity::Overdue, gate::Gate, problem::Problem};
 
 /// The `route` label of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +76,11 @@ pub(crate) struct Metrics {
     durations: [Histogram; ROUTES.len()],
     /// Requests for data that failed through no fault of their client.
     failed: AtomicU64,
+    /// The lines of batches, and those that have failed in this way. A batch has status 200 whatever becomes of them.
+    lines: AtomicU64,
+    failed_lines: AtomicU64,
+    /// Requests, lines and connections that were refused because the node had too much to do.
+    pub(crate) overloaded: AtomicU64,
     pub(crate) slow: AtomicU64,
     pub(crate) traces_dropped: AtomicU64,
     feed_events: AtomicU64,
@@ -120,7 +125,17 @@ impl Metrics {
         }
     }
 
-    /// All requests for data so far. `window` is the time since the start. A request refused for overload has no route and no latency.
+    /// Counts a line of a batch, which may have met a problem.
+    pub(crate) fn line(&self, problem: Option<&Problem>) {
+        increment(&self.lines);
+        match problem {
+            Some(problem) if problem.is_overload() => _ = increment(&self.overloaded),
+            Some(problem) if problem.status().is_server_error() => _ = increment(&self.failed_lines),
+            _ => {}
+        }
+    }
+
+    /// All requests for data so far. A failed line of a batch counts as one more. `window` is the time since the start. A request refused for overload has no route and no latency.
     pub(crate) fn load(&self, window: Duration) -> Load {
         let count = |counter: &AtomicU64| counter.load(Relaxed);
         let answered = FOR_DATA.iter().flat_map(|route| &self.requests[*route as usize]);
@@ -135,8 +150,12 @@ impl Metrics {
         let bounds = BOUNDS.into_iter().chain([u64::MAX]).enumerate();
         Load {
             window,
-            errors: count(&self.failed),
-            requests: answered.chain(refused.map(|(_, counter)| counter)).map(count).sum(),
+            errors: count(&self.failed) + count(&self.failed_lines),
+            requests: answered
+                .chain(refused.map(|(_, counter)| counter))
+                .chain([&self.failed_lines])
+                .map(count)
+                .sum(),
             latencies: bounds.map(|(at, bound)| (bound, in_bucket(at))).collect(),
         }
     }
@@ -176,6 +195,18 @@ impl Metrics {
             "Requests refused with 429, because the node was overloaded or an account had reached its limit.",
         )
         .value(self.refused_requests());
+        text.counter(
+            "overloaded_total",
+            "Requests, lines of batches and connections refused because the node was overloaded.",
+        )
+        .value(self.overloaded.load(Relaxed));
+        text.counter("http_batch_lines_total", "Lines of batches answered.")
+            .value(self.lines.load(Relaxed));
+        text.counter(
+            "http_batch_lines_failed_total",
+            "Lines of batches answered with 500, 503 or 504.",
+        )
+        .value(self.failed_lines.load(Relaxed));
         text.counter(
             "http_slow_requests_total",
             "Requests for data that took longer than --slow-request.",

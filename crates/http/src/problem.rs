@@ -164,6 +164,11 @@ impl Problem {
         &self.detail
     }
 
+    /// Whether the node had too much to do. A refusal because of an account's limits is none.
+    pub(crate) fn is_overload(&self) -> bool {
+        self.kind.slug == OVERLOADED.slug
+    }
+
     pub(crate) fn status(&self) -> StatusCode {
         self.kind.status
     }

@@ -14,6 +14,7 @@ use crate::{
     body::RequestBody,
     gate::Entered,
     metrics::Route,
+    metrics::increment,
     problem::{Handled, INVALID_HEADER, OVERLOADED, Problem},
     request_head,
     response::{Body, CONTEXT, META_PREFIX, Response, SESSION},
@@ -39,6 +40,9 @@ pub(crate) async fn answer<S: Service>(connection: Rc<Connection<S>>, request: h
     let body = RequestBody::new(body, Rc::clone(&connection.activity));
     let (route, handled) = check_and_dispatch(&connection, head, body).await;
     let status = handled.as_ref().map_or_else(Problem::status, Response::status);
+    if handled.as_ref().is_err_and(Problem::is_overload) {
+        increment(&connection.server.metrics.overloaded);
+    }
     let mut response = handled.unwrap_or_else(|problem| match start_of_events {
         Some(start) if problem.is_likely_to_pass() => feed::come_back(start, &problem),
         _ => problem.into_response(),
@@ -130,10 +134,10 @@ async fn check_and_dispatch<S: Service>(
     if let Err(problem) = check_own_headers(&head.headers) {
         return (Route::None, Err(problem));
     }
-    let entered = if target.is_about_data() && connection.is_overloaded() {
-        None
-    } else {
-        connection.server.gate.enter()
+    let entered = match target.is_about_data() {
+        true if connection.is_overloaded() => None,
+        true => connection.server.gate.enter(),
+        false => connection.server.gate.enter_as_operator(),
     };
     match entered {
         Some(entered) => dispatch(connection, target, head, body, entered).await,

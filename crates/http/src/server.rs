@@ -187,6 +187,7 @@ async fn accept(
                 Ok(connected) => give(stream, from, connected),
                 Err(reason) => {
                     increment(&shared.metrics.refused);
+                    increment(&shared.metrics.overloaded);
                     warn(reason);
                     // An answer with TLS would need a handshake.
                     if !shared.security.has_tls() {

@@ -180,8 +180,10 @@ impl<S: Service> Batch<S> {
 
     fn start(&mut self, line: Result<Bytes, Problem>) -> Slot {
         self.started += 1;
-        line.and_then(|line| self.admit(line))
-            .unwrap_or_else(|problem| Slot::Done(refusal(&problem)))
+        line.and_then(|line| self.admit(line)).unwrap_or_else(|problem| {
+            self.connection.server.metrics.line(Some(&problem));
+            Slot::Done(refusal(&problem))
+        })
     }
 
     /// Starts the operation in a line, if it is valid and there is enough memory for it.
@@ -201,6 +203,7 @@ impl<S: Service> Batch<S> {
             if let Some(turn) = turn {
                 turn.end(result.as_ref().err());
             }
+            connection.server.metrics.line(result.as_ref().err());
             result.unwrap_or_else(|problem| refusal(&problem))
         })))
     }

@@ -41,6 +41,13 @@ fn batch_results_are_in_the_order_of_the_lines() {
         assert_eq!(response.status, 200);
         let results = lines(&response);
         assert_eq!(statuses(&results), [204, 200, 204, 300, 204, 404, 503]);
+        let metrics = server.get("/metrics").await;
+        for line in [
+            "annulus_http_batch_lines_total 7\n",
+            "annulus_http_batch_lines_failed_total 1\n",
+        ] {
+            assert!(metrics.text().contains(line), "{line}");
+        }
         assert_eq!(results[0], json!({"status": 204, "context": "token-1"}));
         let value = json!({"status": 200, "content_type": "text/x-a", "value": "aGVsbG8=", "meta": {"who": "mia"},
             "modified": "2023-11-14T22:13:20.001Z", "context": "token-1"});

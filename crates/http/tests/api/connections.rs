@@ -224,6 +224,7 @@ fn an_overloaded_node_refuses_requests_and_keeps_their_connections() {
             assert_eq!(server.get(path).await.status, 200, "operators get an answer");
         }
         assert!(has_metric(server, "annulus_shed_total 2").await);
+        assert!(has_metric(server, "annulus_overloaded_total 2").await);
         server.node.pause.set(None);
         client.request("PUT /v1/kv/b/k", b"x").await;
         assert_eq!(client.response("PUT").await.status, 204);
