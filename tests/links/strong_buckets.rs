@@ -123,6 +123,11 @@ fn a_standby_that_lacks_a_strong_bucket_says_so_and_does_not_switch() {
         assert_eq!(read.status, 409, "the lock must not look free");
         assert!(read.text().contains("only the source has the keys"), "{}", read.text());
     }
+    let check = br#"{"op":"check","bucket":"locks","key":"k","if_none_match":"*"}"#;
+    assert_eq!(
+        standby.request(0, "POST", "/v1/batch?atomic=true", &[], check).status,
+        409
+    );
     assert!(standby.command("link promote dr").contains("lacks the keys of locks"));
 
     // Programs repeat their declarations. They must not find the lock free.

@@ -186,8 +186,8 @@ pub enum Failure {
     IdempotencyKeyReused,
     /// `409`: a strong bucket would follow another cluster, or a standby is asked for a key that no link can bring.
     #[error(
-        "bucket {bucket} cannot be strong and follow another cluster, because the writes of a link ignore conditions; \
-         only the source has the keys of a strong bucket"
+        "only the source has the keys of bucket {bucket} while it is strong: a strong bucket cannot follow another cluster, because the \
+         writes of a link ignore conditions"
     )]
     StrongFollower {
         /// The name of the bucket.
