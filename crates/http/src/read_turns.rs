@@ -2,11 +2,13 @@
 //!
 //! Nobody knows the size of a value before it is read. So each read reserves what recent ones have needed on average.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use annulus_coordinator::{Answer, Reply};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::limits::Limits;
 use crate::problem::{OVERLOADED, Problem};
@@ -20,10 +22,16 @@ const ANSWERS: usize = 8;
 /// How long a read without a `timeout` waits for its turn.
 const LONGEST_WAIT: Duration = Duration::from_secs(5);
 
+/// A turn lasts until the value has been sent, but at most this long. Otherwise a few slow clients would stop all reads.
+const LONGEST_SENDING: Duration = Duration::from_secs(1);
+
+/// Sockets take a smaller value at once.
+const SENT_AT_ONCE_BYTES: usize = 64 << 10;
+
 /// Shared by all threads that serve clients.
 #[derive(Debug)]
 pub(crate) struct ReadTurns {
-    free_units: Semaphore,
+    free_units: Arc<Semaphore>,
     all_units: u32,
     /// The average size of an answer. It is the largest value's at first, because all clients return at once after a restart.
     usual_bytes: AtomicUsize,
@@ -33,7 +41,7 @@ impl ReadTurns {
     pub(crate) fn new(limits: &Limits) -> ReadTurns {
         let all_units = (limits.max_inflight_bytes / UNIT_BYTES).clamp(1, 1 << 28);
         ReadTurns {
-            free_units: Semaphore::new(all_units),
+            free_units: Arc::new(Semaphore::new(all_units)),
             all_units: all_units as u32,
             usual_bytes: AtomicUsize::new(limits.max_value_bytes),
         }
@@ -43,12 +51,12 @@ impl ReadTurns {
         self.usual_bytes.load(Relaxed) >= UNIT_BYTES
     }
 
-    /// Waits until there is memory for a usual answer. Keep the turn until the answer is there.
-    pub(crate) async fn wait(&self, timeout: Option<Duration>) -> Result<SemaphorePermit<'_>, Problem> {
+    /// Waits until there is memory for a usual answer.
+    pub(crate) async fn wait(&self, timeout: Option<Duration>) -> Result<Turn, Problem> {
         let units = u32::try_from(self.usual_bytes.load(Relaxed) / UNIT_BYTES).unwrap_or(u32::MAX);
-        let turn = self.free_units.acquire_many(units.min(self.all_units));
+        let turn = Arc::clone(&self.free_units).acquire_many_owned(units.min(self.all_units));
         match tokio::time::timeout(timeout.unwrap_or(LONGEST_WAIT), turn).await {
-            Ok(Ok(turn)) => Ok(turn),
+            Ok(Ok(units)) => Ok(Turn { _units: units }),
             _ => Err(OVERLOADED
                 .because("the node's memory for large values is used up by other reads; retry")
                 .fact("outcome", "none")),
@@ -63,6 +71,45 @@ impl ReadTurns {
             self.usual_bytes
                 .store(usual - usual / ANSWERS + bytes / ANSWERS, Relaxed);
         }
+    }
+}
+
+/// The memory that a read has reserved.
+pub(crate) struct Turn {
+    _units: OwnedSemaphorePermit,
+}
+
+impl Turn {
+    /// Ends the turn once the answer's value is no longer in memory.
+    pub(crate) fn end_with(self, answer: &mut Answer) {
+        let versions = match answer {
+            Answer::InSession { answer, .. } => return self.end_with(answer),
+            Answer::Found(found) => &mut found.versions[..],
+            _ => return,
+        };
+        if let [version] = versions
+            && version.value.len() > SENT_AT_ONCE_BYTES
+        {
+            let (_sent, is_sent) = oneshot::channel();
+            let value = std::mem::take(&mut version.value);
+            version.value = Bytes::from_owner(Unsent { value, _sent });
+            tokio::spawn(async move {
+                let _ = tokio::time::timeout(LONGEST_SENDING, is_sent).await;
+                drop(self);
+            });
+        }
+    }
+}
+
+/// A value that tells when it is dropped.
+struct Unsent {
+    value: Bytes,
+    _sent: oneshot::Sender<()>,
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.value
     }
 }
 

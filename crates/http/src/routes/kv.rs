@@ -109,14 +109,17 @@ pub(super) async fn ask<S: Service>(
         _ => None,
     };
     let (is_read, turns) = (request.operation == Operation::Get, &connection.server.gate.read_turns);
-    let _turn = if is_read && turns.are_needed() {
+    let turn = if is_read && turns.are_needed() {
         Some(Box::pin(turns.wait(request.options.timeout)).await?)
     } else {
         None
     };
-    let reply = connection.ask(session.with(request)).await;
+    let mut reply = connection.ask(session.with(request)).await;
     if is_read {
         turns.note(&reply);
+    }
+    if let (Some(turn), Ok(answer)) = (turn, &mut reply) {
+        turn.end_with(answer);
     }
     reply.map_err(|failure| match (failure, condition) {
         (Failure::ConditionFailed { etag, region }, Some(condition)) => {

@@ -327,3 +327,24 @@ fn disconnected_client_leaves_nothing_behind() {
         }
     });
 }
+
+#[test]
+fn a_client_that_does_not_read_a_large_value_delays_other_reads_only_for_a_moment() {
+    const BYTES: usize = 16 << 20;
+    let limits = Limits {
+        max_value_bytes: BYTES,
+        max_inflight_bytes: BYTES,
+        ..Limits::default()
+    };
+    test_with(limits, async |server| {
+        assert_eq!(server.ask("PUT /v1/kv/b/k", &vec![0; BYTES]).await.status, 204);
+        let mut slow = server.connect().await;
+        slow.request("GET /v1/kv/b/k", b"").await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        server
+            .get("/v1/kv/b/other?timeout=10ms")
+            .await
+            .problem(429, "overloaded");
+        assert_eq!(server.get("/v1/kv/b/other").await.status, 404);
+    });
+}
