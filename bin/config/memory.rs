@@ -8,6 +8,9 @@ use super::{Config, Options, Size};
 const LOG_ENTRY_BYTES: u64 = 90;
 const CONNECTION_BYTES: u64 = 16 << 10;
 
+/// What a busy node with the smallest usual limit needs besides large values in progress.
+const OTHER_BYTES: u64 = 384 << 20;
+
 /// The kernel's first version of control groups says "no limit" with a number near the largest one.
 const NO_LIMIT: u64 = 1 << 62;
 
@@ -40,16 +43,17 @@ fn limit_in(read: impl Fn(&Path) -> Option<String>) -> Option<Size> {
 }
 
 impl Options {
-    /// Lowers these defaults until they take half of the limit together. The rest is for the index, the queues and the system's cache.
+    /// Lowers these defaults until they take less than 60 % of the limit together. The rest is for the index, the queues and the system's cache.
     /// A large value in progress needs many times its size: every owner receives, encodes and logs it, and freed memory is returned late.
     /// `chosen` has the options that the operator has set.
     pub(super) fn within(self, Size(limit): Size, chosen: &Options) -> Options {
         let mebibytes = |share: u64| Size((limit / share) >> 20 << 20);
         let count = |share: u64, each: u64| usize::try_from(limit / share / each).unwrap_or(usize::MAX).max(1);
+        let for_bodies = Size((limit.saturating_sub(OTHER_BYTES) / 16) >> 20 << 20).max(mebibytes(64));
         let one_value = chosen.max_value_bytes.or(self.max_value_bytes);
         Options {
             cache_bytes: self.cache_bytes.min(Some(mebibytes(6))),
-            max_inflight_bytes: self.max_inflight_bytes.min(Some(mebibytes(64))).max(one_value),
+            max_inflight_bytes: self.max_inflight_bytes.min(Some(for_bodies)).max(one_value),
             max_log_entries: self.max_log_entries.min(Some(count(16, LOG_ENTRY_BYTES))),
             max_connections: self.max_connections.min(Some(count(4, CONNECTION_BYTES))),
             ..self
@@ -102,7 +106,7 @@ mod tests {
     #[test]
     fn a_limit_lowers_only_the_defaults() {
         let load = |flags: &str, limit| load_within(&format!("--name n --data-dir d {flags}"), limit).expect(flags);
-        assert_eq!(load("", Some(Size(16 << 30))).to_toml(), load("", None).to_toml());
+        assert_eq!(load("", Some(Size(8 << 30))).to_toml(), load("", None).to_toml());
 
         let limit = Size(512 << 20);
         let small = load("", Some(limit));
