@@ -296,6 +296,10 @@ impl Run<'_> {
 
     /// All requests must succeed, also while one node is lost, as long as every key keeps a majority of its owners.
     fn check_liveness(&mut self) -> Stage {
+        if self.world.losses.count() > 1 && self.world.processes.iter().any(|process| process.is_declared_lost) {
+            // A lost node has just returned. It may have shown an owner that its old disk lacks even more than it knew.
+            self.wait_until(CONVERGES_WITHIN, "recovery ends", Self::is_recovered)?;
+        }
         let Some(lost) = self.plan.lost_node else {
             return self.everything_succeeds(None);
         };
