@@ -135,7 +135,8 @@ impl Metrics {
         }
     }
 
-    /// All requests for data so far. A failed line of a batch counts as one more. `window` is the time since the start. A request refused for overload has no route and no latency.
+    /// All requests for data so far. A failed line of a batch counts as one more.
+    /// `window` is the time since the start. A request refused for overload has no route and no latency.
     pub(crate) fn load(&self, window: Duration) -> Load {
         let count = |counter: &AtomicU64| counter.load(Relaxed);
         let answered = FOR_DATA.iter().flat_map(|route| &self.requests[*route as usize]);

@@ -1,12 +1,14 @@
 //! Lets reads of large values take turns, so that their answers fit into memory.
 //!
 //! Nobody knows the size of a value before it is read. So each read reserves what recent ones have needed on average.
+//!
+//! The lines of a batch take no turns. They begin in their order, and a client that reads no results would keep its turns for long.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use annulus_coordinator::{Answer, Reply};
+use annulus_causality::Version;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -56,50 +58,39 @@ impl ReadTurns {
         let units = u32::try_from(self.usual_bytes.load(Relaxed) / UNIT_BYTES).unwrap_or(u32::MAX);
         let turn = Arc::clone(&self.free_units).acquire_many_owned(units.min(self.all_units));
         match tokio::time::timeout(timeout.unwrap_or(LONGEST_WAIT), turn).await {
-            Ok(Ok(units)) => Ok(Turn { _units: units }),
+            Ok(Ok(turn)) => Ok(turn),
             _ => Err(OVERLOADED
                 .because("the node's memory for large values is used up by other reads; retry")
                 .fact("outcome", "none")),
         }
     }
 
-    /// Learns from the reply to a read. If threads overwrite each other's result, the average only changes a little later.
-    pub(crate) fn note(&self, reply: &Reply) {
-        let (usual, bytes) = (self.usual_bytes.load(Relaxed), reply.as_ref().map_or(0, value_bytes));
+    /// Learns from what a read has found, and ends its turn once the value is no longer in memory.
+    pub(crate) fn end(&self, turn: Option<Turn>, versions: &mut [Version]) {
+        let usual = self.usual_bytes.load(Relaxed);
+        let bytes: usize = versions.iter().map(|version| version.value.len()).sum();
         // Small values leave it alone. Otherwise each of their reads would write to memory that all threads share.
         if usual.max(bytes) >= UNIT_BYTES {
+            // If threads overwrite each other's result, the average only changes a little later.
             self.usual_bytes
                 .store(usual - usual / ANSWERS + bytes / ANSWERS, Relaxed);
         }
-    }
-}
-
-/// The memory that a read has reserved.
-pub(crate) struct Turn {
-    _units: OwnedSemaphorePermit,
-}
-
-impl Turn {
-    /// Ends the turn once the answer's value is no longer in memory.
-    pub(crate) fn end_with(self, answer: &mut Answer) {
-        let versions = match answer {
-            Answer::InSession { answer, .. } => return self.end_with(answer),
-            Answer::Found(found) => &mut found.versions[..],
-            _ => return,
-        };
-        if let [version] = versions
-            && version.value.len() > SENT_AT_ONCE_BYTES
+        if let (Some(turn), [version]) = (turn, versions)
+            && bytes > SENT_AT_ONCE_BYTES
         {
             let (_sent, is_sent) = oneshot::channel();
             let value = std::mem::take(&mut version.value);
             version.value = Bytes::from_owner(Unsent { value, _sent });
             tokio::spawn(async move {
                 let _ = tokio::time::timeout(LONGEST_SENDING, is_sent).await;
-                drop(self);
+                drop(turn);
             });
         }
     }
 }
+
+/// The memory that a read has reserved.
+pub(crate) type Turn = OwnedSemaphorePermit;
 
 /// A value that tells when it is dropped.
 struct Unsent {
@@ -113,18 +104,8 @@ impl AsRef<[u8]> for Unsent {
     }
 }
 
-fn value_bytes(answer: &Answer) -> usize {
-    match answer {
-        Answer::Found(found) => found.versions.iter().map(|version| version.value.len()).sum(),
-        Answer::InSession { answer, .. } => value_bytes(answer),
-        _ => 0,
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use annulus_coordinator::Failure;
-
     use super::*;
 
     const AT_ONCE: Option<Duration> = Some(Duration::ZERO);
@@ -140,7 +121,7 @@ mod tests {
         drop(first);
         assert!(turns.wait(AT_ONCE).await.is_ok());
 
-        (0..50).for_each(|_| turns.note(&Err(Failure::IdempotencyKeyReused)));
+        (0..50).for_each(|_| turns.end(None, &mut []));
         assert!(!turns.are_needed());
     }
 }

@@ -72,7 +72,18 @@ impl Read {
             seen: None,
             idempotency: None,
         };
-        match call(connection, self.session, request, (&bucket, &key)).await? {
+        let turns = &connection.server.gate.read_turns;
+        let turn = if turns.are_needed() {
+            Some(Box::pin(turns.wait(self.options.timeout)).await?)
+        } else {
+            None
+        };
+        let mut called = call(connection, self.session, request, (&bucket, &key)).await;
+        match &mut called {
+            Ok((Answer::Found(found), _)) => turns.end(turn, &mut found.versions),
+            _ => turns.end(turn, &mut []),
+        }
+        match called? {
             (Answer::Found(found), _) if self.has_context && revision_of(found.etag).is_some() => {
                 let problem = INVALID_CONTEXT.because("a strong bucket has no Annulus-Context; leave it out");
                 Err(about(problem, &bucket, &key))
@@ -108,19 +119,7 @@ pub(super) async fn ask<S: Service>(
         Operation::Write { condition, .. } => condition.clone(),
         _ => None,
     };
-    let (is_read, turns) = (request.operation == Operation::Get, &connection.server.gate.read_turns);
-    let turn = if is_read && turns.are_needed() {
-        Some(Box::pin(turns.wait(request.options.timeout)).await?)
-    } else {
-        None
-    };
-    let mut reply = connection.ask(session.with(request)).await;
-    if is_read {
-        turns.note(&reply);
-    }
-    if let (Some(turn), Ok(answer)) = (turn, &mut reply) {
-        turn.end_with(answer);
-    }
+    let reply = connection.ask(session.with(request)).await;
     reply.map_err(|failure| match (failure, condition) {
         (Failure::ConditionFailed { etag, region }, Some(condition)) => {
             conditions::failed(&condition, etag).in_region(region.as_deref())

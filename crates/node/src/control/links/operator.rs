@@ -12,8 +12,7 @@ use crate::catalog::origins::consumer_name;
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::declare::{Declaration, declare};
-use crate::control::links::view::would_empty_bucket;
-use crate::control::links::view::{link_view, link_views};
+use crate::control::links::view::{link_view, link_views, would_empty_bucket};
 use crate::io::{Call, Effect};
 use crate::requester::Requester;
 
