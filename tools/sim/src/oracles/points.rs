@@ -51,8 +51,8 @@ struct Fate {
     replaced: Option<(Nanos, usize)>,
     /// The last time that all owners ran, and had not replaced it.
     alive_until: Nanos,
-    /// Whether its key has ever had a single owner.
-    had_one_owner: bool,
+    /// The smallest number of owners that its key has had.
+    fewest_owners: Option<usize>,
     /// The number of disks that had been lost when an owner was first seen with it.
     losses_before: usize,
 }
@@ -120,7 +120,7 @@ impl Facts {
         };
         let now = (world.now, world.losses.count());
         for (dot, fate) in fates {
-            fate.had_one_owner |= owners.len() == 1;
+            fate.fewest_owners = fate.fewest_owners.into_iter().chain([owners.len().max(1)]).min();
             let is_news = |known: Option<(Nanos, usize)>| known.is_none_or(|(_, losses)| losses < now.1);
             if is_news(fate.known) && is_majority(&|object| has_received(object, *dot)) {
                 fate.known = Some(now);
@@ -162,10 +162,11 @@ impl Facts {
                 }
                 // A key that was deleted before a snapshot leaves no record.
                 let is_shown_replaced = object.is_none_or(|object| has_replaced(object, *dot));
-                // After damage, an only owner no longer knows what its values have replaced.
-                let is_forgotten = fate.had_one_owner
+                // After damage at all owners, none knows any more what their values have replaced.
+                let is_forgotten = fate
+                    .fewest_owners
+                    .is_some_and(|owners| lost_by(point.time) >= Some(owners))
                     && fate.replaced.is_some()
-                    && lost_by(point.time) > Some(0)
                     && fate.alive_until < point.time;
                 // The backup may have read a later write from the only disk that had it, before that disk was lost.
                 let may_have_lost_write = lost_by(point.time) > Some(fate.losses_before)
