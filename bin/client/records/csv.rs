@@ -4,7 +4,7 @@ mod header;
 mod row;
 
 use super::{Fault, Record, Template, push_string, text::Text};
-use header::Header;
+use header::{Header, spells_key};
 use row::Rows;
 
 pub(super) struct Table {
@@ -64,9 +64,10 @@ impl Table {
                 continue;
             }
             let follows_gap = line > std::mem::replace(&mut self.last_line, row.last_line()) + 1;
+            let begins_table = follows_gap && spells_key(fields.iter().copied(), &self.template);
             if self
                 .header
-                .is_repeated_by(&fields, follows_gap)
+                .is_repeated_by(&fields, begins_table)
                 .map_err(|why| Fault::new(line, why))?
             {
                 self.repeated.add(line);
@@ -91,7 +92,7 @@ impl Table {
 
     /// What was read in a way that the user may not expect.
     pub(super) fn notes(&self) -> Vec<String> {
-        let title = self.header.has_title.then(|| {
+        let title = self.header.has_title().then(|| {
             format!(
                 "line {} is the header, and the lines above it are left out",
                 self.header.line

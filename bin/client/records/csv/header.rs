@@ -17,11 +17,14 @@ const SEARCHED_ROWS: usize = 30;
 pub(super) struct Header {
     pub(super) line: u64,
     pub(super) delimiter: u8,
-    pub(super) has_title: bool,
     /// Whether it may be a title that has the word which names the key.
     is_doubtful: bool,
-    /// Whether an empty row sets it apart from another row that names the key. Then it is a title.
+    /// Whether an empty row sets it apart from a row of another width that names the key. Then it is a title.
     is_set_apart: bool,
+    /// Whether it spells the key as the user has. A value such as `ID` often differs from a name only in that.
+    is_exact: bool,
+    /// The number of rows with text above it.
+    rows_above: usize,
     /// Without spaces around them. Some may be empty.
     pub(super) names: Vec<String>,
     /// The column of each field of the template.
@@ -89,7 +92,10 @@ impl Header {
     /// Refuses to guess if another row is about as likely to be the header. The wrong one would lose records, or store them under other keys.
     fn prevail_over(self, mut rivals: Vec<Self>) -> Result<Self, Fault> {
         rivals.retain(|rival| rival.delimiter == self.delimiter && rival.named().count() > 1 && !rival.is_set_apart);
-        rivals.retain(|rival| rival.line < self.line || (rival.line == self.line + 1 && rival.names != self.names));
+        let is_no_header = |rival: &Self| rival.names == self.names || (self.is_exact && !rival.is_exact);
+        rivals.retain(|rival| {
+            rival.line < self.line || (rival.rows_above == self.rows_above + 1 && !is_no_header(rival))
+        });
         match rivals.into_iter().min_by_key(|rival| rival.line) {
             None => Ok(self),
             Some(rival) if rival.names == self.names => Ok(rival),
@@ -125,7 +131,8 @@ impl Header {
             let key_columns: Vec<usize> = template.fields().filter_map(|field| column_of(&names, field)).collect();
             if let Some(above) = found.last_mut() {
                 let names_key = key_columns.len() == template.fields().count();
-                above.is_set_apart = names_key && follows_gap && names != above.names;
+                above.is_set_apart =
+                    names_key && follows_gap && width != above.named().count() && names.len() != above.names.len();
                 above.is_doubtful |= names.len() == 1 || above.is_set_apart;
             }
             if width > 1 && widths.iter().filter(|above| **above == width).count() > 1 {
@@ -138,7 +145,8 @@ impl Header {
             found.push(Self {
                 line: row.line,
                 delimiter,
-                has_title: !found.is_empty(),
+                rows_above: searched - 1,
+                is_exact: spells_key(names.iter().map(String::as_str), template),
                 is_doubtful: width == 1,
                 is_set_apart: false,
                 key_columns,
@@ -146,6 +154,10 @@ impl Header {
             });
         }
         found
+    }
+
+    pub(super) fn has_title(&self) -> bool {
+        self.rows_above > 0
     }
 
     fn named(&self) -> impl Iterator<Item = &str> {
@@ -171,8 +183,8 @@ impl Header {
     /// Files that were joined have their header several times. In a single column, the same word may be a value.
     ///
     /// # Errors
-    /// If the row is the header of another table: it names the key, and either another column too, or it follows an empty row.
-    pub(super) fn is_repeated_by(&self, fields: &[&str], follows_gap: bool) -> Result<bool, &'static str> {
+    /// If the row is the header of another table: it names the key, and either another column too, or it `begins_table`.
+    pub(super) fn is_repeated_by(&self, fields: &[&str], begins_table: bool) -> Result<bool, &'static str> {
         let is_same = |field: &str, name: &str| bare(field).eq_ignore_ascii_case(name);
         let is_field = |name: &str| fields.iter().any(|field| is_same(field, name));
         if self.named_width() <= 1 || !self.key_columns.iter().all(|column| is_field(&self.names[*column])) {
@@ -186,13 +198,20 @@ impl Header {
         } else if self.named().all(is_field) {
             Err("this is the header of another file, with its columns in another order: name the files one by one")
         } else if self.key_columns.iter().copied().all(is_in_place)
-            && (follows_gap || self.named().filter(|name| is_field(name)).count() > self.key_columns.len())
+            && (begins_table || self.named().filter(|name| is_field(name)).count() > self.key_columns.len())
         {
             Err("this seems to be the header of another table: remove what is above it, or name the files one by one")
         } else {
             Ok(false)
         }
     }
+}
+
+/// Whether these cells have all fields of the key, in the same letter case.
+pub(super) fn spells_key<'c>(cells: impl Iterator<Item = &'c str> + Clone, template: &Template) -> bool {
+    template
+        .fields()
+        .all(|field| cells.clone().any(|cell| bare(cell) == field.trim()))
 }
 
 fn name(cell: &str) -> String {

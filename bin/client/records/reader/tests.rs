@@ -102,6 +102,16 @@ fn the_header_decides_the_delimiter_and_the_names() {
     assert_eq!(shown("id\na\nid;old\nb\n", "id").len(), 3);
     assert_eq!(shown("id,name\n1\n2\nid,name\n4,Bo\n", "id").len(), 3);
     assert_eq!(shown("word,meaning\na,b\nword,a unit\n", "word").len(), 2);
+    for end in ["\n", "\n\n", "\r\r\n"] {
+        for rows in [
+            "id,state|ID,Idaho|IL,Illinois",
+            "id,state|1,ID|2,CA",
+            "id,state|AL,Alabama|ID,Idaho",
+        ] {
+            let records = shown(rows.replace('|', end), "id");
+            assert!(records.len() == 2 && records[1].contains("\"state\""), "{records:?}");
+        }
+    }
     assert!(shown("id,name\n", "id").is_empty());
 }
 
@@ -143,7 +153,8 @@ fn a_fault_names_its_line_and_its_cause() {
     let long = format!("id\n{}\n", "k".repeat(1025));
     let whole = gzip(b"id\n1\n2\n");
     let lone_surrogate = [utf16("id\n1\n", u16::to_le_bytes), vec![0, 0xd8, b'a', 0]].concat();
-    let cases: [(&[u8], u64, &str); 38] = [
+    let cases: [(&[u8], u64, &str); 39] = [
+        (b"ID,state\n\nid,Idaho\nil,Illinois\n", 1, "either may be the header"),
         (
             b"Sorted by name, id, zip\nid,name,zip\n1,Mia,2\n",
             1,
