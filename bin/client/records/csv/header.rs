@@ -112,8 +112,8 @@ impl Header {
     /// The first rows with text, each as if it were the header, except those that are clearly within a table.
     fn candidates(start: &[u8], delimiter: u8, template: &Template) -> Vec<Self> {
         let (mut text, mut rows, mut found) = (Text::of(start), Rows::new(delimiter), Vec::<Self>::new());
-        // The widths of the rows since the last empty one, and the cells of a table that has begun there.
-        let (mut widths, mut table_cells) = (Vec::new(), 0);
+        // The widths of the rows since the last empty one, and that of a table that has begun there.
+        let (mut widths, mut table_width) = (Vec::new(), 0);
         let (mut searched, mut last_line) = (0, 0);
         while searched < SEARCHED_ROWS
             && let Ok(Some(row)) = rows.next(&mut text)
@@ -125,7 +125,7 @@ impl Header {
             }
             let follows_gap = row.line > std::mem::replace(&mut last_line, row.last_line()) + 1;
             if follows_gap {
-                (widths, table_cells) = (Vec::new(), 0);
+                (widths, table_width) = (Vec::new(), 0);
             }
             searched += 1;
             let key_columns: Vec<usize> = template.fields().filter_map(|field| column_of(&names, field)).collect();
@@ -136,10 +136,10 @@ impl Header {
                 above.is_doubtful |= names.len() == 1 || above.is_set_apart;
             }
             if width > 1 && widths.iter().filter(|above| **above == width).count() > 1 {
-                table_cells = table_cells.max(names.len());
+                table_width = widths.iter().copied().fold(0, usize::max);
             }
             widths.push(width);
-            if names.len() <= table_cells {
+            if width <= table_width {
                 continue;
             }
             found.push(Self {

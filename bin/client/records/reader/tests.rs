@@ -64,6 +64,7 @@ fn a_table_gives_the_same_records_however_it_was_saved() {
         plain.replace("\n8", "\n\u{feff}\"ID\",\"Name\",\"Zip\"\n8"),
         format!("Account,DE1\nFrom,May\nTo,June\n\n{plain}"),
         format!("Account,DE1\nFrom,May\nTo,June\n{plain}"),
+        format!("Account,DE1,\nFrom,May,\nTo,June,\n{plain}"),
         format!("a,b,c\nd,e,f\ng,h,i\n\n{plain}"),
         plain.replace("zip\n", "zip,,\n").replace("\n8", "\nid,name,zip\n8"),
         format!("[Report] \"A\"\n{plain}"),
