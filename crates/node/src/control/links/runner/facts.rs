@@ -21,6 +21,8 @@ impl Runner {
         let Some(facts) = &followed.facts else {
             return self.hear_first_version(followed);
         };
+        // The link can hear of a loss after its copy has begun, or need no new copy.
+        self.progress.source.lacks_bucket |= self.progress.is_part && facts.losses.certain > self.progress.source.loss;
         self.progress.source.lacks_bucket &= self.may_lack_bucket(facts);
         let source = &mut self.progress.source;
         let standbys = || facts.links.iter().filter(|link| link.is_standby);
