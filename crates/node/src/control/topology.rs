@@ -73,6 +73,8 @@ pub(crate) fn confirm_epoch(cluster: &mut Cluster, store: &mut Store) {
         store.note_loss(Loss::Possible);
     }
     act_in_epoch(cluster, store);
+    // From now on, links get pages.
+    store.announce_loss(cluster);
 }
 
 fn act_in_epoch(cluster: &mut Cluster, store: &mut Store) {

@@ -2,7 +2,7 @@
 
 use annulus_causality::Reach;
 use annulus_coordinator::{Followed, LinkRole, SourceFacts};
-use annulus_protocol::SourceRole;
+use annulus_protocol::{LinkPosition, SourceRole};
 
 use crate::catalog::Catalog;
 use crate::catalog::origins::{consumer_prefix, origin, source_origins};
@@ -24,6 +24,10 @@ impl Runner {
         // The link can hear of a loss after its copy has begun, or need no new copy.
         self.progress.source.lacks_bucket |= self.progress.is_part && facts.losses.certain > self.progress.source.loss;
         self.progress.source.lacks_bucket &= self.may_lack_bucket(facts);
+        // Only a token shows that a start of the source was no restore.
+        if self.progress.position == LinkPosition::Beginning && facts.losses.last != self.progress.source.loss {
+            self.doubt();
+        }
         let source = &mut self.progress.source;
         let standbys = || facts.links.iter().filter(|link| link.is_standby);
         source.role = match (standbys().next(), standbys().all(|link| link.leads_back)) {
