@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::codec::{DecodeError, Reader, put_varint};
 use crate::context::CausalContext;
 use crate::dot::Dot;
+use crate::version::Version;
 
 /// A bucket of a cluster, as the place where versions are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -139,6 +140,7 @@ pub struct Replaced {
     /// the set compact.
     ///
     /// The entry of [`Origin::NOBODY`] is different. It has this cluster's dots of the versions that a repair has [revived](Replaced::revive).
+    /// The entry of an origin of copies may also have times: see [`Replaced::delete_copies`].
     pub(crate) births: Births,
     /// Covers the births that were replaced outside their origin. It has whole ranges, to stay small, so intersect it with `births`.
     ///
@@ -177,6 +179,20 @@ impl Replaced {
     /// Whether the version was replaced outside its origin.
     pub(crate) fn is_abroad(&self, birth: Birth) -> bool {
         self.births.contains(birth) && self.abroad.contains(birth)
+    }
+
+    /// Notes that all [copies](Birth::of_copy) of versions that `origin` wrote before this time are dead. Nobody here knows their dots.
+    pub(crate) fn delete_copies(&mut self, origin: Origin, before_ms: u64) {
+        let dot = Dot::placeholder(before_ms);
+        let mut times = CausalContext::new();
+        times.insert_range(dot.actor, 1..=before_ms);
+        self.births.add(Birth { origin, dot }.of_copy().origin, &times);
+    }
+
+    /// Whether [`Replaced::delete_copies`] covers this version.
+    pub(crate) fn is_deleted_copy(&self, birth: Birth, version: &Version) -> bool {
+        let dot = Dot::placeholder(version.modified.millis.saturating_add(1));
+        self.births.contains(Birth { dot, ..birth }) && !version.is_deduction()
     }
 
     /// Lets the version with this dot live, although its birth is dead here. The dead births cannot shrink: any older copy of the key would

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::birth::{Birth, Births, Origin, Replaced};
 use crate::codec::{DecodeError, Reader, put_varint};
 use crate::context::CausalContext;
-use crate::dot::{Actor, Dot};
+use crate::dot::Dot;
 use crate::object::{ConflictPolicy, Object};
 use crate::version::Version;
 
@@ -130,7 +130,8 @@ impl Object {
             let is_known =
                 |birth| held.contains(&birth) || (object.has_replaced(birth) && !planted(Mutant::ReplacedReturns));
             let is_revived = revived.contains(&birth);
-            if is_revived || !(is_own || is_known(birth) || is_known(birth.of_copy())) {
+            let is_deleted = (object.replaced()).is_some_and(|replaced| replaced.is_deleted_copy(birth, &version));
+            if !is_deleted && (is_revived || !(is_own || is_known(birth) || is_known(birth.of_copy()))) {
                 version.birth = Some(Box::new(birth));
                 // Nodes of `4bfe135` pass a deduction on as it is.
                 version.translate_deduction(|origin| origin.or(Some(birth.origin)).filter(|origin| *origin != own));
@@ -178,6 +179,13 @@ impl Object {
         delta
     }
 
+    /// Makes a delete of the whole key also remove what the bucket `own` wrote before a loss, in case a repair brings that back.
+    pub fn delete_lost(&mut self, own: Origin, lost_at_ms: u64) {
+        if lost_at_ms > 0 && !planted(Mutant::DeleteMissesLostValue) {
+            self.replaced.get_or_insert_default().delete_copies(own, lost_at_ms);
+        }
+    }
+
     /// The live versions with their dots and births, if the key is in the bucket `own`.
     pub(crate) fn born(&self, own: Origin) -> impl Iterator<Item = (Dot, Birth, &Version)> {
         let versions = self.versions.iter();
@@ -218,7 +226,7 @@ impl Object {
         let mut counter = 0;
         let any_dot = || {
             counter += 1;
-            place(counter)
+            Dot::placeholder(counter)
         };
         Some(size(&self.merge(own, admitted.clone(), any_dot).object.versions)).filter(|merged| *merged > limit)
     }
@@ -275,12 +283,13 @@ impl Object {
                 .filter(|(dot, birth)| !(held.contains(birth) && is_closed(*dot)));
             dead.for_each(|(_, birth)| replaced.replace_here(birth));
         }
-        let is_dead = |dot, birth| {
+        let is_dead = |dot, birth, version: &Version| {
             let is_spared = replaced.is_revived(dot) && !dead_again.contains(&birth);
-            replaced.births.contains(birth) && !is_spared && !planted(Mutant::ReplacedReturns)
+            let is_replaced = replaced.births.contains(birth) && !is_spared && !planted(Mutant::ReplacedReturns);
+            is_replaced || replaced.is_deleted_copy(birth, version)
         };
         self.versions
-            .retain(|(dot, version)| !version.birth().is_some_and(|birth| is_dead(*dot, birth)));
+            .retain(|(dot, version)| !version.birth().is_some_and(|birth| is_dead(*dot, birth, version)));
         self.replaced = (!replaced.is_empty()).then_some(replaced);
     }
 }
@@ -326,7 +335,7 @@ impl Export {
     /// Marks the superseded resets of a counter as dead. A receiver of `4bfe135` would add them up.
     pub fn drop_superseded_resets(&mut self) {
         let superseded = self.as_object().superseded_resets();
-        let mut places = (1..).map(place);
+        let mut places = (1..).map(Dot::placeholder);
         let is_superseded = |_: &mut _| places.next().is_some_and(|dot| superseded.contains(dot));
         for (birth, _) in self.versions.extract_if(.., is_superseded) {
             self.replaced.births.insert(birth);
@@ -338,7 +347,7 @@ impl Export {
         let stored = |(number, (birth, version)): (u64, &(Birth, Version))| {
             let mut version = version.clone();
             version.birth = Some(Box::new(*birth));
-            (place(number), version)
+            (Dot::placeholder(number), version)
         };
         Object::new((1..).zip(&self.versions).map(stored).collect(), CausalContext::new())
     }
@@ -346,7 +355,7 @@ impl Export {
     /// The live versions that readers depend on.
     pub(crate) fn effective(&self, wall_ms: u64, policy: ConflictPolicy) -> Vec<(Birth, &Version)> {
         let ineffective = self.as_object().ineffective(wall_ms, policy);
-        let places = (1..).map(place).zip(&self.versions);
+        let places = (1..).map(Dot::placeholder).zip(&self.versions);
         let effective = places.filter(|(dot, _)| !ineffective.contains(*dot));
         effective.map(|(_, (birth, version))| (*birth, version)).collect()
     }
@@ -401,10 +410,4 @@ impl Export {
             replaced: Replaced::decode(reader)?,
         })
     }
-}
-
-/// A dot that no write has, for a version that is only looked at.
-fn place(number: u64) -> Dot {
-    let (node, incarnation) = (0, 1);
-    Dot::new(Actor { node, incarnation }, number)
 }

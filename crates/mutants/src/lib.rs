@@ -191,6 +191,8 @@ mutants! {
     StandbyNotCompared,
     /// A repair keeps a lost total of a counter beside one that includes a part of it.
     LostTotalCountsTwice,
+    /// A repair brings back a lost value whose key a client has deleted since.
+    DeleteMissesLostValue,
     /// A delete of a counter leaves no deduction for a total that another node may add to.
     NothingDeducted,
     /// A switch does not wait for writes that only some nodes of the source have.

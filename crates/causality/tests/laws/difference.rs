@@ -214,3 +214,30 @@ fn a_copy_from_a_follower_that_was_behind_ends_at_the_one_that_has_seen_the_dele
     source.follow(&ahead, Demand::Nothing, None).unwrap();
     assert!(source.values().is_empty() && ahead.values().is_empty());
 }
+
+#[test]
+fn a_delete_after_a_loss_removes_the_copy_whenever_that_is_made() {
+    for is_copied_first in [false, true] {
+        let (mut source, mut follower) = (Side::new(SOURCE), Side::new(FOLLOWER));
+        source.write(1, 1);
+        follower.follow(&source, Demand::Nothing, None).unwrap();
+        source.restart(Object::default());
+        if is_copied_first {
+            follower.follow(&source, Demand::Equal, Some(Keep::Both)).unwrap();
+        }
+        source.object.delete_lost(SOURCE, 2);
+        source.write(2, 1);
+        if !is_copied_first {
+            follower.follow(&source, Demand::Equal, Some(Keep::Both)).unwrap();
+        }
+        source.follow(&follower, Demand::Nothing, None).unwrap();
+        follower.follow(&source, Demand::Equal, None).unwrap();
+        assert_eq!([source.values(), follower.values()], [[2].into(), [2].into()]);
+
+        // What was written after the loss returns after the next one.
+        source.restart(Object::default());
+        follower.follow(&source, Demand::Equal, Some(Keep::Both)).unwrap();
+        source.follow(&follower, Demand::Nothing, None).unwrap();
+        assert_eq!(source.values(), [2].into());
+    }
+}
