@@ -105,6 +105,40 @@ fn what_a_source_has_lost_stays_at_its_standby_and_is_brought_back_once() {
 }
 
 #[test]
+fn a_lost_key_that_is_deleted_before_the_repair_stays_deleted() {
+    let (mut source, standby) = (Cluster::start(3), Cluster::start(1));
+    source.command("bucket declare single --n 1");
+    let owner = |key: &String| source.get(0, &format!("/v1/ring/{key}")).json()["owners"][0].clone();
+    let lost = (0..)
+        .map(|key| format!("single/{key}"))
+        .filter(|key| owner(key) == source.flag(2, "--name"));
+    let [kept, deleted, rewritten] = &lost.take(3).collect::<Vec<_>>()[..] else {
+        unreachable!()
+    };
+    for key in [kept, deleted, rewritten] {
+        source.write(key, "old");
+    }
+    standby.follow("dr", "single", &source, json!({"standby": true}));
+    standby.await_following("dr");
+    eventually("the consumer", || {
+        source.get(2, "/v1/consumers").text().contains("link-")
+    });
+    source.wipe(2);
+    standby.await_difference("dr");
+    for key in [deleted, rewritten] {
+        source.remove(&format!("/v1/kv/{key}"));
+    }
+    source.write(rewritten, "new");
+
+    standby.command("link repair dr --keep both");
+    for cluster in [&source, &standby] {
+        cluster.await_value(kept, Some("old"));
+        cluster.await_value(deleted, None);
+        cluster.await_value(rewritten, Some("new"));
+    }
+}
+
+#[test]
 fn a_drill_is_undone_and_never_reaches_the_source() {
     let (source, standby) = (Cluster::start(1), Cluster::start(3));
     for (key, value) in [("price", "10"), ("order", "real"), ("same", "v")] {

@@ -26,7 +26,7 @@ use crate::cluster::Cluster;
 use crate::control::ceiling::check_numbers_of;
 use crate::control::declaring::Declaring;
 use crate::control::holding::follow_up_holds;
-use crate::control::merging::refuse_older_peers;
+use crate::control::merging::{note_followers, refuse_older_peers};
 use crate::control::topology::{advertise, confirm_epoch, log_ignored_options, note_cluster};
 use crate::control::views::recording_view;
 use crate::control::{Behaviour, Control, ControlPlane};
@@ -256,7 +256,7 @@ impl Node {
             data.scrub.next_deadline(),
             data.index_check.next_deadline(&self.store),
             data.feeds.next_deadline(),
-            data.forgetting.next_deadline(&self.catalog),
+            data.forgetting.next_deadline(&self.store, &self.catalog),
             Some(data.expiry.next_deadline()),
             self.tasks.next_timer(),
             self.lanes.next_deadline(),
@@ -334,6 +334,7 @@ impl Node {
         plane.ring_changes.round(control);
         plane.links.each_second(control);
         follow_up_holds(control);
+        note_followers(control);
     }
 
     /// Compares clocks with all co-owners and begins to check all stored data, without waiting for the next time.

@@ -88,6 +88,13 @@ fn can_show(mutant: Mutant, plan: &Plan) -> bool {
         Mutant::FallbackOnSameMachine => plan.has_machines && plan.nodes > 4,
         Mutant::AlarmIgnored => plan.has_quiet_nodes && plan.nodes > 6,
         Mutant::LossNotAnnounced => has(Mishap::SourceLosesDisk),
+        Mutant::DeleteMissesLostValue => {
+            plan.replicas == 1
+                && plan
+                    .linked
+                    .as_ref()
+                    .is_some_and(|links| links.stays_linked_after_loss())
+        }
         Mutant::LostTotalCountsTwice => {
             has(Mishap::SourceRestored) && crate::linked::buckets_of(plan)[1].0 == "counters"
         }
@@ -217,6 +224,7 @@ fn scope(mutant: Mutant) -> Scope {
         | Mutant::LossNotAnnounced
         | Mutant::StandbyNotCompared
         | Mutant::LostTotalCountsTwice
+        | Mutant::DeleteMissesLostValue
         | Mutant::DrainedEarly
         | Mutant::PartsNotAwaited
         | Mutant::UnlinkedStandbyFollowed => Some(Shape::Standby),

@@ -3,7 +3,7 @@
 use annulus_causality::Origin;
 use annulus_coordinator::{Consumer, ConsumerName, Failure, LINK_CONSUMER_PREFIX, LinkName};
 use annulus_membership::ClusterId;
-use annulus_protocol::LinkProgress;
+use annulus_protocol::{ConsumerRecord, LinkProgress};
 use annulus_ring::{Bucket, MAX_NAME_BYTES, Placement};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -15,11 +15,19 @@ const PART_MARK: &str = "_all_";
 impl Catalog {
     /// The links of other clusters that follow a bucket of this one.
     pub(crate) fn followers<'a>(&'a self, bucket: &'a Bucket) -> impl Iterator<Item = (&'a str, &'a Consumer)> {
-        let all = self
-            .consumers()
-            .iter()
-            .filter_map(|record| Some((record.name.as_str(), record.consumer.as_ref()?)));
-        all.filter(move |(name, consumer)| name.starts_with(LINK_CONSUMER_PREFIX) && consumer.bucket == *bucket)
+        let records = self.follower_records(bucket);
+        records.filter_map(|record| Some((record.name.as_str(), record.consumer.as_ref()?)))
+    }
+
+    /// The records of [`Catalog::followers`].
+    pub(crate) fn follower_records<'a>(&'a self, bucket: &'a Bucket) -> impl Iterator<Item = &'a ConsumerRecord> {
+        self.consumers().iter().filter(move |record| {
+            let is_of_bucket = record
+                .consumer
+                .as_ref()
+                .is_some_and(|consumer| consumer.bucket == *bucket);
+            is_of_bucket && record.name.as_str().starts_with(LINK_CONSUMER_PREFIX)
+        })
     }
 
     /// Whether another cluster follows any bucket of this one, or has done so.

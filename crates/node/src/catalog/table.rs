@@ -108,7 +108,7 @@ impl<R: Record> Table<R> {
     }
 
     /// The number of names, including removed ones.
-    pub(super) fn names(&self) -> usize {
+    pub(crate) fn names(&self) -> usize {
         self.records.len()
     }
 

@@ -145,6 +145,14 @@ pub(crate) fn refuse_older_peers(cluster: &mut Cluster, catalog: &Catalog) {
     }
 }
 
+/// The same for a source: its keys may get [records of deletes](annulus_causality::Object::delete_lost) once all its nodes run this version.
+pub(crate) fn note_followers(control: &mut Control<'_>) {
+    if control.store.notice_followers(control.cluster, control.catalog) {
+        control.cluster.membership_mut().require_protocol(LINKS_SINCE);
+        note_cluster(control);
+    }
+}
+
 pub(crate) fn merge_link_progress(control: &mut Control<'_>, reports: Vec<LinkProgress>) {
     control.catalog.merge_link_progress(reports, control.cluster.now());
     store_due_reports(control);

@@ -152,7 +152,7 @@ pub(crate) fn note_cluster(control: &mut Control<'_>) {
     control.outbox.push(Effect::Formed {
         cluster: formed.id.to_string(),
         copies: Some(u8::try_from(owners).unwrap_or(u8::MAX)),
-        has_had_links: control.catalog.links().has_had_any(),
+        has_had_links: control.store.has_been_linked(control.catalog),
         needs_format_6: formed.topology.was_pinned_or_renamed()
             || formed.topology.has_machines()
             || formed.topology.has_moved_buckets()

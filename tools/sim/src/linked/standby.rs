@@ -3,17 +3,19 @@
 use annulus_causality::{ConflictPolicy, Keep};
 use annulus_coordinator::{Answer, BucketSpec, Level, LinkTask, Operation, Options, Request};
 
-use super::clients::{self, Fate, KEYS};
+use super::clients::{self, Bucket, Fate, KEYS, Write};
 use super::mishaps::self_and_peers;
 use super::promises::{self, broken};
 use super::{ALL, Run, Stage, is_following, link, link_name, named, order, promotion, removal};
 use crate::faults;
+use crate::oracles::Violation;
 use crate::plan::linked::Mishap;
 use crate::queue::SECOND;
 
 const EQUAL_OR_STOPPED: &str = "a standby equals its source, or says that it does not";
 const REPAIRED: &str = "a repair makes both sides equal";
 const KEEPS_BOTH: &str = "a repair keeps both sides";
+const STAYS_DELETED: &str = "a repair brings back no deleted key";
 const SWITCH: &str = "a switch loses nothing";
 const UNLINKED: &str = "an unlinked old primary deletes nothing";
 
@@ -46,10 +48,12 @@ impl Run<'_> {
         }
         // A link that has stopped notices a further restore only when it goes on, and then ends its order.
         self.order_all(1, LinkTask::Verify)?;
+        let mut deleted = Vec::new();
         if self.plan.seed.is_multiple_of(3) {
             self.allow_to_empty()?;
             self.order_all(1, LinkTask::Repair(Keep::Source))?;
         } else {
+            deleted = self.delete_some_keys()?;
             self.keep_both()?;
         }
         let links = self.await_links(1, "the repair", |link| link.task.is_none())?;
@@ -58,6 +62,7 @@ impl Run<'_> {
         }
         self.check_eventually(REPAIRED, |run| run.compare_stored(ALL))?;
         self.check_counted_once()?;
+        self.check_still_deleted(&deleted)?;
         self.switch()?;
         self.empty_old_primary()
     }
@@ -115,6 +120,48 @@ impl Run<'_> {
             self.insist(0, &clients::request((bucket, KEYS), write, clients::strict()))?;
         }
         self.order_all(1, LinkTask::Verify).map(drop)
+    }
+
+    /// Deletes keys of the first bucket at the source, which may have lost their values. Returns these keys.
+    fn delete_some_keys(&mut self) -> Result<Vec<u32>, Violation> {
+        if !self.links.stays_linked_after_loss() {
+            return Ok(Vec::new());
+        }
+        let values = self.clients.buckets[0];
+        let keys: Vec<u32> = (0..KEYS).step_by(2).collect();
+        for &key in &keys {
+            let writes = self.clients.writes.entry((values.0, key)).or_default();
+            writes.push(Write {
+                cluster: 0,
+                adds: None,
+                removes: writes.iter().filter_map(|write| write.adds).collect(),
+                is_strict: true,
+                fate: Fate::Unknown,
+            });
+            self.delete((values, key))?;
+        }
+        Ok(keys)
+    }
+
+    /// Deletes a key in the first cluster, without a token.
+    fn delete(&mut self, key: (Bucket, u32)) -> Stage {
+        let delete = Operation::Write {
+            value: None,
+            token: None,
+            condition: None,
+        };
+        self.insist(0, &clients::request(key, delete, clients::strict()))
+    }
+
+    fn check_still_deleted(&mut self, keys: &[u32]) -> Stage {
+        let (bucket, stored) = (self.clients.buckets[0].0, self.stored(0));
+        match keys.iter().find(|key| !stored[&(bucket, **key)].is_empty()) {
+            Some(key) => broken(
+                STAYS_DELETED,
+                format!("{bucket}/k{key} is {:?}", stored[&(bucket, *key)]),
+            ),
+            None => Ok(()),
+        }
     }
 
     /// Does what `annulus link repair --keep both` does. A counter may not allow that, and then the operator keeps the source.
@@ -222,14 +269,7 @@ impl Run<'_> {
         let before = self.stored(1);
         self.change_links(0, |bucket| removal(1, bucket))?;
         let keys: Vec<u32> = (0..KEYS).filter(|key| !before[&(values.0, *key)].is_empty()).collect();
-        for key in &keys {
-            let delete = Operation::Write {
-                value: None,
-                token: None,
-                condition: None,
-            };
-            self.insist(0, &clients::request((values, *key), delete, clients::strict()))?;
-        }
+        keys.iter().try_for_each(|key| self.delete((values, *key)))?;
         self.advance(5 * SECOND);
         self.check_has(UNLINKED, &keys)
     }

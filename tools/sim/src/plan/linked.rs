@@ -260,6 +260,20 @@ impl Plan {
 }
 
 impl PlannedLinks {
+    /// Whether the source loses a disk, and knows its standby all the time. The standby then has only writes of the source.
+    pub(crate) fn stays_linked_after_loss(&self) -> bool {
+        use Mishap::{Drill, LossWhileUnlinked, Relink, SourceRestored, StandbyRestored, WrongTime};
+        let others = [
+            Drill,
+            LossWhileUnlinked,
+            Relink,
+            SourceRestored,
+            StandbyRestored,
+            WrongTime,
+        ];
+        self.has(Mishap::SourceLosesDisk) && !others.into_iter().any(|what| self.has(what))
+    }
+
     pub(crate) fn has(&self, what: Mishap) -> bool {
         self.mishaps.iter().any(|mishap| mishap.what == what)
     }

@@ -87,15 +87,14 @@ impl Cutoff {
 }
 
 impl Forgetting {
-    pub(crate) fn next_deadline(&self, catalog: &Catalog) -> Option<Instant> {
-        // Only a cluster that has had a link has such records.
-        catalog.links().has_had_any().then_some(self.next_round)
+    pub(crate) fn next_deadline(&self, store: &Store, catalog: &Catalog) -> Option<Instant> {
+        store.has_been_linked(catalog).then_some(self.next_round)
     }
 
     pub(crate) fn forget_some(&mut self, cx: &mut Context<'_>) {
         let cluster = cx.cluster;
         let now = cluster.now();
-        if self.next_deadline(cx.catalog).is_none_or(|at| at > now) {
+        if self.next_deadline(cx.store, cx.catalog).is_none_or(|at| at > now) {
             return;
         }
         if cx
@@ -181,6 +180,10 @@ fn cutoff(cx: &Context<'_>, bucket: &Bucket) -> Cutoff {
         cutoff.batch = cutoff
             .batch
             .min(cx.store.batch_read_by(cx.cluster, follower).unwrap_or(0));
+    }
+    if cx.store.unchecked_loss(cx.cluster, cx.catalog, bucket).is_some() {
+        // A repair may yet bring what was deleted.
+        cutoff.batch = 0;
     }
     for link in cx.catalog.links().of_bucket(bucket) {
         let progress = cx.catalog.links().progress_of(link);

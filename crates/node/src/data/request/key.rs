@@ -273,6 +273,8 @@ impl Requests {
                 let write = NewWrite {
                     address,
                     value,
+                    // Such a delete reads first.
+                    deletes_all: false,
                     context,
                     forwarded,
                     found: None,

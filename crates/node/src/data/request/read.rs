@@ -396,6 +396,8 @@ impl Requests {
         };
         let condition = write.condition.as_ref();
         let is_met = holds(condition, etag) && has_seen(condition, write.context.as_ref(), &current);
+        let ignores_token = options.policy == ConflictPolicy::LastWriteWins;
+        let deletes_all = write.is_unconditional_delete() && (write.context.is_none() || ignores_token);
         let context = match write.context {
             // An earlier attempt has checked the condition and written. The client has not seen what came after that.
             sent if is_written => sent,
@@ -419,6 +421,7 @@ impl Requests {
         let write = NewWrite {
             address,
             value: write.value,
+            deletes_all,
             context,
             forwarded: write.forwarded,
             found: Some(merged),

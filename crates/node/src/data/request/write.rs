@@ -14,6 +14,7 @@ use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Delta, DeltaKind, Message, PeerRelay, PeerWrite, WriteIdentity};
 use annulus_ring::{Address, Layout, NodeId};
 
+use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
 use crate::data::participants::regional::check_each_region;
@@ -83,6 +84,8 @@ pub(crate) struct NewWrite {
     pub(crate) address: Address,
     /// `None` for a delete.
     pub(crate) value: Option<NewValue>,
+    /// Whether it deletes all values, and not only those that its client has seen.
+    pub(crate) deletes_all: bool,
     /// What the client has seen, if it sent a token.
     pub(crate) context: Option<CausalContext>,
     /// `None` if the client reached this node directly.
@@ -152,7 +155,13 @@ impl Requests {
         let (options, stores) = (write.options, write.stores());
         cx.store.check_disk_space(cx.cluster, stores)?;
         let plan = plan_write(cx, &write.address, &options, stores)?;
-        let known = known_of_key(cx, &write.address, &plan)?;
+        let mut known = known_of_key(cx, &write.address, &plan)?;
+        let Address { bucket, partition, .. } = &write.address;
+        if write.deletes_all
+            && let Some(lost_at_ms) = cx.store.unchecked_loss(cx.cluster, cx.catalog, bucket)
+        {
+            known.delete_lost(origin(cx.cluster, bucket, partition.placement)?, lost_at_ms);
+        }
         let write = prepare(cx.cluster, cx.store, write, &plan, known)?;
         self.start_write_round(cx, requester, plan, write, &options)
     }

@@ -68,6 +68,7 @@ impl Store {
         let seconds = 1 + (catalog.consumers().live() / CONSUMERS_PER_SECOND) as u64;
         if (cluster.wall_millis() / 1000).is_multiple_of(seconds) {
             self.retain_history(cluster, catalog);
+            self.note_checked_loss(cluster, catalog);
         }
     }
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 use annulus_coordinator::{LINK_CONSUMER_PREFIX, Losses};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::ConsumerRecord;
-use annulus_ring::Topology;
+use annulus_ring::{Bucket, Topology};
 
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, wall_ms_of};
 use crate::cluster::Cluster;
 use crate::data::store::{Store, records};
 
@@ -20,6 +20,10 @@ pub(crate) struct KnownLosses {
     pub(crate) of_cluster: Losses,
     /// A loss that this node has noticed, and that has no number yet.
     pub(crate) pending: Option<Loss>,
+    /// The last loss that all followers have checked, and how many names of consumers were known then. It is not stored.
+    pub(super) checked: (u64, usize),
+    /// Whether this node has noticed a follower since it started.
+    pub(super) is_followed: bool,
 }
 
 /// How sure a node is that data is lost.
@@ -90,11 +94,7 @@ impl Store {
     /// Lets a ballot close incarnations, or a group its reigns, unless a follower still needs to see the last loss. Returns whether it may.
     pub(crate) fn try_allow_closing(&mut self, cluster: &Cluster, catalog: &Catalog) -> bool {
         let losses = self.losses.of_cluster;
-        let is_needed = catalog
-            .consumers()
-            .iter()
-            .any(|record| has_yet_to_check(cluster, record, losses));
-        if is_needed || self.losses.pending.is_some() {
+        if is_needed(cluster, catalog, losses) || self.losses.pending.is_some() {
             return false;
         }
         let hidden = losses.certain;
@@ -102,10 +102,55 @@ impl Store {
         true
     }
 
+    /// Call this regularly. It spares deletes the search of [`Store::unchecked_loss`].
+    pub(super) fn note_checked_loss(&mut self, cluster: &Cluster, catalog: &Catalog) {
+        let losses = self.losses.of_cluster;
+        let present = (losses.last, catalog.consumers().names());
+        if self.losses.checked != present && !is_needed(cluster, catalog, losses) {
+            self.losses.checked = present;
+        }
+    }
+
+    /// The time of the last loss, if a follower of the bucket may still have writes that are lost here.
+    pub(crate) fn unchecked_loss(&self, cluster: &Cluster, catalog: &Catalog, bucket: &Bucket) -> Option<u64> {
+        let (losses, is_pending) = (self.losses.of_cluster, self.losses.pending.is_some());
+        if self.losses.checked == (losses.last, catalog.consumers().names()) && !is_pending {
+            return None;
+        }
+        let mut followers = catalog.follower_records(bucket);
+        let is_unchecked = followers.any(|record| is_pending || has_yet_to_check(cluster, record, losses));
+        let lost_at_ms = if is_pending {
+            cluster.wall_millis()
+        } else {
+            wall_ms_of(losses.last)
+        };
+        (is_unchecked && cluster.all_nodes_support_checks()).then_some(lost_at_ms)
+    }
+
+    /// Returns true once: when the cluster has a follower, and all its nodes run this version.
+    pub(crate) fn notice_followers(&mut self, cluster: &Cluster, catalog: &Catalog) -> bool {
+        let is_news = !self.losses.is_followed
+            && cluster.is_epoch_confirmed()
+            && catalog.has_had_followers()
+            && cluster.all_nodes_support_checks();
+        self.losses.is_followed |= is_news;
+        is_news
+    }
+
+    /// Whether keys may remember something of other clusters.
+    pub(crate) fn has_been_linked(&self, catalog: &Catalog) -> bool {
+        self.losses.is_followed || catalog.links().has_had_any()
+    }
+
     /// The numbers of the cluster's last losses.
     pub(crate) fn losses(&self) -> Losses {
         self.losses.of_cluster
     }
+}
+
+fn is_needed(cluster: &Cluster, catalog: &Catalog, losses: Losses) -> bool {
+    let mut consumers = catalog.consumers().iter();
+    consumers.any(|record| has_yet_to_check(cluster, record, losses))
 }
 
 /// Whether a consumer is a link that has not compared its keys since the last loss. One that was removed a short time ago may be added again.

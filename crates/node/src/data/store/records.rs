@@ -76,6 +76,7 @@ fn decode_losses(reader: &mut Reader) -> Result<KnownLosses, annulus_causality::
             1 => Some(Loss::Possible),
             _ => Some(Loss::Certain),
         },
+        ..KnownLosses::default()
     })
 }
 
