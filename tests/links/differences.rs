@@ -25,6 +25,14 @@ impl Cluster {
         self.restart(node);
     }
 
+    /// Keys of the bucket `single`, which has one copy, that the last node owns.
+    fn keys_of_last_node(&self, count: usize) -> Vec<String> {
+        let last = self.flag(self.count() - 1, "--name");
+        let is_its = |key: &String| self.get(0, &format!("/v1/ring/{key}")).json()["owners"][0] == last;
+        let keys = (0..).map(|key| format!("single/{key}"));
+        keys.filter(is_its).take(count).collect()
+    }
+
     fn increment_all(&self, keys: usize, by: u64) {
         for key in 0..keys {
             let path = format!("/v1/kv/stock/{key}?op=increment&by={by}");
@@ -108,13 +116,7 @@ fn what_a_source_has_lost_stays_at_its_standby_and_is_brought_back_once() {
 fn a_lost_key_that_is_deleted_before_the_repair_stays_deleted() {
     let (mut source, standby) = (Cluster::start(3), Cluster::start(1));
     source.command("bucket declare single --n 1");
-    let owner = |key: &String| source.get(0, &format!("/v1/ring/{key}")).json()["owners"][0].clone();
-    let lost = (0..)
-        .map(|key| format!("single/{key}"))
-        .filter(|key| owner(key) == source.flag(2, "--name"));
-    let [kept, deleted, rewritten] = &lost.take(3).collect::<Vec<_>>()[..] else {
-        unreachable!()
-    };
+    let [kept, deleted, rewritten] = &<[String; 3]>::try_from(source.keys_of_last_node(3)).unwrap();
     for key in [kept, deleted, rewritten] {
         source.write(key, "old");
     }
@@ -135,6 +137,24 @@ fn a_lost_key_that_is_deleted_before_the_repair_stays_deleted() {
         cluster.await_value(kept, Some("old"));
         cluster.await_value(deleted, None);
         cluster.await_value(rewritten, Some("new"));
+    }
+}
+
+#[test]
+fn a_lost_key_from_before_a_switch_stays_deleted_when_the_link_brings_it_again() {
+    let (mut old, mut new) = (Cluster::start(1), Cluster::start(3));
+    new.command("bucket declare single --n 1");
+    let keys = new.keys_of_last_node(2);
+    keys.iter().for_each(|key| old.write(key, "v"));
+    new.follow("dr", "single", &old, json!({"standby": true}));
+    new.command("link switch dr");
+    old.kill(0);
+    new.wipe(2);
+    new.remove(&format!("/v1/kv/{}", keys[0]));
+    old.restart(0);
+    for cluster in [&new, &old] {
+        cluster.await_value(&keys[1], Some("v"));
+        cluster.await_value(&keys[0], None);
     }
 }
 

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::codec::{DecodeError, Reader, put_varint};
 use crate::context::CausalContext;
-use crate::dot::Dot;
-use crate::version::Version;
+use crate::dot::{Actor, Dot};
 
 /// A bucket of a cluster, as the place where versions are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -139,8 +138,8 @@ pub struct Replaced {
     /// These are dead. Most of the dots belong to other keys, because they come from the clocks of partitions. That does no harm, and makes
     /// the set compact.
     ///
-    /// The entry of [`Origin::NOBODY`] is different. It has this cluster's dots of the versions that a repair has [revived](Replaced::revive).
-    /// The entry of an origin of copies may also have times: see [`Replaced::delete_copies`].
+    /// The entry of [`Origin::NOBODY`] is different, and is not exported. It has this cluster's dots of the versions that a repair has
+    /// [revived](Replaced::revive), and the [times](Replaced::delete_until) that deletes have covered.
     pub(crate) births: Births,
     /// Covers the births that were replaced outside their origin. It has whole ranges, to stay small, so intersect it with `births`.
     ///
@@ -181,18 +180,19 @@ impl Replaced {
         self.births.contains(birth) && self.abroad.contains(birth)
     }
 
-    /// Notes that all [copies](Birth::of_copy) of versions that `origin` wrote before this time are dead. Nobody here knows their dots.
-    pub(crate) fn delete_copies(&mut self, origin: Origin, before_ms: u64) {
-        let dot = Dot::placeholder(before_ms);
+    /// Notes that a client has deleted all that `origin` wrote until this time. Nobody here may know the dots of these versions.
+    pub(crate) fn delete_until(&mut self, origin: Origin, until_ms: u64) {
         let mut times = CausalContext::new();
-        times.insert_range(dot.actor, 1..=before_ms);
-        self.births.add(Birth { origin, dot }.of_copy().origin, &times);
+        times.insert_range(clock_of(origin), 1..=until_ms);
+        self.births.add(Origin::NOBODY, &times);
     }
 
-    /// Whether [`Replaced::delete_copies`] covers this version.
-    pub(crate) fn is_deleted_copy(&self, birth: Birth, version: &Version) -> bool {
-        let dot = Dot::placeholder(version.modified.millis.saturating_add(1));
-        self.births.contains(Birth { dot, ..birth }) && !version.is_deduction()
+    /// Whether [`Replaced::delete_until`] covers a version of this time, or the version whose copy it is.
+    pub(crate) fn is_deleted_by_time(&self, birth: Birth, modified_ms: u64) -> bool {
+        [birth, birth.of_original()].into_iter().any(|birth| {
+            let (origin, dot) = (Origin::NOBODY, Dot::new(clock_of(birth.origin), modified_ms));
+            self.births.contains(Birth { origin, dot })
+        })
     }
 
     /// Lets the version with this dot live, although its birth is dead here. The dead births cannot shrink: any older copy of the key would
@@ -248,4 +248,10 @@ impl Replaced {
         let abroad = Births::decode(reader)?;
         Ok(Self { births, abroad })
     }
+}
+
+/// An actor that writes nothing. Its counters stand for an origin's milliseconds, so that times are stored and joined like dots.
+fn clock_of(origin: Origin) -> Actor {
+    let (node, incarnation) = (origin.0, 1);
+    Actor { node, incarnation }
 }

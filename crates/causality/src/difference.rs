@@ -230,8 +230,7 @@ impl<'a> Sides<'a> {
                 caution.demand == Demand::Equal && birth.origin == own && !version.is_expired(receiver.wall_ms);
             let may_matter = applies_there || (is_hidden_stray && receiver.policy == ConflictPolicy::LastWriteWins);
             let is_harmless = expired.contains(dot) && !may_matter && (!is_hiding || there.has_dead(own, birth));
-            let is_known = there.has_live(own, birth) || there.has_copy_of(birth);
-            let is_settled = is_harmless || is_known || there.replaced.is_deleted_copy(birth, version);
+            let is_settled = is_harmless || there.has_live(own, birth) || there.has_copy_of(birth);
             let why = if is_settled { None } else { why(birth, version) }?;
             let version = (dot, version);
             Some(Stray { birth, version, why })

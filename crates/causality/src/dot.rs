@@ -49,12 +49,6 @@ pub struct Dot {
 }
 
 impl Dot {
-    /// A dot that no write has.
-    pub(crate) fn placeholder(counter: u64) -> Dot {
-        let (node, incarnation) = (0, 1);
-        Dot::new(Actor { node, incarnation }, counter)
-    }
-
     /// The dot of `actor`'s `counter`-th write. No context ever contains a dot with counter 0.
     pub const fn new(actor: Actor, counter: u64) -> Self {
         Self { actor, counter }

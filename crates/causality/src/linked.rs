@@ -12,7 +12,8 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::birth::{Birth, Births, Origin, Replaced};
 use crate::codec::{DecodeError, Reader, put_varint};
 use crate::context::CausalContext;
-use crate::dot::Dot;
+use crate::difference::Reach;
+use crate::dot::{Actor, Dot};
 use crate::object::{ConflictPolicy, Object};
 use crate::version::Version;
 
@@ -130,8 +131,10 @@ impl Object {
             let is_known =
                 |birth| held.contains(&birth) || (object.has_replaced(birth) && !planted(Mutant::ReplacedReturns));
             let is_revived = revived.contains(&birth);
-            let is_deleted = (object.replaced()).is_some_and(|replaced| replaced.is_deleted_copy(birth, &version));
-            if !is_deleted && (is_revived || !(is_own || is_known(birth) || is_known(birth.of_copy()))) {
+            let is_new = !(is_own || is_known(birth) || is_known(birth.of_copy()));
+            if is_new && !is_revived && self.was_deleted_while_lost(own, birth, &version) {
+                object.replaced.get_or_insert_default().pass_on(birth);
+            } else if is_new || is_revived {
                 version.birth = Some(Box::new(birth));
                 // Nodes of `4bfe135` pass a deduction on as it is.
                 version.translate_deduction(|origin| origin.or(Some(birth.origin)).filter(|origin| *origin != own));
@@ -156,6 +159,22 @@ impl Object {
         Merge { object, dots, effect }
     }
 
+    /// Makes a delete of the whole key also cover versions that the bucket has `had`, and may have lost. They die if a link brings them back.
+    pub fn delete_lost(&mut self, had: &Reach) {
+        let times = had.0.iter().filter(|_| !planted(Mutant::DeleteMissesLostValue));
+        for &(origin, until_ms) in times.filter(|(_, until_ms)| *until_ms > 0) {
+            self.replaced.get_or_insert_default().delete_until(origin, until_ms);
+        }
+    }
+
+    /// See [`Object::delete_lost`]. If the original of a copy is here, it was not lost, or a repair has undone the delete.
+    fn was_deleted_while_lost(&self, own: Origin, birth: Birth, version: &Version) -> bool {
+        self.replaced()
+            .is_some_and(|replaced| replaced.is_deleted_by_time(birth, version.modified.millis))
+            && !version.is_deduction()
+            && self.born(own).all(|(_, held, _)| held != birth.of_original())
+    }
+
     /// The delta that removes what is dead in an export.
     ///
     /// A version that was born here goes only if it was replaced abroad. Whatever else the export says about it is an echo of this cluster's
@@ -177,13 +196,6 @@ impl Object {
         let mut delta = Object::new(Vec::new(), dots);
         delta.replaced = (!replaced.is_empty()).then(|| Box::new(replaced));
         delta
-    }
-
-    /// Makes a delete of the whole key also remove what the bucket `own` wrote before a loss, in case a repair brings that back.
-    pub fn delete_lost(&mut self, own: Origin, lost_at_ms: u64) {
-        if lost_at_ms > 0 && !planted(Mutant::DeleteMissesLostValue) {
-            self.replaced.get_or_insert_default().delete_copies(own, lost_at_ms);
-        }
     }
 
     /// The live versions with their dots and births, if the key is in the bucket `own`.
@@ -226,7 +238,7 @@ impl Object {
         let mut counter = 0;
         let any_dot = || {
             counter += 1;
-            Dot::placeholder(counter)
+            place(counter)
         };
         Some(size(&self.merge(own, admitted.clone(), any_dot).object.versions)).filter(|merged| *merged > limit)
     }
@@ -283,13 +295,12 @@ impl Object {
                 .filter(|(dot, birth)| !(held.contains(birth) && is_closed(*dot)));
             dead.for_each(|(_, birth)| replaced.replace_here(birth));
         }
-        let is_dead = |dot, birth, version: &Version| {
+        let is_dead = |dot, birth| {
             let is_spared = replaced.is_revived(dot) && !dead_again.contains(&birth);
-            let is_replaced = replaced.births.contains(birth) && !is_spared && !planted(Mutant::ReplacedReturns);
-            is_replaced || replaced.is_deleted_copy(birth, version)
+            replaced.births.contains(birth) && !is_spared && !planted(Mutant::ReplacedReturns)
         };
         self.versions
-            .retain(|(dot, version)| !version.birth().is_some_and(|birth| is_dead(*dot, birth, version)));
+            .retain(|(dot, version)| !version.birth().is_some_and(|birth| is_dead(*dot, birth)));
         self.replaced = (!replaced.is_empty()).then_some(replaced);
     }
 }
@@ -335,7 +346,7 @@ impl Export {
     /// Marks the superseded resets of a counter as dead. A receiver of `4bfe135` would add them up.
     pub fn drop_superseded_resets(&mut self) {
         let superseded = self.as_object().superseded_resets();
-        let mut places = (1..).map(Dot::placeholder);
+        let mut places = (1..).map(place);
         let is_superseded = |_: &mut _| places.next().is_some_and(|dot| superseded.contains(dot));
         for (birth, _) in self.versions.extract_if(.., is_superseded) {
             self.replaced.births.insert(birth);
@@ -347,7 +358,7 @@ impl Export {
         let stored = |(number, (birth, version)): (u64, &(Birth, Version))| {
             let mut version = version.clone();
             version.birth = Some(Box::new(*birth));
-            (Dot::placeholder(number), version)
+            (place(number), version)
         };
         Object::new((1..).zip(&self.versions).map(stored).collect(), CausalContext::new())
     }
@@ -355,7 +366,7 @@ impl Export {
     /// The live versions that readers depend on.
     pub(crate) fn effective(&self, wall_ms: u64, policy: ConflictPolicy) -> Vec<(Birth, &Version)> {
         let ineffective = self.as_object().ineffective(wall_ms, policy);
-        let places = (1..).map(Dot::placeholder).zip(&self.versions);
+        let places = (1..).map(place).zip(&self.versions);
         let effective = places.filter(|(dot, _)| !ineffective.contains(*dot));
         effective.map(|(_, (birth, version))| (*birth, version)).collect()
     }
@@ -410,4 +421,10 @@ impl Export {
             replaced: Replaced::decode(reader)?,
         })
     }
+}
+
+/// A dot that no write has, for a version that is only looked at.
+fn place(number: u64) -> Dot {
+    let (node, incarnation) = (0, 1);
+    Dot::new(Actor { node, incarnation }, number)
 }

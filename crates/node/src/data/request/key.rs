@@ -273,7 +273,7 @@ impl Requests {
                 let write = NewWrite {
                     address,
                     value,
-                    // Such a delete reads first.
+                    // The read that comes before each delete without a token sets this.
                     deletes_all: false,
                     context,
                     forwarded,

@@ -45,7 +45,12 @@ impl Requests {
         // If the other cluster has a write of this one that is missing here, the merge would remove what that write has replaced, and leave
         // nothing in its place.
         let is_behind = !merge.export.echoed().is_subset(known.context());
-        if merge.found.is_none() && (is_behind || merge.caution.needs_other_owners()) {
+        // After a loss, only other owners may know that a client has deleted what the export brings back.
+        let may_be_deleted = || {
+            cx.catalog.links().check_no_standby(&address.bucket).is_ok()
+                && cx.store.unchecked_loss(cluster, cx.catalog, &address.bucket).is_some()
+        };
+        if merge.found.is_none() && (is_behind || merge.caution.needs_other_owners() || may_be_deleted()) {
             let read = NewRead {
                 address,
                 options,

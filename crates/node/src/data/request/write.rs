@@ -160,7 +160,12 @@ impl Requests {
         if write.deletes_all
             && let Some(lost_at_ms) = cx.store.unchecked_loss(cx.cluster, cx.catalog, bucket)
         {
-            known.delete_lost(origin(cx.cluster, bucket, partition.placement)?, lost_at_ms);
+            let (own, mut had) = (
+                origin(cx.cluster, bucket, partition.placement)?,
+                cx.catalog.links().reach_of(bucket),
+            );
+            had.0.push((own, lost_at_ms.saturating_sub(1)));
+            known.delete_lost(&had);
         }
         let write = prepare(cx.cluster, cx.store, write, &plan, known)?;
         self.start_write_round(cx, requester, plan, write, &options)

@@ -111,20 +111,23 @@ impl Store {
         }
     }
 
-    /// The time of the last loss, if a follower of the bucket may still have writes that are lost here.
+    /// The time of the last loss, if a follower or a source of the bucket may still have writes that are lost here.
     pub(crate) fn unchecked_loss(&self, cluster: &Cluster, catalog: &Catalog, bucket: &Bucket) -> Option<u64> {
-        let (losses, is_pending) = (self.losses.of_cluster, self.losses.pending.is_some());
-        if self.losses.checked == (losses.last, catalog.consumers().names()) && !is_pending {
-            return None;
-        }
-        let mut followers = catalog.follower_records(bucket);
-        let is_unchecked = followers.any(|record| is_pending || has_yet_to_check(cluster, record, losses));
+        let (losses, links) = (self.losses.of_cluster, catalog.links());
+        let is_pending = self.losses.pending.is_some();
+        let may_lack_check = is_pending || self.losses.checked != (losses.last, catalog.consumers().names());
+        let follower_has_more = may_lack_check
+            && (catalog.follower_records(bucket)).any(|record| is_pending || has_yet_to_check(cluster, record, losses));
+        let source_has_more = || {
+            let mut all = links.of_bucket(bucket).filter_map(|link| links.progress_of(link));
+            all.any(|progress| is_pending || progress.checks.basis.own_loss < losses.certain)
+        };
         let lost_at_ms = if is_pending {
             cluster.wall_millis()
         } else {
             wall_ms_of(losses.last)
         };
-        (is_unchecked && cluster.all_nodes_support_checks()).then_some(lost_at_ms)
+        ((follower_has_more || source_has_more()) && cluster.all_nodes_support_checks()).then_some(lost_at_ms)
     }
 
     /// Returns true once: when the cluster has a follower, and all its nodes run this version.

@@ -1,6 +1,6 @@
 //! Decides when a link compares its bucket with the source, what it requires of each key, and what follows from the result (ADR 37).
 
-use annulus_causality::{Caution, Demand, Difference, Doubt, Keep, Origin, Reach};
+use annulus_causality::{Caution, ConflictPolicy, Demand, Difference, Doubt, Keep, Origin, Reach};
 use annulus_coordinator::{LinkRole, LinkTask, Verified};
 use annulus_protocol::{CheckBasis, LinkPosition};
 use annulus_ring::Key;
@@ -147,6 +147,12 @@ impl Runner {
 
     pub(super) fn set_difference(&mut self, control: &mut Control<'_>, found: Option<&(Key, Difference)>) {
         let name = &self.progress.name;
+        // A repair may be unable to keep both sides of a counter.
+        let conflicts = control
+            .catalog
+            .bucket_config(control.cluster, &self.link.bucket)
+            .conflicts;
+        let can_keep_both = conflicts != ConflictPolicy::Counter;
         let text = found.map(|(key, why)| {
             let key = key.as_bytes().escape_ascii().to_string();
             let what = match why {
@@ -159,7 +165,7 @@ impl Runner {
             };
             let repair = match why {
                 Difference::Uncountable => "source` resolves them",
-                Difference::LostThere => "both` brings them back to the source; `--keep source` would drop their last copies",
+                Difference::LostThere if can_keep_both => "both` brings them back to the source; `--keep source` would drop their last copies",
                 _ => "…` resolves them",
             };
             format!(
