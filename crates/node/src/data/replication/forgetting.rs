@@ -181,7 +181,7 @@ fn cutoff(cx: &Context<'_>, bucket: &Bucket) -> Cutoff {
             .batch
             .min(cx.store.batch_read_by(cx.cluster, follower).unwrap_or(0));
     }
-    if cx.store.unchecked_loss(cx.cluster, cx.catalog, bucket).is_some() {
+    if cx.store.has_unchecked_loss(cx.cluster, cx.catalog, bucket) {
         // A repair may yet bring what was deleted.
         cutoff.batch = 0;
     }

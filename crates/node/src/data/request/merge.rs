@@ -48,7 +48,7 @@ impl Requests {
         // After a loss, only other owners may know that a client has deleted what the export brings back.
         let may_be_deleted = || {
             cx.catalog.links().check_no_standby(&address.bucket).is_ok()
-                && cx.store.unchecked_loss(cluster, cx.catalog, &address.bucket).is_some()
+                && cx.store.has_unchecked_loss(cluster, cx.catalog, &address.bucket)
         };
         if merge.found.is_none() && (is_behind || merge.caution.needs_other_owners() || may_be_deleted()) {
             let read = NewRead {

@@ -157,15 +157,9 @@ impl Requests {
         let plan = plan_write(cx, &write.address, &options, stores)?;
         let mut known = known_of_key(cx, &write.address, &plan)?;
         let Address { bucket, partition, .. } = &write.address;
-        if write.deletes_all
-            && let Some(lost_at_ms) = cx.store.unchecked_loss(cx.cluster, cx.catalog, bucket)
-        {
-            let (own, mut had) = (
-                origin(cx.cluster, bucket, partition.placement)?,
-                cx.catalog.links().reach_of(bucket),
-            );
-            had.0.push((own, lost_at_ms.saturating_sub(1)));
-            known.delete_lost(&had);
+        if write.deletes_all && cx.store.has_unchecked_loss(cx.cluster, cx.catalog, bucket) {
+            let own = origin(cx.cluster, bucket, partition.placement)?;
+            known.delete_lost(&cx.store.had_before_loss(cx.cluster, cx.catalog, (bucket, own)));
         }
         let write = prepare(cx.cluster, cx.store, write, &plan, known)?;
         self.start_write_round(cx, requester, plan, write, &options)

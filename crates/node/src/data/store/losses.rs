@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use annulus_causality::{Origin, Reach};
 use annulus_coordinator::{LINK_CONSUMER_PREFIX, Losses};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::ConsumerRecord;
@@ -102,7 +103,7 @@ impl Store {
         true
     }
 
-    /// Call this regularly. It spares deletes the search of [`Store::unchecked_loss`].
+    /// Call this regularly. It spares deletes the search of [`Store::has_unchecked_loss`].
     pub(super) fn note_checked_loss(&mut self, cluster: &Cluster, catalog: &Catalog) {
         let losses = self.losses.of_cluster;
         let present = (losses.last, catalog.consumers().names());
@@ -111,8 +112,8 @@ impl Store {
         }
     }
 
-    /// The time of the last loss, if a follower or a source of the bucket may still have writes that are lost here.
-    pub(crate) fn unchecked_loss(&self, cluster: &Cluster, catalog: &Catalog, bucket: &Bucket) -> Option<u64> {
+    /// Whether a follower or a source of the bucket may still have writes that are lost here.
+    pub(crate) fn has_unchecked_loss(&self, cluster: &Cluster, catalog: &Catalog, bucket: &Bucket) -> bool {
         let (losses, links) = (self.losses.of_cluster, catalog.links());
         let is_pending = self.losses.pending.is_some();
         let may_lack_check = is_pending || self.losses.checked != (losses.last, catalog.consumers().names());
@@ -122,12 +123,34 @@ impl Store {
             let mut all = links.of_bucket(bucket).filter_map(|link| links.progress_of(link));
             all.any(|progress| is_pending || progress.checks.basis.own_loss < losses.certain)
         };
-        let lost_at_ms = if is_pending {
-            cluster.wall_millis()
-        } else {
-            wall_ms_of(losses.last)
+        (follower_has_more || source_has_more()) && cluster.all_nodes_support_checks()
+    }
+
+    /// The writes that the bucket `own` had before its last loss: its own ones, and those that it got as a standby.
+    pub(crate) fn had_before_loss(
+        &self,
+        cluster: &Cluster,
+        catalog: &Catalog,
+        (bucket, own): (&Bucket, Origin),
+    ) -> Reach {
+        let before = |least, number| {
+            let is_pending = self.losses.pending >= Some(least);
+            let at_ms = if is_pending {
+                cluster.wall_millis()
+            } else {
+                wall_ms_of(number)
+            };
+            at_ms.saturating_sub(1)
         };
-        ((follower_has_more || source_has_more()) && cluster.all_nodes_support_checks()).then_some(lost_at_ms)
+        // If all disks were restored, the links have gone back too, and nothing that they know of is lost.
+        let certain_ms = before(Loss::Certain, self.losses.of_cluster.certain);
+        let brought = catalog.links().reach_before_promotion(bucket);
+        let brought = brought.map(|(origin, until_ms)| (origin, until_ms.min(certain_ms)));
+        Reach(
+            brought
+                .chain([(own, before(Loss::Possible, self.losses.of_cluster.last))])
+                .collect(),
+        )
     }
 
     /// Returns true once: when the cluster has a follower, and all its nodes run this version.
