@@ -11,6 +11,7 @@ use std::time::Duration;
 use annulus_causality::Version;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::Instant;
 
 use crate::limits::Limits;
 use crate::problem::{OVERLOADED, Problem};
@@ -23,6 +24,9 @@ const ANSWERS: usize = 8;
 
 /// How long a read without a `timeout` waits for its turn.
 const LONGEST_WAIT: Duration = Duration::from_secs(5);
+
+/// What is left to a read whose turn has come at the last moment.
+const LEAST_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// A turn lasts until the value has been sent, but at most this long. Otherwise a few slow clients would stop all reads.
 const LONGEST_SENDING: Duration = Duration::from_secs(1);
@@ -53,12 +57,17 @@ impl ReadTurns {
         self.usual_bytes.load(Relaxed) >= UNIT_BYTES
     }
 
-    /// Waits until there is memory for a usual answer.
-    pub(crate) async fn wait(&self, timeout: Option<Duration>) -> Result<Turn, Problem> {
+    /// Waits until there is memory for a usual answer. Subtracts that time from the read's `timeout`.
+    pub(crate) async fn wait(&self, timeout: &mut Option<Duration>) -> Result<Turn, Problem> {
+        let begun = Instant::now();
         let units = u32::try_from(self.usual_bytes.load(Relaxed) / UNIT_BYTES).unwrap_or(u32::MAX);
         let turn = Arc::clone(&self.free_units).acquire_many_owned(units.min(self.all_units));
         match tokio::time::timeout(timeout.unwrap_or(LONGEST_WAIT), turn).await {
-            Ok(Ok(turn)) => Ok(turn),
+            Ok(Ok(turn)) => {
+                let waited = Duration::from_millis(begun.elapsed().as_millis() as u64);
+                *timeout = timeout.map(|whole| whole.saturating_sub(waited).max(LEAST_TIMEOUT));
+                Ok(turn)
+            }
             _ => Err(OVERLOADED
                 .because("the node's memory for large values is used up by other reads; retry")
                 .fact("outcome", "none")),
@@ -108,18 +117,36 @@ impl AsRef<[u8]> for Unsent {
 mod tests {
     use super::*;
 
-    const AT_ONCE: Option<Duration> = Some(Duration::ZERO);
+    fn for_two_reads() -> ReadTurns {
+        ReadTurns::new(&Limits {
+            max_inflight_bytes: 2 << 20,
+            ..Limits::default()
+        })
+    }
+
+    async fn at_once(turns: &ReadTurns) -> Option<Turn> {
+        turns.wait(&mut Some(Duration::ZERO)).await.ok()
+    }
+
+    #[tokio::test]
+    async fn waiting_for_a_turn_counts_towards_the_timeout() {
+        let (turns, whole, waited) = (for_two_reads(), Duration::from_secs(60), Duration::from_millis(20));
+        let (first, _second, mut timeout) = (at_once(&turns).await, at_once(&turns).await, Some(whole));
+        let end_first = async {
+            tokio::time::sleep(waited).await;
+            drop(first);
+        };
+        assert!(tokio::join!(turns.wait(&mut timeout), end_first).0.is_ok());
+        assert!(timeout.is_some_and(|left| left <= whole - waited));
+    }
 
     #[tokio::test]
     async fn reads_take_turns_until_their_answers_prove_small() {
-        let turns = ReadTurns::new(&Limits {
-            max_inflight_bytes: 2 << 20,
-            ..Limits::default()
-        });
-        let (first, second) = (turns.wait(AT_ONCE).await, turns.wait(AT_ONCE).await);
-        assert!(first.is_ok() && second.is_ok() && turns.wait(AT_ONCE).await.is_err());
+        let turns = for_two_reads();
+        let (first, second) = (at_once(&turns).await, at_once(&turns).await);
+        assert!(first.is_some() && second.is_some() && at_once(&turns).await.is_none());
         drop(first);
-        assert!(turns.wait(AT_ONCE).await.is_ok());
+        assert!(at_once(&turns).await.is_some());
 
         (0..50).for_each(|_| turns.end(None, &mut []));
         assert!(!turns.are_needed());

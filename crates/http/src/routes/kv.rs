@@ -64,7 +64,7 @@ pub(super) struct Read {
 impl Read {
     /// Reads the key once.
     pub(super) async fn answer<S: Service>(self, connection: &Rc<Connection<S>>, bucket: Bucket, key: Key) -> Handled {
-        let request = KeyRequest {
+        let mut request = KeyRequest {
             bucket: bucket.clone(),
             key: key.clone(),
             operation: Operation::Get,
@@ -74,14 +74,15 @@ impl Read {
         };
         let turns = &connection.server.gate.read_turns;
         let turn = if turns.are_needed() {
-            Some(Box::pin(turns.wait(self.options.timeout)).await?)
+            Some(Box::pin(turns.wait(&mut request.options.timeout)).await?)
         } else {
             None
         };
         let mut called = call(connection, self.session, request, (&bucket, &key)).await;
         match &mut called {
             Ok((Answer::Found(found), _)) => turns.end(turn, &mut found.versions),
-            _ => turns.end(turn, &mut []),
+            // A failure says nothing about the size of values.
+            _ => drop(turn),
         }
         match called? {
             (Answer::Found(found), _) if self.has_context && revision_of(found.etag).is_some() => {
