@@ -141,6 +141,7 @@ fn a_lost_key_that_is_deleted_before_the_repair_stays_deleted() {
 }
 
 #[test]
+#[ignore = "long: `cargo xtask soak` runs it"]
 fn a_lost_key_from_before_a_switch_stays_deleted_when_the_link_brings_it_again() {
     let (mut old, mut new) = (Cluster::start(1), Cluster::start(3));
     new.command("bucket declare single --n 1");
@@ -148,6 +149,8 @@ fn a_lost_key_from_before_a_switch_stays_deleted_when_the_link_brings_it_again()
     keys.iter().for_each(|key| old.write(key, "v"));
     new.follow("dr", "single", &old, json!({"standby": true}));
     new.command("link switch dr");
+    // A delete spares the last minute of another cluster's writes.
+    std::thread::sleep(Duration::from_secs(65));
     old.kill(0);
     new.wipe(2);
     new.remove(&format!("/v1/kv/{}", keys[0]));

@@ -183,14 +183,14 @@ impl Replaced {
     /// Notes that a client has deleted all that `origin` wrote until this time. Nobody here may know the dots of these versions.
     pub(crate) fn delete_until(&mut self, origin: Origin, until_ms: u64) {
         let mut times = CausalContext::new();
-        times.insert_range(clock_of(origin), 1..=until_ms);
+        times.insert_range(time_actor(origin), 1..=until_ms);
         self.births.add(Origin::NOBODY, &times);
     }
 
     /// Whether [`Replaced::delete_until`] covers a version of this time, or the version whose copy it is.
     pub(crate) fn is_deleted_by_time(&self, birth: Birth, modified_ms: u64) -> bool {
         [birth, birth.of_original()].into_iter().any(|birth| {
-            let (origin, dot) = (Origin::NOBODY, Dot::new(clock_of(birth.origin), modified_ms));
+            let (origin, dot) = (Origin::NOBODY, Dot::new(time_actor(birth.origin), modified_ms));
             self.births.contains(Birth { origin, dot })
         })
     }
@@ -251,7 +251,7 @@ impl Replaced {
 }
 
 /// An actor that writes nothing. Its counters stand for an origin's milliseconds, so that times are stored and joined like dots.
-fn clock_of(origin: Origin) -> Actor {
+fn time_actor(origin: Origin) -> Actor {
     let (node, incarnation) = (origin.0, 1);
     Actor { node, incarnation }
 }

@@ -160,14 +160,14 @@ impl Object {
     }
 
     /// Makes a delete of the whole key also cover versions that the bucket has `had`, and may have lost. They die if a link brings them back.
-    pub fn delete_lost(&mut self, had: &Reach) {
+    pub fn cover_lost(&mut self, had: &Reach) {
         let times = had.0.iter().filter(|_| !planted(Mutant::DeleteMissesLostValue));
         for &(origin, until_ms) in times.filter(|(_, until_ms)| *until_ms > 0) {
             self.replaced.get_or_insert_default().delete_until(origin, until_ms);
         }
     }
 
-    /// See [`Object::delete_lost`]. If the original of a copy is here, it was not lost, or a repair has undone the delete.
+    /// Whether [`Object::cover_lost`] covers this version. A copy is spared if its original is here: that was not lost, or a repair has undone the delete.
     fn was_deleted_while_lost(&self, own: Origin, birth: Birth, version: &Version) -> bool {
         self.replaced()
             .is_some_and(|replaced| replaced.is_deleted_by_time(birth, version.modified.millis))

@@ -226,7 +226,7 @@ fn a_delete_after_a_loss_removes_the_copy_whenever_that_is_made() {
         if is_copied_first {
             follower.follow(&source, Demand::Equal, Some(Keep::Both)).unwrap();
         }
-        source.object.delete_lost(&Reach(vec![(SOURCE, 1)]));
+        source.object.cover_lost(&Reach(vec![(SOURCE, 1)]));
         source.write(2, 1);
         if !is_copied_first {
             follower.follow(&source, Demand::Equal, Some(Keep::Both)).unwrap();
@@ -248,7 +248,7 @@ fn a_delete_after_a_loss_removes_only_what_the_bucket_had_got_from_its_source() 
     let (mut source, mut follower) = (Side::new(SOURCE), Side::new(FOLLOWER));
     source.write(1, 1);
     source.write(2, 2);
-    follower.object.delete_lost(&Reach(vec![(SOURCE, 1)]));
+    follower.object.cover_lost(&Reach(vec![(SOURCE, 1)]));
     follower.write(3, 0);
     follower.follow(&source, Demand::Nothing, None).unwrap();
     source.follow(&follower, Demand::Nothing, None).unwrap();
@@ -260,7 +260,7 @@ fn a_delete_that_a_restore_has_undone_removes_no_copy() {
     let (mut source, mut follower) = (Side::new(SOURCE), Side::new(FOLLOWER));
     source.write(1, 1);
     let backup = source.object.clone();
-    source.object.delete_lost(&Reach(vec![(SOURCE, 1)]));
+    source.object.cover_lost(&Reach(vec![(SOURCE, 1)]));
     source.write(2, u8::MAX);
     follower.follow(&source, Demand::Nothing, None).unwrap();
     source.restart(backup);

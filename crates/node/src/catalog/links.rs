@@ -7,7 +7,7 @@ use std::sync::Arc;
 use annulus_causality::{Instant, Origin, Reach};
 use annulus_coordinator::{Covers, Failure, Link, LinkName, LinkRole, LinkTimes};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{ClusterProgress, LINKS_SINCE, LinkProgress, LinkRecord, Message, SourceRole};
+use annulus_protocol::{ClusterProgress, LINKS_SINCE, LinkProgress, LinkRecord, Message};
 use annulus_ring::{Bucket, NodeId};
 
 use crate::catalog::link_reports::{LinkReports, is_of_live_link};
@@ -266,12 +266,11 @@ impl KnownLinks {
         Reach(reach.into_iter().collect())
     }
 
-    /// The same, by promoted links only. A source that takes writes is left out: with a slow clock, its next write could seem to be among these.
-    pub(crate) fn reach_before_promotion(&self, bucket: &Bucket) -> impl Iterator<Item = (Origin, u64)> {
+    /// How far each promoted link has brought the writes of its source itself.
+    pub(crate) fn reach_of_promoted(&self, bucket: &Bucket) -> impl Iterator<Item = (Origin, u64)> {
         let promoted = self.of_bucket(bucket).filter(|link| link.role == LinkRole::Promoted);
         let sources = promoted.filter_map(|link| Some(&self.progress_of(link)?.source));
-        let quiet = sources.filter(|source| matches!(source.role, SourceRole::OwnStandby | SourceRole::Unknown));
-        quiet.filter_map(|source| Some((source.origin?, source.reach.of(source.origin?)?)))
+        sources.filter_map(|source| Some((source.origin?, source.reach.of(source.origin?)?)))
     }
 
     /// The latest time that a source of the bucket has reported. `None` if it has no links but promoted ones, whose sources may be lost for good.

@@ -145,9 +145,9 @@ pub(crate) fn refuse_older_peers(cluster: &mut Cluster, catalog: &Catalog) {
     }
 }
 
-/// The same for a source: its keys may get [records of deletes](annulus_causality::Object::delete_lost) once all its nodes run this version.
+/// Makes a source refuse nodes that know no links, because its keys may now get records of deletes.
 pub(crate) fn note_followers(control: &mut Control<'_>) {
-    if control.store.notice_followers(control.cluster, control.catalog) {
+    if control.store.mark_followed(control.cluster, control.catalog) {
         control.cluster.membership_mut().require_protocol(LINKS_SINCE);
         note_cluster(control);
     }

@@ -73,7 +73,7 @@ pub(crate) fn confirm_epoch(cluster: &mut Cluster, store: &mut Store) {
         store.note_loss(Loss::Possible);
     }
     act_in_epoch(cluster, store);
-    // From now on, links get pages.
+    // Links get pages once the epoch is confirmed, so the loss needs its number now.
     store.announce_loss(cluster);
 }
 

@@ -164,7 +164,7 @@ impl Node {
                     .hear_regions(control.cluster, from, regions.map(|report| *report));
                 compare_records::<AccessRecord>(control, from, access_fingerprint);
                 compare_records::<LinkRecord>(control, from, links_fingerprint);
-                control.store.hear_losses(losses);
+                control.store.hear_losses(control.cluster, losses);
                 if has_hints {
                     control.store.note_writes_in_flight(control.cluster);
                 }

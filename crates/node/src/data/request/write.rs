@@ -159,7 +159,7 @@ impl Requests {
         let Address { bucket, partition, .. } = &write.address;
         if write.deletes_all && cx.store.has_unchecked_loss(cx.cluster, cx.catalog, bucket) {
             let own = origin(cx.cluster, bucket, partition.placement)?;
-            known.delete_lost(&cx.store.had_before_loss(cx.cluster, cx.catalog, (bucket, own)));
+            known.cover_lost(&cx.store.had_before_loss(cx.cluster, cx.catalog, bucket, own));
         }
         let write = prepare(cx.cluster, cx.store, write, &plan, known)?;
         self.start_write_round(cx, requester, plan, write, &options)

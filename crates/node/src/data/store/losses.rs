@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use annulus_causality::{Origin, Reach};
+use annulus_causality::{MAX_SKEW, Origin, Reach, Timestamp};
 use annulus_coordinator::{LINK_CONSUMER_PREFIX, Losses};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::ConsumerRecord;
@@ -23,7 +23,7 @@ pub(crate) struct KnownLosses {
     pub(crate) pending: Option<Loss>,
     /// The last loss that all followers have checked, and how many names of consumers were known then. It is not stored.
     pub(super) checked: (u64, usize),
-    /// Whether this node has noticed a follower since it started.
+    /// Whether the cluster has ever had a follower. It is set once all nodes run this version, and is not stored.
     pub(super) is_followed: bool,
 }
 
@@ -79,7 +79,7 @@ impl Store {
         records::put_losses(&mut self.replica, self.losses);
     }
 
-    pub(crate) fn hear_losses(&mut self, theirs: Losses) {
+    pub(crate) fn hear_losses(&mut self, cluster: &Cluster, theirs: Losses) {
         let ours = self.losses.of_cluster;
         let both = Losses {
             last: ours.last.max(theirs.last),
@@ -87,6 +87,9 @@ impl Store {
             hidden: ours.hidden.max(theirs.hidden),
         };
         if both != ours {
+            // No later write may seem to be from before the loss.
+            let millis = wall_ms_of(both.last);
+            self.observe_stamp(cluster, Timestamp { millis, logical: 0 });
             self.losses.of_cluster = both;
             records::put_losses(&mut self.replica, self.losses);
         }
@@ -95,11 +98,11 @@ impl Store {
     /// Lets a ballot close incarnations, or a group its reigns, unless a follower still needs to see the last loss. Returns whether it may.
     pub(crate) fn try_allow_closing(&mut self, cluster: &Cluster, catalog: &Catalog) -> bool {
         let losses = self.losses.of_cluster;
-        if is_needed(cluster, catalog, losses) || self.losses.pending.is_some() {
+        if has_any_yet_to_check(cluster, catalog, losses) || self.losses.pending.is_some() {
             return false;
         }
         let hidden = losses.certain;
-        self.hear_losses(Losses { hidden, ..losses });
+        self.hear_losses(cluster, Losses { hidden, ..losses });
         true
     }
 
@@ -107,7 +110,7 @@ impl Store {
     pub(super) fn note_checked_loss(&mut self, cluster: &Cluster, catalog: &Catalog) {
         let losses = self.losses.of_cluster;
         let present = (losses.last, catalog.consumers().names());
-        if self.losses.checked != present && !is_needed(cluster, catalog, losses) {
+        if self.losses.checked != present && !has_any_yet_to_check(cluster, catalog, losses) {
             self.losses.checked = present;
         }
     }
@@ -126,35 +129,27 @@ impl Store {
         (follower_has_more || source_has_more()) && cluster.all_nodes_support_checks()
     }
 
-    /// The writes that the bucket `own` had before its last loss: its own ones, and those that it got as a standby.
-    pub(crate) fn had_before_loss(
-        &self,
-        cluster: &Cluster,
-        catalog: &Catalog,
-        (bucket, own): (&Bucket, Origin),
-    ) -> Reach {
-        let before = |least, number| {
-            let is_pending = self.losses.pending >= Some(least);
-            let at_ms = if is_pending {
-                cluster.wall_millis()
-            } else {
-                wall_ms_of(number)
-            };
-            at_ms.saturating_sub(1)
+    /// The writes that a bucket surely had before the last loss: its own, and those of the sources of its promoted links.
+    pub(crate) fn had_before_loss(&self, cluster: &Cluster, catalog: &Catalog, bucket: &Bucket, own: Origin) -> Reach {
+        let time_of = |kind, number| match self.losses.pending {
+            Some(pending) if pending >= kind => cluster.wall_millis(),
+            _ => wall_ms_of(number),
         };
-        // If all disks were restored, the links have gone back too, and nothing that they know of is lost.
-        let certain_ms = before(Loss::Certain, self.losses.of_cluster.certain);
-        let brought = catalog.links().reach_before_promotion(bucket);
-        let brought = brought.map(|(origin, until_ms)| (origin, until_ms.min(certain_ms)));
-        Reach(
-            brought
-                .chain([(own, before(Loss::Possible, self.losses.of_cluster.last))])
-                .collect(),
-        )
+        // A restore of all disks takes the links back too, so only a certain loss concerns what they have brought.
+        let certain_ms = time_of(Loss::Certain, self.losses.of_cluster.certain);
+        // A source's node with a slow clock may yet write with an earlier time.
+        let surely = |until_ms: u64| until_ms.min(certain_ms).saturating_sub(MAX_SKEW.as_millis() as u64);
+        let brought = catalog.links().reach_of_promoted(bucket);
+        let mut had: Vec<_> = brought.map(|(origin, until_ms)| (origin, surely(until_ms))).collect();
+        had.push((
+            own,
+            time_of(Loss::Possible, self.losses.of_cluster.last).saturating_sub(1),
+        ));
+        Reach(had)
     }
 
     /// Returns true once: when the cluster has a follower, and all its nodes run this version.
-    pub(crate) fn notice_followers(&mut self, cluster: &Cluster, catalog: &Catalog) -> bool {
+    pub(crate) fn mark_followed(&mut self, cluster: &Cluster, catalog: &Catalog) -> bool {
         let is_news = !self.losses.is_followed
             && cluster.is_epoch_confirmed()
             && catalog.has_had_followers()
@@ -174,7 +169,7 @@ impl Store {
     }
 }
 
-fn is_needed(cluster: &Cluster, catalog: &Catalog, losses: Losses) -> bool {
+fn has_any_yet_to_check(cluster: &Cluster, catalog: &Catalog, losses: Losses) -> bool {
     let mut consumers = catalog.consumers().iter();
     consumers.any(|record| has_yet_to_check(cluster, record, losses))
 }

@@ -24,7 +24,7 @@ impl Runner {
         // The link can hear of a loss after its copy has begun, or need no new copy.
         self.progress.source.lacks_bucket |= self.progress.is_part && facts.losses.certain > self.progress.source.loss;
         self.progress.source.lacks_bucket &= self.may_lack_bucket(facts);
-        // Only a token shows that a start of the source was no restore.
+        // Without a token, the link cannot tell a restart of the source from a restore.
         if self.progress.position == LinkPosition::Beginning && facts.losses.last != self.progress.source.loss {
             self.doubt();
         }
