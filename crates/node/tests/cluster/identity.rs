@@ -234,6 +234,39 @@ fn a_forward_that_was_never_begun_leaves_no_gap_in_the_clocks() {
     assert!(lengths[39] < lengths[1] + 20, "{} to {}", lengths[1], lengths[39]);
 }
 
+/// The second owner stores the write, but finds no quorum. Only after that does the first one say that it has not begun it.
+#[test]
+fn a_late_refusal_does_not_free_the_dot_of_a_write_that_another_owner_has_stored() {
+    let mut world = World::formed(5);
+    let (owners, others) = world.preference("k");
+    let origin = others[0];
+    let strict = Options {
+        mode: Some(Mode::Strict),
+        ..Options::default()
+    };
+    world.pause(owners[0]);
+    world.watch.deaf = vec![(owners[2], "Write")];
+    let client = world.send(origin, put("b", "k", "v", None, strict));
+    world.advance(400 * MS);
+    world.cut(owners[1], owners[0]);
+    world.cut(owners[1], owners[2]);
+    world.advance(100 * MS);
+    assert!(matches!(world.reply(client), Some(Err(_))));
+    world.watch.deaf.clear();
+    world.resume(owners[0]);
+    world.advance(100 * MS);
+    let beside = keys_beside("k").next().unwrap();
+    world.put(origin, &beside, "w", None, Options::default()).unwrap();
+
+    world.heal();
+    world.advance(5 * SECOND);
+    let all = Options {
+        r: Some(Level::All),
+        ..strict
+    };
+    assert_eq!(values(&world.get(origin, "k", all).unwrap()), ["v"]);
+}
+
 /// Two owners both begin the write while they use different values of `ttl` for the bucket.
 #[test]
 fn a_write_begun_twice_has_one_expiry() {

@@ -1,6 +1,6 @@
 //! Keeps track of the nodes that were asked to coordinate one request, and that may still begin it or report its result.
 
-use annulus_coordinator::{Failure, Reply};
+use annulus_coordinator::{Failure, Outcome, Reply};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::NodeId;
 
@@ -21,6 +21,7 @@ pub(crate) struct Attempts {
     /// Attempts whose connection went down. The node may have begun the request, and may still answer.
     lost: Vec<Attempt>,
     pub(crate) last_number: u32,
+    may_have_written: bool,
 }
 
 impl Attempts {
@@ -56,9 +57,15 @@ impl Attempts {
         self.pending.is_empty() && self.lost.is_empty()
     }
 
+    /// Whether some node has said that it has written, or may have. No answer of another node can take that back.
+    pub(super) fn may_have_written(&self) -> bool {
+        self.may_have_written
+    }
+
     /// Removes the attempt that `node` has answered. A result also resolves the other attempts on the same connection, because one
     /// process received them all and remembers the request. If the node did not begin the request, only this attempt is resolved.
     pub(super) fn resolve(&mut self, node: NodeId, number: u32, reply: &Option<Reply>) {
+        self.may_have_written |= reply.as_ref().is_some_and(|reply| !wrote_nothing(reply));
         let ends_all = reply.as_ref().is_some_and(|reply| !is_refusal(reply));
         for attempts in [&mut self.pending, &mut self.lost] {
             let is_it = |attempt: &Attempt| attempt.number == number || planted(Mutant::LateAnswerEndsAnotherAttempt);
@@ -83,6 +90,11 @@ impl Attempts {
         self.lost.extend(lost.map(|&attempt| Attempt { connection, ..attempt }));
         self.pending.retain(|attempt| attempt.node != node);
     }
+}
+
+/// Whether the reply says that the request wrote nothing and never will.
+pub(super) fn wrote_nothing(reply: &Reply) -> bool {
+    reply.as_ref().is_err_and(|failure| failure.outcome() == Outcome::None)
 }
 
 /// Whether the node did not begin the request because it cannot serve it. Another node may be able to.

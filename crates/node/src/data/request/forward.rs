@@ -13,7 +13,7 @@ use annulus_protocol::{Message, PeerForward, RequestId, WriteIdentity};
 use annulus_ring::{Layout, NodeId, PartitionId};
 
 use crate::cluster::Cluster;
-use crate::data::request::attempts::{Attempts, is_refusal};
+use crate::data::request::attempts::{Attempts, is_refusal, wrote_nothing};
 use crate::data::request::forwarded::ForwardedWrite;
 use crate::data::request::options::Expiry;
 use crate::data::request::write::stamp_write;
@@ -413,6 +413,8 @@ impl Requests {
         if let Some(WriteIdentity { dot, unused, .. }) = work.identity.as_deref() {
             if reply.is_ok() {
                 self.forget_unused(work.partition, unused);
+            } else if work.attempts.may_have_written() {
+                // The dot may be in use, whatever other nodes answer later.
             } else if !work.attempts.are_resolved() {
                 let unresolved = Unresolved {
                     partition: work.partition,
@@ -450,7 +452,7 @@ impl Requests {
             return;
         };
         unresolved.attempts.resolve(from, attempt, reply);
-        let is_written = reply.as_ref().is_some_and(|reply| !wrote_nothing(reply));
+        let is_written = unresolved.attempts.may_have_written();
         if !is_written && !unresolved.attempts.are_resolved() {
             return;
         }
@@ -499,9 +501,4 @@ pub(super) fn forwarded_write(identity: Option<Box<WriteIdentity>>, attempt: u32
             is_first: attempt == FIRST_ATTEMPT,
         })
     })
-}
-
-/// Whether the reply says that the request wrote nothing and never will.
-fn wrote_nothing(reply: &Reply) -> bool {
-    reply.as_ref().is_err_and(|failure| failure.outcome() == Outcome::None)
 }
