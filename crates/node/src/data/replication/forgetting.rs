@@ -20,7 +20,6 @@ use crate::catalog::origins::{consumer_prefix, source_origins};
 use crate::cluster::disk_space::Stores;
 use crate::data::Context;
 use crate::data::store::Store;
-use crate::outbox::Outbox;
 
 /// Keys that a round looks at, and the pause after it: some 10,000 per second.
 const MAX_LOOKS: usize = 512;
@@ -88,7 +87,10 @@ impl Cutoff {
 
 impl Forgetting {
     pub(crate) fn next_deadline(&self, store: &Store, catalog: &Catalog) -> Option<Instant> {
-        store.has_been_linked(catalog).then_some(self.next_round)
+        // A cluster that is only a source has such records only after a loss.
+        let may_have_records =
+            catalog.links().has_had_any() || (store.has_been_linked(catalog) && store.losses().last > 0);
+        may_have_records.then_some(self.next_round)
     }
 
     pub(crate) fn forget_some(&mut self, cx: &mut Context<'_>) {
@@ -107,11 +109,7 @@ impl Forgetting {
             self.next_round = now + Duration::from_secs(1);
             return;
         }
-        let present = cutoffs(cx);
-        let next = self
-            .earlier
-            .as_ref()
-            .and_then(|earlier| forget_deleted(cx.store, cx.outbox, &self.from, earlier, &present));
+        let next = (self.earlier.as_ref()).and_then(|earlier| forget_deleted(cx, &self.from, earlier));
         self.next_round = now
             + if next.is_some() {
                 ROUND
@@ -119,34 +117,39 @@ impl Forgetting {
                 cluster.settings().link_delete_lifetime
             };
         if next.is_none() {
-            self.earlier = Some(present);
+            self.earlier = Some(cutoffs(cx));
         }
         self.from = next.unwrap_or_default();
     }
 }
 
 /// Returns where to go on.
-fn forget_deleted(
-    store: &mut Store,
-    outbox: &mut Outbox,
-    from: &[u8],
-    earlier: &Cutoffs,
-    present: &Cutoffs,
-) -> Option<Bytes> {
-    let is_needed = |bucket: &Bucket, deletion: Deletion, replaced: &Replaced| {
-        // Links and followers may have been added meanwhile.
-        let (then, now) = (earlier.of(bucket), present.of(bucket));
-        let is_confirmed =
-            then.covers(deletion, replaced) && now.covers(deletion, replaced) && now.wall_ms > earlier.unlinked.wall_ms;
-        !is_confirmed && !planted(Mutant::DeleteForgottenEarly)
-    };
-    match store.replica.forget_deleted(from, MAX_LOOKS, is_needed) {
+fn forget_deleted(cx: &mut Context<'_>, from: &[u8], earlier: &Cutoffs) -> Option<Bytes> {
+    // With many buckets, the present cutoffs take long to find. Most rounds meet no deleted key, and need none.
+    let mut has_deleted = false;
+    let mut result = cx.store.replica.forget_deleted(from, MAX_LOOKS, |_, _, _| {
+        has_deleted = true;
+        true
+    });
+    if has_deleted {
+        let present = cutoffs(cx);
+        let is_needed = |bucket: &Bucket, deletion: Deletion, replaced: &Replaced| {
+            // Links and followers may have been added meanwhile.
+            let (then, now) = (earlier.of(bucket), present.of(bucket));
+            let is_confirmed = then.covers(deletion, replaced)
+                && now.covers(deletion, replaced)
+                && now.wall_ms > earlier.unlinked.wall_ms;
+            !is_confirmed && !planted(Mutant::DeleteForgottenEarly)
+        };
+        result = cx.store.replica.forget_deleted(from, MAX_LOOKS, is_needed);
+    }
+    match result {
         Ok(forgotten) => {
-            outbox.counters.deletes_forgotten += forgotten.keys;
+            cx.outbox.counters.deletes_forgotten += forgotten.keys;
             forgotten.next
         }
         Err(error) => {
-            store.on_unreadable(outbox, "forgetting", &error);
+            cx.store.on_unreadable(cx.outbox, "forgetting", &error);
             None
         }
     }
