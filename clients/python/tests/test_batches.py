@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import json
+import threading
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from annulus import AsyncClient, BatchError, Client, _async_pool, _pool
-from annulus._cluster import Attempt, Pause, Plan, Together, Turn
+from annulus._cluster import MAX_TOGETHER, Attempt, Pause, Plan, Together, Turn
 from annulus._http import ConnectError, Response, TimedOutError, TransportError
 
 ROWS = {f"row/{number}": {"number": number} for number in range(20_000)}
@@ -91,19 +92,29 @@ def test_keys_that_always_fail_do_not_hold_up_the_others() -> None:
 
 def test_both_clients_start_the_time_of_a_request_when_it_is_its_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     limits: list[float] = []
+    now = 0.0
+
+    def pass_time() -> None:
+        nonlocal now
+        now += 20
+
+    # The clock moves only while all threads wait for an answer, so their order does not matter.
+    answers = threading.Barrier(MAX_TOGETHER, pass_time, timeout=60)
 
     def request(_: object, step: Attempt) -> Response:
         limits.append(step.timeout)
+        answers.wait()
         return answer(step)
 
-    async def request_async(pool: object, step: Attempt) -> Response:
-        return request(pool, step)
+    async def request_async(_: object, step: Attempt) -> Response:
+        limits.append(step.timeout)
+        pass_time()
+        return answer(step)
 
     monkeypatch.setattr(_pool.Pool, "request", request)
     monkeypatch.setattr(_async_pool.Pool, "request", request_async)
     client, async_client = Client("http://a", discover=False), AsyncClient("http://a", discover=False)
-    # Each request takes a second.
-    client._cluster.now = async_client._cluster.now = lambda: float(len(limits))
+    client._cluster.now = async_client._cluster.now = lambda: now
     client.bucket("b").put_many(ROWS, timeout=30)
     asyncio.run(async_client.bucket("b").put_many(ROWS, timeout=30))
-    assert len(limits) > 2 * 30
+    assert limits == [30] * (2 * 5 * MAX_TOGETHER)
