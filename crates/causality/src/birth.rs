@@ -187,12 +187,10 @@ impl Replaced {
         self.births.add(Origin::NOBODY, &times);
     }
 
-    /// Whether [`Replaced::delete_until`] covers a version of this time, or the version whose copy it is.
-    pub(crate) fn is_deleted_by_time(&self, birth: Birth, modified_ms: u64) -> bool {
-        [birth, birth.of_original()].into_iter().any(|birth| {
-            let (origin, dot) = (Origin::NOBODY, Dot::new(time_actor(birth.origin), modified_ms));
-            self.births.contains(Birth { origin, dot })
-        })
+    /// The latest time of [`Replaced::delete_until`], or 0.
+    pub(crate) fn deleted_until(&self, origin: Origin) -> u64 {
+        let times = self.births.0.get(&Origin::NOBODY);
+        times.map_or(0, |times| times.max_counter(time_actor(origin)))
     }
 
     /// Lets the version with this dot live, although its birth is dead here. The dead births cannot shrink: any older copy of the key would

@@ -105,6 +105,8 @@ pub struct Receiver {
     pub policy: ConflictPolicy,
     /// The time, in milliseconds since the Unix epoch. Expired versions make no difference.
     pub wall_ms: u64,
+    /// The last millisecond before the cluster has last lost data.
+    pub before_loss_ms: u64,
 }
 
 impl Caution {
@@ -173,15 +175,13 @@ impl Object {
             reasons.chain(only_there.iter().map(|stray| stray.why)).min(),
             caution.keep,
         ) {
-            (None, _) => return Ok(export.into()),
+            (None, _) => return Ok(self.with_deleted(export.into(), receiver)),
             (Some(why), None) => return Err(why),
             (_, Some(Keep::Source)) => sides.keep_source(&only_here, &only_there, &mut decided),
             (_, Some(Keep::Both)) => sides.keep_both(&only_here, &only_there, &mut decided)?,
         }
-        Ok(Admitted {
-            export: export.join(decided.export),
-            ..decided
-        })
+        decided.export = export.join(decided.export);
+        Ok(self.with_deleted(decided, receiver))
     }
 }
 

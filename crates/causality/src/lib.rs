@@ -22,6 +22,7 @@ mod difference;
 mod dot;
 mod expiry;
 mod linked;
+mod lost;
 mod object;
 mod replacement;
 mod run;

@@ -12,7 +12,6 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::birth::{Birth, Births, Origin, Replaced};
 use crate::codec::{DecodeError, Reader, put_varint};
 use crate::context::CausalContext;
-use crate::difference::Reach;
 use crate::dot::{Actor, Dot};
 use crate::object::{ConflictPolicy, Object};
 use crate::version::Version;
@@ -35,6 +34,8 @@ pub struct Admitted {
     pub(crate) dropped: CausalContext,
     /// The versions of the export that must be added, although they are dead here or were born here.
     pub(crate) revived: BTreeSet<Birth>,
+    /// The versions of the export that a client has [deleted here while they were lost](Object::cover_lost).
+    pub(crate) deleted: BTreeSet<Birth>,
 }
 
 impl From<Export> for Admitted {
@@ -116,6 +117,7 @@ impl Object {
             export,
             dropped,
             revived,
+            deleted,
         } = export.into();
         let mut object = self.clone().join(self.removals(own, &export).covering(&dropped));
         let staying = object.versions.len();
@@ -132,7 +134,7 @@ impl Object {
                 |birth| held.contains(&birth) || (object.has_replaced(birth) && !planted(Mutant::ReplacedReturns));
             let is_revived = revived.contains(&birth);
             let is_new = !(is_own || is_known(birth) || is_known(birth.of_copy()));
-            if is_new && !is_revived && self.was_deleted_while_lost(own, birth, &version) {
+            if is_new && !is_revived && deleted.contains(&birth) {
                 object.replaced.get_or_insert_default().pass_on(birth);
             } else if is_new || is_revived {
                 version.birth = Some(Box::new(birth));
@@ -157,22 +159,6 @@ impl Object {
         }
         object.context.union(&dots);
         Merge { object, dots, effect }
-    }
-
-    /// Makes a delete of the whole key also cover versions that the bucket has `had`, and may have lost. They die if a link brings them back.
-    pub fn cover_lost(&mut self, had: &Reach) {
-        let times = had.0.iter().filter(|_| !planted(Mutant::DeleteMissesLostValue));
-        for &(origin, until_ms) in times.filter(|(_, until_ms)| *until_ms > 0) {
-            self.replaced.get_or_insert_default().delete_until(origin, until_ms);
-        }
-    }
-
-    /// Whether [`Object::cover_lost`] covers this version. A copy is spared if its original is here: that was not lost, or a repair has undone the delete.
-    fn was_deleted_while_lost(&self, own: Origin, birth: Birth, version: &Version) -> bool {
-        self.replaced()
-            .is_some_and(|replaced| replaced.is_deleted_by_time(birth, version.modified.millis))
-            && !version.is_deduction()
-            && self.born(own).all(|(_, held, _)| held != birth.of_original())
     }
 
     /// The delta that removes what is dead in an export.

@@ -27,7 +27,7 @@ pub(crate) use self::link_reports::{MAX_PARTS, QUIET_CHECKPOINT};
 use self::links::KnownLinks;
 pub(crate) use self::links::{BucketLink, ClusterLink};
 use self::reservations::Reservations;
-pub(crate) use self::table::{Record, Table, wall_ms_of};
+pub(crate) use self::table::{Record, Table, last_version_at, wall_ms_of};
 use crate::stored::{Lookup, Named, OpenError};
 
 #[derive(Debug, Default)]

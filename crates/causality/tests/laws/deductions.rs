@@ -82,6 +82,7 @@ impl Node {
             origin: self.cluster,
             policy: ConflictPolicy::Counter,
             wall_ms: 0,
+            before_loss_ms: 0,
         };
         let to = caution.keep.map_or(self.cluster, |_| Origin::NOBODY);
         let before = self.object.clone();

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use annulus_causality::{
-    Actor, CausalContext, Caution, ConflictPolicy, Demand, Difference, Dot, Doubt, Keep, Object, Origin, Reach,
-    Receiver,
+    Actor, CausalContext, Caution, ConflictPolicy, Demand, Difference, Dot, Doubt, Keep, MAX_SKEW, Object, Origin,
+    Reach, Receiver,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -13,6 +13,7 @@ use crate::version;
 
 const SOURCE: Origin = Origin(1);
 const FOLLOWER: Origin = Origin(2);
+const SKEW_MS: u64 = MAX_SKEW.as_millis() as u64;
 
 /// One key on one node. Each value is its own timestamp.
 #[derive(Clone, Debug)]
@@ -20,12 +21,18 @@ struct Side {
     origin: Origin,
     object: Object,
     last: Dot,
+    before_loss_ms: u64,
 }
 
 impl Side {
     fn new(origin: Origin) -> Side {
         let (object, last) = (Object::default(), crate::dot(origin.0, 0));
-        Side { origin, object, last }
+        Side {
+            origin,
+            object,
+            last,
+            before_loss_ms: 0,
+        }
     }
 
     fn next_dot(&mut self) -> Dot {
@@ -79,6 +86,7 @@ impl Side {
             origin: self.origin,
             policy: ConflictPolicy::Siblings,
             wall_ms: 0,
+            before_loss_ms: self.before_loss_ms,
         };
         let export = source
             .object
@@ -191,6 +199,7 @@ fn an_expired_write_that_hides_the_value_of_the_source_is_a_difference() {
         origin: FOLLOWER,
         policy,
         wall_ms: 9,
+        before_loss_ms: 0,
     };
     let admitted = here
         .admit(source.object.clone().export(SOURCE, Origin::NOBODY), &caution, receiver)
@@ -248,11 +257,30 @@ fn a_delete_after_a_loss_removes_only_what_the_bucket_had_got_from_its_source() 
     let (mut source, mut follower) = (Side::new(SOURCE), Side::new(FOLLOWER));
     source.write(1, 1);
     source.write(2, 2);
-    follower.object.cover_lost(&Reach(vec![(SOURCE, 1)]));
+    follower.object.cover_lost(&Reach(vec![(SOURCE, 1 + SKEW_MS)]));
     follower.write(3, 0);
     follower.follow(&source, Demand::Nothing, None).unwrap();
     source.follow(&follower, Demand::Nothing, None).unwrap();
     assert_eq!([source.values(), follower.values()], [[2].into(), [2].into()]);
+}
+
+#[test]
+fn a_slow_clock_and_a_second_loss_do_not_make_a_later_write_look_deleted() {
+    const FIRST_LOSS: u64 = 10 * SKEW_MS;
+    let (old, slow) = (FIRST_LOSS - 2 * SKEW_MS, FIRST_LOSS - SKEW_MS + 1);
+    let (mut source, mut follower) = (Side::new(SOURCE), Side::new(FOLLOWER));
+    source.write(old, 1);
+    follower.follow(&source, Demand::Nothing, None).unwrap();
+    source.restart(Object::default());
+    source.object.cover_lost(&Reach(vec![(SOURCE, FIRST_LOSS)]));
+    let deleted = source.object.clone();
+    source.write(slow, 1);
+    follower.follow(&source, Demand::Equal, Some(Keep::Both)).unwrap();
+    source.restart(deleted);
+    source.before_loss_ms = FIRST_LOSS + 1;
+    follower.follow(&source, Demand::Equal, Some(Keep::Both)).unwrap();
+    source.follow(&follower, Demand::Nothing, None).unwrap();
+    assert_eq!(source.values(), [slow].into());
 }
 
 #[test]

@@ -180,3 +180,8 @@ impl<R: Record> Table<R> {
 pub(crate) fn wall_ms_of(version: u64) -> u64 {
     version >> 16
 }
+
+/// The greatest version that is made in this millisecond.
+pub(crate) fn last_version_at(wall_ms: u64) -> u64 {
+    (wall_ms << 16) | u64::from(u16::MAX)
+}

@@ -14,6 +14,7 @@ use crate::data::request::Requests;
 use crate::data::request::options::ResolvedOptions;
 use crate::data::request::read::{NewRead, Then};
 use crate::data::request::write::{MAX_SIBLINGS_BYTES, PreparedWrite, known_of_key, plan_write};
+use crate::data::store::losses::Loss;
 use crate::requester::Requester;
 
 /// A merge that this node coordinates.
@@ -70,6 +71,7 @@ impl Requests {
             origin: own,
             policy: options.policy,
             wall_ms: cluster.wall_millis(),
+            before_loss_ms: cx.store.before_loss_ms(cluster, Loss::Possible),
         };
         let admitted = match known.admit(merge.export, &caution, receiver) {
             Ok(admitted) => admitted,

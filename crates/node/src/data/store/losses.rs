@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
-use annulus_causality::{MAX_SKEW, Origin, Reach, Timestamp};
+use annulus_causality::{Origin, Reach, Timestamp};
 use annulus_coordinator::{LINK_CONSUMER_PREFIX, Losses};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::ConsumerRecord;
 use annulus_ring::{Bucket, Topology};
 
-use crate::catalog::{Catalog, wall_ms_of};
+use crate::catalog::{Catalog, last_version_at, wall_ms_of};
 use crate::cluster::Cluster;
 use crate::data::store::{Store, records};
 
@@ -71,7 +71,8 @@ impl Store {
         }
         self.forget_loss_outside_ring(cluster);
         let Some(loss) = self.losses.pending.take() else { return };
-        let number = self.version_after(cluster, self.losses.of_cluster.last);
+        // Deletes tell losses apart by their milliseconds.
+        let number = self.version_after(cluster, last_version_at(wall_ms_of(self.losses.of_cluster.last)));
         self.losses.of_cluster.last = number;
         if loss == Loss::Certain {
             self.losses.of_cluster.certain = number;
@@ -129,23 +130,27 @@ impl Store {
         (follower_has_more || source_has_more()) && cluster.all_nodes_support_checks()
     }
 
-    /// The writes that a bucket surely had before the last loss: its own, and those of the sources of its promoted links.
-    pub(crate) fn had_before_loss(&self, cluster: &Cluster, catalog: &Catalog, bucket: &Bucket, own: Origin) -> Reach {
-        let time_of = |kind, number| match self.losses.pending {
-            Some(pending) if pending >= kind => cluster.wall_millis(),
-            _ => wall_ms_of(number),
+    /// The last millisecond before the last loss that is at least so sure.
+    pub(crate) fn before_loss_ms(&self, cluster: &Cluster, least: Loss) -> u64 {
+        let loss_ms = match least {
+            _ if self.losses.pending >= Some(least) => cluster.wall_millis(),
+            Loss::Possible => wall_ms_of(self.losses.of_cluster.last),
+            Loss::Certain => wall_ms_of(self.losses.of_cluster.certain),
         };
+        loss_ms.saturating_sub(1)
+    }
+
+    /// The writes that a bucket had before the last loss: its own, and those of the sources of its promoted links.
+    pub(crate) fn had_before_loss(&self, cluster: &Cluster, catalog: &Catalog, bucket: &Bucket, own: Origin) -> Reach {
         // A restore of all disks takes the links back too, so only a certain loss concerns what they have brought.
-        let certain_ms = time_of(Loss::Certain, self.losses.of_cluster.certain);
-        // A source's node with a slow clock may yet write with an earlier time.
-        let surely = |until_ms: u64| until_ms.min(certain_ms).saturating_sub(MAX_SKEW.as_millis() as u64);
+        let certain_ms = self.before_loss_ms(cluster, Loss::Certain);
         let brought = catalog.links().reach_of_promoted(bucket);
-        let mut had: Vec<_> = brought.map(|(origin, until_ms)| (origin, surely(until_ms))).collect();
-        had.push((
-            own,
-            time_of(Loss::Possible, self.losses.of_cluster.last).saturating_sub(1),
-        ));
-        Reach(had)
+        let brought = brought.map(|(origin, until_ms)| (origin, until_ms.min(certain_ms)));
+        Reach(
+            brought
+                .chain([(own, self.before_loss_ms(cluster, Loss::Possible))])
+                .collect(),
+        )
     }
 
     /// Returns true once: when the cluster has a follower, and all its nodes run this version.
