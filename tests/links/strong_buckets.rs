@@ -13,8 +13,13 @@ impl Cluster {
     }
 
     fn assert_locks_refuse(&self) {
-        let (key, keys) = ("/v1/kv/locks/k", "/v1/kv/locks");
-        for response in [self.get(0, key), self.put(0, key, b"v"), self.get(0, keys)] {
+        let (key, keys, feed) = ("/v1/kv/locks/k", "/v1/kv/locks", "/v1/changes/locks?since=0");
+        for response in [
+            self.get(0, key),
+            self.put(0, key, b"v"),
+            self.get(0, keys),
+            self.get(0, feed),
+        ] {
             assert_eq!(response.status, 409);
             assert!(response.text().contains(ACCEPT), "{}", response.text());
         }
@@ -118,7 +123,12 @@ fn a_standby_that_lacks_a_strong_bucket_says_so_and_does_not_switch() {
         standby.declaration("locks")["consistency"] == "strong"
     });
     assert_eq!(standby.put(0, "/v1/kv/locks/k", b"v").status, 409);
-    for path in ["/v1/kv/locks/k", "/v1/kv/locks/k?stale=true"] {
+    for path in [
+        "/v1/kv/locks/k",
+        "/v1/kv/locks/k?stale=true",
+        "/v1/kv/locks",
+        "/v1/changes/locks?since=0",
+    ] {
         let read = standby.get(0, path);
         assert_eq!(read.status, 409, "the lock must not look free");
         assert!(read.text().contains("only the source has the keys"), "{}", read.text());
@@ -128,7 +138,11 @@ fn a_standby_that_lacks_a_strong_bucket_says_so_and_does_not_switch() {
         standby.request(0, "POST", "/v1/batch?atomic=true", &[], check).status,
         409
     );
+    let [before, after] =
+        ["before", "after"].map(|name| format!("export {} --archive", standby.path().join(name).display()));
+    assert!(standby.command(&before).contains("bucket locks is strong"));
     assert!(standby.command("link promote dr").contains("lacks the keys of locks"));
+    assert!(standby.command_ending(1, &after).contains(ACCEPT));
 
     // Programs repeat their declarations. They must not find the lock free.
     standby.command("bucket declare locks --consistency strong");
@@ -160,6 +174,7 @@ fn a_strong_bucket_from_before_the_link_can_be_read_only_until_the_promotion() {
     }
     standby.follow_all(&source);
     assert_eq!(standby.get(0, "/v1/kv/locks/k").text(), "old");
+    assert_eq!(standby.get(0, "/v1/kv/locks").json()["keys"], json!(["k"]));
     standby.command("link promote dr");
     assert_eq!(standby.get(0, "/v1/kv/locks/k").status, 409);
     standby.kill(2);

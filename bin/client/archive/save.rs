@@ -68,7 +68,8 @@ impl Save<'_> {
         let mut report = Report::new("export", "written", None);
         let patience = Arc::new(Patience::new(self.deadline));
         for (bucket, declaration) in buckets {
-            if declaration.as_ref().is_some_and(|known| known.lacks_keys == Some(true)) {
+            let lacks_keys = declaration.as_ref().is_some_and(|known| known.lacks_keys == Some(true));
+            if lacks_keys {
                 warn_of_lacking_keys(&bucket);
             }
             let is_strong = is_strong(declaration.as_ref());
@@ -85,6 +86,7 @@ impl Save<'_> {
                 let page = match keys.next_page().await {
                     Ok(Some(page)) => page,
                     Ok(None) => break,
+                    Err(error) if lacks_keys && is_empty_at_standby(&error) => break,
                     Err(error) => {
                         let failure = Failure::from(error);
                         return Err(self
@@ -212,4 +214,9 @@ async fn read_exact(client: &Client, bucket: &str, key: &[u8], options: &Options
         }
         Err(error) => Err(error),
     }
+}
+
+/// Whether a standby has refused a listing because it has found no key. After a promotion, the refusal has an outcome, and may hide keys.
+fn is_empty_at_standby(error: &Error) -> bool {
+    error.status() == Some(409) && error.problem().is_some_and(|problem| problem.outcome.is_none())
 }

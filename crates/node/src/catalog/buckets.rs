@@ -242,6 +242,19 @@ impl Catalog {
         Ok(())
     }
 
+    /// Refuses to say that a key of a strong bucket is absent while the cluster is a standby. Otherwise a program would find a lock free that
+    /// somebody holds at the source.
+    ///
+    /// # Errors
+    /// [`Failure::StrongFollower`] if only the source knows.
+    pub(crate) fn check_knows_absent_keys(&self, bucket: &Bucket) -> Result<(), Failure> {
+        if self.is_declared_strong(bucket) && self.links().check_no_standby(bucket).is_err() {
+            let bucket = bucket.to_string();
+            return Err(Failure::StrongFollower { bucket });
+        }
+        Ok(())
+    }
+
     /// The placement with the fewest copies that a bucket has.
     pub(crate) fn least_copied(&self, cluster: &Cluster) -> Placement {
         let declared = self.placements(cluster).map(|(_, placement)| placement);

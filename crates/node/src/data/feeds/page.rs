@@ -126,7 +126,8 @@ impl Behaviour for Task<ChangesWork> {
 impl DataPath {
     pub(crate) fn start_changes(&mut self, cx: &mut Context<'_>, requester: Requester, mut request: ChangesRequest) {
         let cluster = cx.cluster;
-        if let Err(failure) = self.requests.check_admission(cluster, cx.store) {
+        let admitted = self.requests.check_admission(cluster, cx.store);
+        if let Err(failure) = admitted.and_then(|()| check_has_state(cx, &request)) {
             return self.requests.reply(cx, requester, Err(failure));
         }
         let now = cluster.now();
@@ -388,4 +389,13 @@ fn open_position(cluster: &Cluster, store: &Store, request: &ChangesRequest) -> 
         )));
     }
     Ok(Some(position))
+}
+
+/// A feed must not begin with the present state of a bucket whose keys a link has left out. Backups and links look at the declaration.
+fn check_has_state(cx: &Context<'_>, request: &ChangesRequest) -> Result<(), Failure> {
+    if request.since == Since::Beginning && request.values.are_shown() {
+        cx.catalog.check_has_keys(&request.bucket)?;
+        cx.catalog.check_knows_absent_keys(&request.bucket)?;
+    }
+    Ok(())
 }

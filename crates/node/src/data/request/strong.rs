@@ -355,13 +355,10 @@ fn nearest_copy(cluster: &Cluster, group: Group, refusals: u32) -> Option<NodeId
     owners.get((refusals as usize).checked_rem(owners.len())?).copied()
 }
 
-/// A standby cannot know that a key is absent. Otherwise a program would find a lock free that somebody holds at the source.
 fn check_absent_keys(cx: &Context<'_>, work: &StrongWork, transacted: &Transacted) -> Result<(), Failure> {
-    let bucket = &work.transaction.bucket;
     let has_absent = (transacted.results.iter()).any(|result| !matches!(result, LineResult::Found(_)));
-    if has_absent && !work.transaction.writes() && cx.catalog.links().check_no_standby(bucket).is_err() {
-        let bucket = bucket.to_string();
-        return Err(Failure::StrongFollower { bucket });
+    if has_absent && !work.transaction.writes() {
+        cx.catalog.check_knows_absent_keys(&work.transaction.bucket)?;
     }
     Ok(())
 }
