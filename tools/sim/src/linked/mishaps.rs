@@ -103,6 +103,8 @@ impl Run<'_> {
                 for (process, backup) in world.processes.iter().zip(&backups) {
                     process.disk.become_copy_of(backup);
                 }
+                // The ring goes back too, so its later epochs are free again.
+                world.watch.epochs = Default::default();
                 (0..world.count()).for_each(|node| world.start(node));
             }
         }
@@ -178,13 +180,13 @@ impl Run<'_> {
 
     /// What the disks of a cluster would hold together after a power loss.
     pub(super) fn stored(&mut self, cluster: usize) -> Contents {
-        let (buckets, placement) = (self.clients.buckets, Placement::anywhere(self.plan.replicas));
+        let (buckets, first) = (self.clients.buckets, Placement::anywhere(self.plan.replicas));
         let world = self.clusters.world(cluster);
         let disks = world.processes.iter().map(|process| process.disk.after_power_loss());
         let replicas: Vec<_> = disks
             .filter_map(|disk| Replica::open(disk, world.partitions()).ok())
             .collect();
-        let read = |((bucket, policy), key): (Bucket, u32)| {
+        let read = |((bucket, policy), placement, key): (Bucket, Placement, u32)| {
             let address = |replica: &Replica<_>| replica.layout().address(named(bucket), clients::key(key), placement);
             let objects = replicas
                 .iter()
@@ -192,11 +194,22 @@ impl Run<'_> {
             let shown = objects.fold(Object::default(), Object::join).shown(0, policy);
             ((bucket, key), clients::numbers_in(policy, &shown))
         };
-        let keys = buckets
-            .into_iter()
-            .flat_map(|bucket| (0..KEYS).map(move |key| (bucket, key)));
+        let keys = buckets.into_iter().flat_map(|bucket| {
+            let placement = placement_with_keys(&replicas, bucket.0).unwrap_or(first);
+            (0..KEYS).map(move |key| (bucket, placement, key))
+        });
         keys.map(read).collect()
     }
+}
+
+/// The placement under which a bucket's keys are stored. It changes if the bucket gets another shape while it is empty.
+fn placement_with_keys(replicas: &[Replica<Disk>], bucket: &str) -> Option<Placement> {
+    let has_keys = |placement, replica: &Replica<Disk>| {
+        let listed = replica.list_buckets(placement, None, 1, &|found| found.as_str() == bucket, 0);
+        listed.is_ok_and(|(buckets, _)| !buckets.is_empty())
+    };
+    let mut placements = (1..=3).map(Placement::anywhere).chain(Placement::all_definable());
+    placements.find(|placement| replicas.iter().any(|replica| has_keys(*placement, replica)))
 }
 
 /// The connections between a node and the others.

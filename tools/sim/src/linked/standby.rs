@@ -1,7 +1,7 @@
 //! The end of a run with a standby, once all mishaps are over: the operator repairs it, switches to it, and empties the old primary.
 
 use annulus_causality::{ConflictPolicy, Keep};
-use annulus_coordinator::{Answer, BucketSpec, Level, LinkTask, Operation, Options, Request};
+use annulus_coordinator::{Answer, BucketPatch, Level, LinkTask, Operation, Options, Patch, Request};
 
 use super::clients::{self, Bucket, Fate, KEYS, Write};
 use super::mishaps::self_and_peers;
@@ -70,12 +70,12 @@ impl Run<'_> {
     /// The operator's commands may have failed, and a restore may have taken a declaration back.
     fn set_up_again(&mut self) -> Stage {
         for (bucket, conflicts) in self.clients.buckets {
-            let spec = BucketSpec {
-                conflicts: Some(conflicts),
-                ..BucketSpec::default()
+            let patch = BucketPatch {
+                conflicts: Patch::Set(conflicts),
+                ..BucketPatch::default()
             };
-            (0..2)
-                .try_for_each(|cluster| self.insist(cluster, &Request::DeclareBucket(named(bucket), spec.clone())))?;
+            let request = Request::PatchBucket(named(bucket), Box::new(patch));
+            (0..2).try_for_each(|cluster| self.insist(cluster, &request))?;
         }
         for bucket in self.linked_buckets() {
             let is_set_up = |link: &_| link_name(0, bucket) == *link;

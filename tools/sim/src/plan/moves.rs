@@ -4,7 +4,6 @@ use annulus_ring::Bucket;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::linked::Shape;
 use super::{Plan, PlannedFault, Scope};
 use crate::faults::{self, MOVED_BUCKET};
 use crate::workloads;
@@ -17,9 +16,7 @@ impl Plan {
         let mut rng = StdRng::seed_from_u64(self.seed ^ 0x6d6f_7665);
         // The previous version does not know moves, and quiet runs have promises of their own.
         let is_free = scope.faults.is_empty() && scope.measure.is_none() && !self.only_regions_go_away();
-        // The operator of a standby declares its buckets again, with the shape that they had at first.
-        let is_standby = self.linked.as_ref().is_some_and(|links| links.shape == Shape::Standby);
-        if !is_free || is_standby || self.has_fault("upgrade") || !rng.random_bool(SHARE) {
+        if !is_free || self.has_fault("upgrade") || !rng.random_bool(SHARE) {
             return;
         }
         let fault = faults::ALL.iter().position(|fault| fault.name() == MOVED_BUCKET);
