@@ -34,7 +34,7 @@ pub struct LinkRecord {
 pub enum LinkPosition {
     /// With the first key of the source.
     Beginning,
-    /// The same. But an earlier link has read the source up to this token, so first check that the source has not lost that.
+    /// The same. But the bucket has read the source up to this token, so first check that the source has not lost that.
     Checking(String),
     /// With the present state of further keys.
     Copying {

@@ -64,6 +64,8 @@ pub(super) struct Runner {
     confirmed: Option<(Instant, u64)>,
     /// The source's loss that the token of the position names as checked.
     checked_in_token: u64,
+    /// At [`LinkPosition::Checking`]: whether the source has judged the token since its last loss. Then the copy begins.
+    is_token_judged: bool,
     turns: Turns,
 }
 
@@ -156,6 +158,7 @@ impl Runner {
             confirming: None,
             confirmed: None,
             checked_in_token: 0,
+            is_token_judged: false,
             turns: Turns::default(),
         }
     }
@@ -188,7 +191,7 @@ impl Runner {
                 ..later.clone()
             };
             // The other node may have skipped keys that this check has passed.
-            self.check = None;
+            (self.check, self.is_token_judged) = (None, false);
         }
     }
 

@@ -109,6 +109,7 @@ impl Runner {
     fn follow(&mut self, tools: &mut Tools<'_>) {
         let start = match &self.progress.position {
             LinkPosition::Beginning => Bytes::new(),
+            LinkPosition::Checking(_) if self.is_token_judged => Bytes::new(),
             LinkPosition::Copying { next_key, .. } => next_key.clone(),
             LinkPosition::Checking(token) | LinkPosition::Following(token) => {
                 return self.ask(tools, Errand::Follow, Some(token.clone()), HeldKeys::default());
@@ -160,7 +161,11 @@ impl Runner {
                 if !planted(Mutant::HeldKeysNotAsked) {
                     (held.keys, held.until) = (page.keys, page.next);
                 }
-                self.ask(tools, errand, self.progress.position.token().map(str::to_owned), held);
+                let since = match &self.progress.position {
+                    LinkPosition::Beginning | LinkPosition::Checking(_) => None,
+                    LinkPosition::Copying { token, .. } | LinkPosition::Following(token) => Some(token.clone()),
+                };
+                self.ask(tools, errand, since, held);
             }
             Ok(Answer::Changes(page)) => {
                 let since = self.pass().and_then(|(since, _)| since.clone());

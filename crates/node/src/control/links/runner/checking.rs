@@ -163,14 +163,14 @@ impl Runner {
                 Difference::Uncountable => "both sides may have counted the same increments, after a loss or an import, so they cannot be added up",
                 Difference::Unproven => "the source has lost or deleted a value that this bucket has, and cannot prove which",
             };
-            let repair = match why {
-                Difference::Uncountable => "source` resolves them",
-                Difference::LostThere if can_keep_both => "both` brings them back to the source; `--keep source` would drop their last copies",
-                _ => "…` resolves them",
+            let (keep, effect) = match why {
+                Difference::Uncountable => ("source", "resolves them"),
+                Difference::LostThere if can_keep_both => ("both", "brings them back to the source; `--keep source` would drop their last copies"),
+                _ => ("…", "resolves them"),
             };
             format!(
                 "the bucket differs from its source at key \"{key:.100}\": {what}; the link has stopped, and has deleted nothing; \
-                 `annulus link verify {name}` counts such keys, and `annulus link repair {name} --keep {repair}"
+                 `annulus link verify {name}` counts such keys, and `annulus link repair {name} --keep {keep}` {effect}"
             )
         });
         let before = std::mem::replace(&mut self.progress.checks.difference, text);

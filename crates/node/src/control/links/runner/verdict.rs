@@ -1,6 +1,6 @@
 //! Decides whether the answer of a source may be applied.
 
-use annulus_coordinator::{Followed, LinkTask, NoPage};
+use annulus_coordinator::{Followed, LinkTask, NoPage, SourceFacts};
 use annulus_protocol::{LinkPosition, LinkProgress};
 
 use crate::catalog::Catalog;
@@ -40,13 +40,18 @@ impl Runner {
             .bucket_config(control.cluster, &self.link.bucket)
             .conflicts;
         if conflicts == followed.conflicts && std::mem::take(&mut self.progress.checks.lacks_values) {
-            (self.progress.position, self.check) = (LinkPosition::Beginning, None);
-            return Verdict::AskAgain;
+            self.check = None;
+            return self.copy_again(false);
         }
         let has_lost_place = followed.page.is_err() && errand == Errand::Follow;
         // Once the restored nodes are replaced, the source takes the token for an old one.
         if followed.page == Err(NoPage::Restored) || (self.progress.is_source_restored && has_lost_place) {
             return Verdict::Refuse(self.stop_for_restore(control));
+        }
+        let is_checking = matches!(self.progress.position, LinkPosition::Checking(_));
+        let has_new_loss = |facts: &SourceFacts| facts.losses.last != self.progress.source.loss;
+        if is_checking && self.is_token_judged && followed.facts.as_ref().is_some_and(has_new_loss) {
+            return self.copy_again(false);
         }
         // A single node that was restored says so until its peers have told it.
         self.progress.is_source_restored &= errand != Errand::Follow;
@@ -60,7 +65,7 @@ impl Runner {
                 followed.witnessed.is_some() && control.catalog.is_followed_by(&self.link, &followed.cluster);
         }
         match (errand, &followed.page) {
-            (Errand::Follow, _) if matches!(self.progress.position, LinkPosition::Checking(_)) => {}
+            (Errand::Follow, _) if is_checking && !self.is_token_judged => {}
             (_, Ok(_)) => return Verdict::Apply,
             (Errand::Follow, Err(_)) => {
                 let name = &self.progress.name;
@@ -78,7 +83,15 @@ impl Runner {
                 return Verdict::AskAgain;
             }
         }
-        (self.progress.position, self.progress.is_copying) = (LinkPosition::Beginning, true);
+        self.copy_again(true)
+    }
+
+    /// Keeps the token until the copy has given a new one, because only a token tells a restart of the source from a restore.
+    fn copy_again(&mut self, is_token_judged: bool) -> Verdict {
+        if let Some(token) = self.progress.position.token() {
+            self.progress.position = LinkPosition::Checking(token.to_owned());
+        }
+        (self.progress.is_copying, self.is_token_judged) = (true, is_token_judged);
         Verdict::AskAgain
     }
 
@@ -111,6 +124,7 @@ impl Runner {
              `annulus link verify {name}` lets the link go on if no key differs, and `annulus link repair {name} --keep …` resolves those that do"
         );
         self.doubt();
+        self.is_token_judged = false;
         if let Some(token) = self.progress.position.token() {
             self.progress.checks.lost_token = Some(token.to_owned());
         }
