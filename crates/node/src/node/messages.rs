@@ -153,6 +153,8 @@ impl Node {
                     is_confirmed: is_epoch_confirmed,
                 };
                 control.cluster.hear_epoch(from, heard);
+                // A confirmed node numbers its own loss, so it must know the earlier numbers.
+                control.store.hear_losses(control.cluster, from, losses);
                 confirm_epoch(control.cluster, control.store);
                 if !control.cluster.membership().has_heard_after(from, gossip.clock) {
                     control.cluster.hear_time(from, wall_millis);
@@ -164,7 +166,6 @@ impl Node {
                     .hear_regions(control.cluster, from, regions.map(|report| *report));
                 compare_records::<AccessRecord>(control, from, access_fingerprint);
                 compare_records::<LinkRecord>(control, from, links_fingerprint);
-                control.store.hear_losses(control.cluster, losses);
                 if has_hints {
                     control.store.note_writes_in_flight(control.cluster);
                 }

@@ -287,3 +287,19 @@ fn an_answer_to_a_request_from_before_the_damage_does_not_end_the_recovery() {
     }
     assert!(tried > 0, "the damage was never detected");
 }
+
+#[test]
+fn a_node_with_a_slow_clock_numbers_its_loss_after_the_earlier_ones() {
+    let mut world = World::formed(3);
+    let millisecond_of_loss = |world: &mut World, node| {
+        world.replace(id(node), |_| {});
+        world.advance(3 * SECOND);
+        world.watch.last_loss >> 16
+    };
+    let first = millisecond_of_loss(&mut world, "n3");
+    world.ahead.insert(id("n2"), -20_000);
+    assert!(
+        millisecond_of_loss(&mut world, "n2") > first,
+        "followers would not check it"
+    );
+}

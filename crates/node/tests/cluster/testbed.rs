@@ -37,6 +37,8 @@ pub(crate) struct Traffic {
     pub(crate) requests: Vec<(&'static str, u64)>,
     /// What was requested to catch up.
     pub(crate) wants: Vec<Want>,
+    /// The greatest number of a loss that was gossiped.
+    pub(crate) last_loss: u64,
     pub(crate) log: Vec<String>,
 }
 
@@ -54,6 +56,7 @@ impl Watch for Traffic {
                             self.requests.push((kind, *request))
                         }
                         Message::Forward(forward) => self.requests.push((kind, forward.id.number)),
+                        Message::Gossip { losses, .. } => self.last_loss = self.last_loss.max(losses.last),
                         Message::CatchUp { wants, .. } => self.wants.extend_from_slice(wants),
                         _ => {}
                     }

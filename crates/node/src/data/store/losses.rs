@@ -3,24 +3,27 @@
 //! A lost disk may have had the only copy of a write that a link has read. The clocks here show that gap, until the write's incarnation is
 //! closed. From then on the write looks deleted. So after a loss, no incarnation is closed before each follower has compared its keys (ADR 37).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use annulus_causality::{Origin, Reach, Timestamp};
 use annulus_coordinator::{LINK_CONSUMER_PREFIX, Losses};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::ConsumerRecord;
-use annulus_ring::{Bucket, Topology};
+use annulus_ring::{Bucket, NodeId, Topology};
 
 use crate::catalog::{Catalog, last_version_at, wall_ms_of};
 use crate::cluster::Cluster;
 use crate::data::store::{Store, records};
 
 /// What this node knows of the cluster's losses. Nodes gossip it, and keep the greatest numbers.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct KnownLosses {
     pub(crate) of_cluster: Losses,
     /// A loss that this node has noticed, and that has no number yet.
     pub(crate) pending: Option<Loss>,
+    /// The last loss that each peer has named. It is not stored.
+    pub(super) of_peers: BTreeMap<NodeId, u64>,
     /// The last loss that all followers have checked, and how many names of consumers were known then. It is not stored.
     pub(super) checked: (u64, usize),
     /// Whether the cluster has ever had a follower. It is set once all nodes run this version, and is not stored.
@@ -40,7 +43,7 @@ impl Store {
     pub(crate) fn note_loss(&mut self, loss: Loss) {
         if self.losses.pending < Some(loss) && !planted(Mutant::LossNotAnnounced) {
             self.losses.pending = Some(loss);
-            records::put_losses(&mut self.replica, self.losses);
+            records::put_losses(&mut self.replica, &self.losses);
         }
     }
 
@@ -60,7 +63,7 @@ impl Store {
             .topology()
             .is_none_or(|topology| topology.member(cluster.me()).is_none());
         if self.losses.pending.take_if(|_| is_outside).is_some() {
-            records::put_losses(&mut self.replica, self.losses);
+            records::put_losses(&mut self.replica, &self.losses);
         }
     }
 
@@ -77,10 +80,15 @@ impl Store {
         if loss == Loss::Certain {
             self.losses.of_cluster.certain = number;
         }
-        records::put_losses(&mut self.replica, self.losses);
+        records::put_losses(&mut self.replica, &self.losses);
     }
 
-    pub(crate) fn hear_losses(&mut self, cluster: &Cluster, theirs: Losses) {
+    pub(crate) fn hear_losses(&mut self, cluster: &Cluster, from: NodeId, theirs: Losses) {
+        self.losses.of_peers.insert(from, theirs.last);
+        self.join_losses(cluster, theirs);
+    }
+
+    fn join_losses(&mut self, cluster: &Cluster, theirs: Losses) {
         let ours = self.losses.of_cluster;
         let both = Losses {
             last: ours.last.max(theirs.last),
@@ -92,7 +100,7 @@ impl Store {
             let millis = wall_ms_of(both.last);
             self.observe_stamp(cluster, Timestamp { millis, logical: 0 });
             self.losses.of_cluster = both;
-            records::put_losses(&mut self.replica, self.losses);
+            records::put_losses(&mut self.replica, &self.losses);
         }
     }
 
@@ -103,7 +111,7 @@ impl Store {
             return false;
         }
         let hidden = losses.certain;
-        self.hear_losses(cluster, Losses { hidden, ..losses });
+        self.join_losses(cluster, Losses { hidden, ..losses });
         true
     }
 
@@ -132,12 +140,28 @@ impl Store {
 
     /// The last millisecond before the last loss that is at least so sure.
     pub(crate) fn before_loss_ms(&self, cluster: &Cluster, least: Loss) -> u64 {
+        let last_ms = wall_ms_of(self.losses.of_cluster.last);
         let loss_ms = match least {
-            _ if self.losses.pending >= Some(least) => cluster.wall_millis(),
-            Loss::Possible => wall_ms_of(self.losses.of_cluster.last),
+            _ if self.losses.pending >= Some(least) => cluster.wall_millis().max(last_ms + 1),
+            Loss::Possible => last_ms,
             Loss::Certain => wall_ms_of(self.losses.of_cluster.certain),
         };
         loss_ms.saturating_sub(1)
+    }
+
+    /// Whether all members have heard of the last loss. Then each further loss gets a later time, however slow their clocks are.
+    fn is_loss_known_to_all(&self, cluster: &Cluster) -> bool {
+        let KnownLosses {
+            of_cluster,
+            pending,
+            of_peers,
+            ..
+        } = &self.losses;
+        let has_heard = |node| node == cluster.me() || of_peers.get(&node) == Some(&of_cluster.last);
+        let all_have_heard = |topology: &Topology| {
+            (topology.members().into_iter()).all(|node| topology.is_lost(node) || has_heard(node))
+        };
+        pending.is_none() && cluster.topology().is_some_and(all_have_heard)
     }
 
     /// The writes that a bucket had before the last loss: its own, and those of the sources of its promoted links.
@@ -146,11 +170,10 @@ impl Store {
         let certain_ms = self.before_loss_ms(cluster, Loss::Certain);
         let brought = catalog.links().reach_of_promoted(bucket);
         let brought = brought.map(|(origin, until_ms)| (origin, until_ms.min(certain_ms)));
-        Reach(
-            brought
-                .chain([(own, self.before_loss_ms(cluster, Loss::Possible))])
-                .collect(),
-        )
+        // With any earlier time, the merge allows for slow clocks.
+        let doubt_ms = u64::from(!self.is_loss_known_to_all(cluster));
+        let own_ms = self.before_loss_ms(cluster, Loss::Possible).saturating_sub(doubt_ms);
+        Reach(brought.chain([(own, own_ms)]).collect())
     }
 
     /// Returns true once: when the cluster has a follower, and all its nodes run this version.

@@ -59,7 +59,7 @@ pub(super) fn put_gap_since(replica: &mut Replica, since_ms: Option<u64>) {
     replica.put_meta(GAP_SINCE, since_ms.map(u64::to_be_bytes).as_slice().as_flattened());
 }
 
-pub(super) fn put_losses(replica: &mut Replica, losses: KnownLosses) {
+pub(super) fn put_losses(replica: &mut Replica, losses: &KnownLosses) {
     let Losses { last, certain, hidden } = losses.of_cluster;
     let numbers = [last, certain, hidden, losses.pending.map_or(0, |loss| 1 + loss as u64)];
     let bytes = encoded(|out| numbers.into_iter().for_each(|number| put_varint(out, number)));
