@@ -186,12 +186,14 @@ impl Runner {
     fn adopt_later_report(&mut self, catalog: &Catalog) {
         let known = catalog.links().progress_of(&self.link);
         if let Some(later) = known.filter(|known| known.version > self.progress.version) {
+            self.is_token_judged &=
+                (&later.position, later.source.loss) == (&self.progress.position, self.progress.source.loss);
             self.progress = LinkProgress {
                 access_hash: self.progress.access_hash,
                 ..later.clone()
             };
             // The other node may have skipped keys that this check has passed.
-            (self.check, self.is_token_judged) = (None, false);
+            self.check = None;
         }
     }
 

@@ -76,6 +76,10 @@ impl Runner {
         let facts = followed.facts.as_ref();
         match errand {
             Errand::Follow if question.since.is_none() => {
+                if let LinkPosition::Checking(token) = &mut self.progress.position {
+                    // The bucket may get only a part of this page, and the old token does not cover that.
+                    token.clone_from(&page.token);
+                }
                 self.begin_copy(&tools.control, question.is_bucket_empty);
                 self.progress.source.lacks_bucket = facts.is_some_and(|facts| self.may_lack_bucket(facts));
             }
