@@ -77,3 +77,8 @@ impl Keys {
         self.client.list(&self.bucket, &self.page).await
     }
 }
+
+/// Whether a standby has refused a listing because it has found no key. After a promotion, the refusal has an outcome, and may hide keys.
+pub(crate) fn is_empty_at_standby(error: &Error) -> bool {
+    error.status() == Some(409) && error.problem().is_some_and(|problem| problem.outcome.is_none())
+}

@@ -10,7 +10,7 @@ use std::{
 
 use annulus_client::{Client, Error, OnUnknown, Options, Page};
 
-use super::failure::Failure;
+use super::{failure::Failure, keys::is_empty_at_standby};
 
 /// Retry time per file after another file has used up its whole deadline.
 const MOMENT: Duration = Duration::from_secs(1);
@@ -81,6 +81,7 @@ pub(crate) async fn check(client: &Client, bucket: Option<&str>) -> Result<(), F
         ..Page::default()
     };
     match client.list(bucket, &first).await {
+        Err(error) if is_empty_at_standby(&error) => Ok(()),
         Err(error)
             if error
                 .status()

@@ -127,6 +127,7 @@ fn a_standby_that_lacks_a_strong_bucket_says_so_and_does_not_switch() {
         "/v1/kv/locks/k",
         "/v1/kv/locks/k?stale=true",
         "/v1/kv/locks",
+        "/v1/kv/locks?start=a",
         "/v1/changes/locks?since=0",
     ] {
         let read = standby.get(0, path);
@@ -138,9 +139,11 @@ fn a_standby_that_lacks_a_strong_bucket_says_so_and_does_not_switch() {
         standby.request(0, "POST", "/v1/batch?atomic=true", &[], check).status,
         409
     );
-    let [before, after] =
-        ["before", "after"].map(|name| format!("export {} --archive", standby.path().join(name).display()));
-    assert!(standby.command(&before).contains("bucket locks is strong"));
+    let [before, one, after] =
+        ["before", "one", "after"].map(|name| format!("export {} --archive", standby.path().join(name).display()));
+    for export in [before, format!("{one} --bucket locks")] {
+        assert!(standby.command(&export).contains("bucket locks is strong"));
+    }
     assert!(standby.command("link promote dr").contains("lacks the keys of locks"));
     assert!(standby.command_ending(1, &after).contains(ACCEPT));
 

@@ -14,7 +14,7 @@ use crate::client::{
     each::each,
     etag,
     failure::Failure,
-    keys::Keys,
+    keys::{Keys, is_empty_at_standby},
     output,
     patience::{Patience, until},
     report::{Outcome, Report},
@@ -214,9 +214,4 @@ async fn read_exact(client: &Client, bucket: &str, key: &[u8], options: &Options
         }
         Err(error) => Err(error),
     }
-}
-
-/// Whether a standby has refused a listing because it has found no key. After a promotion, the refusal has an outcome, and may hide keys.
-fn is_empty_at_standby(error: &Error) -> bool {
-    error.status() == Some(409) && error.problem().is_some_and(|problem| problem.outcome.is_none())
 }

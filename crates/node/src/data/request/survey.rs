@@ -168,9 +168,8 @@ impl Requests {
             Some(page) => Answer::Page(page_of(std::mem::take(&mut work.keys), work.cut.take(), page.limit)),
             None => Answer::Committed(Box::new(std::mem::take(&mut work.dots))),
         };
-        let is_first_page = work.page.as_ref().is_some_and(|page| page.start.is_empty());
         let finds_nothing = matches!(&answer, Answer::Page(page) if page.keys.is_empty() && page.next.is_none());
-        let reply = if is_first_page && finds_nothing && matches!(task.requester, Requester::Client(..)) {
+        let reply = if finds_nothing && matches!(task.requester, Requester::Client(..)) {
             cx.catalog.check_knows_absent_keys(&work.bucket).map(|()| answer)
         } else {
             Ok(answer)
