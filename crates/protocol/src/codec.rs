@@ -18,8 +18,10 @@ mod request;
 mod value;
 
 use annulus_causality::{DecodeError, Reader};
+use annulus_coordinator::Reply;
 use bytes::Bytes;
 
+use crate::PROTOCOL_MAX;
 use crate::message::Message;
 use crate::peer::{PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite};
 use crate::regions::{RegionLag, RegionReport};
@@ -76,6 +78,21 @@ impl Message {
     pub fn kinds() -> &'static [(u8, &'static str)] {
         Self::VARIANTS
     }
+}
+
+/// Appends a reply as [`Message::Forwarded`] carries it in the newest protocol.
+pub fn encode_reply(reply: &Reply, out: &mut Vec<u8>) {
+    reply.put(out, PROTOCOL_MAX);
+}
+
+/// Reads the encoding of [`encode_reply`].
+///
+/// # Errors
+/// If the bytes are not exactly one valid reply.
+pub fn decode_reply(bytes: Bytes) -> Result<Reply, DecodeError> {
+    let mut reader = Reader::new(bytes);
+    let reply = Reply::read(&mut reader, "reply", PROTOCOL_MAX)?;
+    reader.finish("reply").map(|()| reply)
 }
 
 value::wire_enum!(Message {

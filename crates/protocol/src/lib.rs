@@ -33,7 +33,7 @@ pub use catch_up::{
 };
 pub use changes::{BACKUPS_SINCE, Pull, PullFrom, Pulled};
 pub use closing::{ClosingStep, PartitionDots};
-pub use codec::MessageError;
+pub use codec::{MessageError, decode_reply, encode_reply};
 pub use frame::{FRAME_HEADER_BYTES, FrameError, FrameReader, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES, append_frame};
 pub use groups::{Ask, Claim, GROUPS_SINCE, GroupMessage, Leads, Orphan, Successor, Told, Wish};
 pub use handshake::{

@@ -12,6 +12,7 @@ pub(crate) mod options;
 mod peer_forward;
 pub(crate) mod peer_write;
 pub(crate) mod read;
+mod recent;
 mod session;
 mod strong;
 mod survey;
@@ -30,7 +31,7 @@ use annulus_ring::{Layout, NodeId, PartitionId, Partitions};
 use self::change::LastTotals;
 use self::forward::Unresolved;
 use self::latency::Latency;
-use self::peer_forward::RecentForwards;
+use self::recent::RecentForwards;
 use self::session::Sessions;
 use self::traffic::TrafficCounts;
 use crate::cluster::Cluster;
@@ -51,7 +52,7 @@ pub(crate) struct Requests {
     last_task: TaskId,
     /// This node is about to stop, and begins no more requests for its peers.
     pub(crate) is_leaving: bool,
-    pub(crate) recent: RecentForwards,
+    recent: RecentForwards,
     pub(crate) last_totals: LastTotals,
     /// Unused dots: this node allocated them to writes that never happened. The next write to the partition tells the owners.
     pub(crate) unused: BTreeMap<PartitionId, CausalContext>,

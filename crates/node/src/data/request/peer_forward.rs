@@ -1,7 +1,6 @@
 //! Takes the requests that peers forward to this node, and recognises those that it has taken before.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use annulus_coordinator::{Failure, Operation, Reply};
 use annulus_protocol::{Message, PeerForward, RequestId, WriteIdentity};
@@ -11,60 +10,9 @@ use annulus_storage::MAX_COUNTER;
 use crate::data::Context;
 use crate::data::request::Requests;
 use crate::data::request::forward::forwarded_write;
+use crate::data::request::recent::Recent;
 use crate::outbox::Outbox;
 use crate::requester::Requester;
-
-/// The number of finished requests that [`RecentForwards`] remembers.
-const MAX_REMEMBERED: usize = 65_536;
-
-#[derive(Debug)]
-pub(crate) enum Recent {
-    Running,
-    Done(Reply),
-}
-
-/// Remembers forwarded writes and operations in progress, and the last [`MAX_REMEMBERED`] that have finished. So a retry gets the
-/// first reply and is not begun again.
-#[derive(Debug, Default)]
-pub(crate) struct RecentForwards {
-    replies: BTreeMap<RequestId, Recent>,
-    done: VecDeque<RequestId>,
-    /// As many attempts that were refused before they began. They are apart, so that they push no result out.
-    refused: BTreeSet<(RequestId, u32)>,
-    refused_in_order: VecDeque<(RequestId, u32)>,
-}
-
-impl RecentForwards {
-    fn begin(&mut self, id: RequestId) {
-        self.replies.insert(id, Recent::Running);
-    }
-
-    pub(crate) fn finish(&mut self, id: RequestId, reply: &Reply) {
-        if let Some(recent) = self.replies.get_mut(&id) {
-            *recent = Recent::Done(reply.clone());
-            self.done.push_back(id);
-        }
-        if self.done.len() > MAX_REMEMBERED
-            && let Some(oldest) = self.done.pop_front()
-        {
-            self.replies.remove(&oldest);
-        }
-    }
-
-    fn refuse(&mut self, id: RequestId, attempt: u32) {
-        self.refused.insert((id, attempt));
-        self.refused_in_order.push_back((id, attempt));
-        if self.refused_in_order.len() > MAX_REMEMBERED
-            && let Some(oldest) = self.refused_in_order.pop_front()
-        {
-            self.refused.remove(&oldest);
-        }
-    }
-
-    fn get(&self, id: RequestId) -> Option<&Recent> {
-        self.replies.get(&id)
-    }
-}
 
 impl Requests {
     /// A peer asks this node to coordinate. `room` is an error if the disk is too busy for that.
@@ -106,13 +54,8 @@ impl Requests {
         }
         match self.recent.get(id) {
             Some(Recent::Running) => return,
-            Some(Recent::Done(reply)) => {
-                let reply = reply.clone();
-                return answer_attempt(cx.outbox, id, attempt, Some(reply));
-            }
-            None if self.recent.refused.contains(&(id, attempt)) => {
-                return answer_attempt(cx.outbox, id, attempt, None);
-            }
+            Some(Recent::Done(reply)) => return answer_attempt(cx.outbox, id, attempt, Some(reply)),
+            None if self.recent.has_refused(id, attempt) => return answer_attempt(cx.outbox, id, attempt, None),
             None => {}
         }
         if cluster.now() >= start_by {
