@@ -224,10 +224,14 @@ impl<B: AnyTask + ?Sized> Tasks<B> {
         );
     }
 
+    /// A task that stays in the table, if it is of this kind. Take it out to change anything but its `work`.
+    pub(crate) fn get_mut<W: Any>(&mut self, id: TaskId) -> Option<&mut Task<W>> {
+        self.live.get_mut(&id)?.task.as_any_mut().downcast_mut()
+    }
+
     /// The state of a task that stays in the table, if it is of this kind.
     pub(crate) fn work_mut<W: Any>(&mut self, id: TaskId) -> Option<&mut W> {
-        let task: &mut Task<W> = self.live.get_mut(&id)?.task.as_any_mut().downcast_mut()?;
-        Some(&mut task.work)
+        self.get_mut(id).map(|task| &mut task.work)
     }
 
     pub(crate) fn next_timer(&self) -> Option<Instant> {

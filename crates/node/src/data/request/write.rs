@@ -204,14 +204,20 @@ impl Requests {
 
     /// A replica has acknowledged the write. This node reports its own sync in the same way.
     pub(crate) fn on_write_answer(&mut self, cx: &mut Context<'_>, id: TaskId, from: NodeId) {
-        let Some(mut task) = self.tasks.take::<WriteWork>(id) else {
+        let Some(task) = self.tasks.get_mut::<WriteWork>(id) else {
             return;
         };
-        task.work.round.on_answer(from);
+        let round = &mut task.work.round;
+        round.on_answer(from);
         if from != cx.cluster.me() {
             self.latency.observe(from, task.started, cx.cluster.now());
         }
-        self.advance_write(cx, task);
+        let is_reply_due = !task.replied && round.verdict() != Verdict::Pending;
+        if (is_reply_due || round.is_over())
+            && let Some(task) = self.tasks.take(id)
+        {
+            self.advance_write(cx, task);
+        }
     }
 
     pub(crate) fn on_write_failure(&mut self, cx: &mut Context<'_>, mut task: Box<Task<WriteWork>>, from: NodeId) {
