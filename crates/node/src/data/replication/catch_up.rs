@@ -34,6 +34,7 @@ use crate::data::replication::pace::Pace;
 use crate::data::store::Store;
 use crate::data::store::damage::Cause;
 use crate::data::store::fetches::Readahead;
+use crate::data::store::heard::Heard;
 use crate::outbox::Outbox;
 use crate::requester::FIRST_NUMBER_MASK;
 use crate::settings::Now;
@@ -378,13 +379,17 @@ impl CatchUp {
     fn on_equal_range(&mut self, cluster: &Cluster, store: &mut Store, peer: NodeId, first: PartitionId, count: u32) {
         let shared = self.shared.range(peer, first, count).to_vec();
         self.covers.entry(peer).or_default().cover_all(store, &shared);
+        let epoch = epoch_of(cluster, peer);
         for partition in shared {
             let clock = store.replica.clock(partition);
             if !clock.is_empty() {
                 let co_owner = self.peers.entry(peer).or_default();
-                store.heard.note_epoch(cluster, peer, partition);
-                if store.heard.get(peer, partition) != Some(clock) {
-                    store.heard.replace(peer, partition, clock.clone());
+                let heard = Heard {
+                    clock: clock.clone(),
+                    epoch,
+                };
+                let before = store.heard.replace(peer, partition, heard);
+                if before.is_none_or(|before| before.clock != *clock) {
                     self.released.remove(partition);
                 }
                 co_owner
@@ -490,16 +495,21 @@ impl CatchUp {
         let is_behind = !clock.is_subset(store.replica.clock(partition));
         let due = self.due_from(peer, cluster.now());
         let co_owner = self.peers.entry(peer).or_default();
-        if store.heard.note_epoch(cluster, peer, partition) {
+        let epoch = epoch_of(cluster, peer);
+        let heard = Heard {
+            clock: clock.clone(),
+            epoch,
+        };
+        let before = store.heard.replace(peer, partition, heard);
+        if before.as_ref().is_none_or(|before| before.epoch < epoch) {
             // Until it knew this epoch, the peer may have acknowledged writes without this node.
             co_owner.wants.set_clock(partition, &clock);
         }
         if is_behind && co_owner.wants.get(partition).is_none() {
-            co_owner.wants.insert(partition, Wanted::from_log(clock.clone(), due));
+            co_owner.wants.insert(partition, Wanted::from_log(clock, due));
         }
-        let last_clock = store.heard.replace(peer, partition, clock);
         let covers = self.covers.entry(peer).or_default();
-        covers.cover_last(store, partition, last_clock);
+        covers.cover_last(store, partition, before.map(|before| before.clock));
         if !is_behind || planted(Mutant::CoverAssumed) {
             covers.cover(store, partition);
         }
@@ -535,4 +545,10 @@ impl CatchUp {
         let left = store.replica.log_length(partition);
         self.released.insert(partition, (state, left));
     }
+}
+
+/// The latest epoch that a peer is known to use.
+fn epoch_of(cluster: &Cluster, peer: NodeId) -> u64 {
+    let advertised = cluster.membership().advertised_by(peer);
+    advertised.map_or(0, |advertised| advertised.epoch)
 }

@@ -10,48 +10,42 @@ use annulus_storage::MAX_COUNTER;
 use crate::cluster::Cluster;
 use crate::data::store::Store;
 
-type Clocks = BTreeMap<NodeId, BTreeMap<PartitionId, CausalContext>>;
+type Clocks = BTreeMap<NodeId, BTreeMap<PartitionId, Heard>>;
+
+/// A co-owner's clock of a partition.
+#[derive(Debug)]
+pub(crate) struct Heard {
+    pub(crate) clock: CausalContext,
+    /// The co-owner's epoch when it sent the clock, or an earlier one.
+    pub(crate) epoch: u64,
+}
 
 /// The clocks of co-owners.
 #[derive(Debug, Default)]
 pub(crate) struct HeardClocks {
     /// For each co-owner whose connection is up. They are about a second old.
     present: Clocks,
-    /// The co-owner's epoch when it sent each of these, or an earlier one.
-    epochs: BTreeMap<NodeId, BTreeMap<PartitionId, u64>>,
     /// What owners had when their connections broke. Only for reports: nothing may rely on them.
     past: Clocks,
 }
 
 impl HeardClocks {
     pub(crate) fn get(&self, peer: NodeId, partition: PartitionId) -> Option<&CausalContext> {
-        self.present.get(&peer)?.get(&partition)
+        Some(&self.present.get(&peer)?.get(&partition)?.clock)
     }
 
     /// Whether a peer knew this node's epoch when it last showed its clock of a partition.
     pub(crate) fn is_fresh(&self, cluster: &Cluster, peer: NodeId, partition: PartitionId) -> bool {
-        let epoch = self.epochs.get(&peer).and_then(|epochs| epochs.get(&partition));
-        epoch.is_some_and(|epoch| *epoch >= cluster.epoch())
+        let heard = self.present.get(&peer).and_then(|clocks| clocks.get(&partition));
+        heard.is_some_and(|heard| heard.epoch >= cluster.epoch())
     }
 
-    /// A peer has just shown its clock of a partition. Returns whether that is the first time in the peer's present epoch.
-    pub(crate) fn note_epoch(&mut self, cluster: &Cluster, peer: NodeId, partition: PartitionId) -> bool {
-        let advertised = cluster.membership().advertised_by(peer);
-        let epoch = advertised.map_or(0, |advertised| advertised.epoch);
-        self.epochs.entry(peer).or_default().insert(partition, epoch) < Some(epoch)
-    }
-
-    /// Returns the clock that was heard before.
-    pub(crate) fn replace(
-        &mut self,
-        peer: NodeId,
-        partition: PartitionId,
-        clock: CausalContext,
-    ) -> Option<CausalContext> {
+    /// A peer has just shown its clock of a partition. Returns what was heard before.
+    pub(crate) fn replace(&mut self, peer: NodeId, partition: PartitionId, heard: Heard) -> Option<Heard> {
         if let Some(past) = self.past.get_mut(&peer) {
             past.remove(&partition);
         }
-        self.present.entry(peer).or_default().insert(partition, clock)
+        self.present.entry(peer).or_default().insert(partition, heard)
     }
 
     /// Whether the connection to a peer is up, and it has sent clocks.
@@ -61,7 +55,7 @@ impl HeardClocks {
 
     pub(crate) fn of(&self, peer: NodeId) -> impl Iterator<Item = (PartitionId, &CausalContext)> {
         let clocks = self.present.get(&peer).into_iter().flatten();
-        clocks.map(|(partition, clock)| (*partition, clock))
+        clocks.map(|(partition, heard)| (*partition, &heard.clock))
     }
 
     /// The peer's clock of a partition, if it has dots that `ours` lacks.
@@ -80,11 +74,11 @@ impl HeardClocks {
     ) -> Option<CausalContext> {
         let in_none = |clocks: &Clocks| {
             let mut theirs = owners.iter().filter_map(|owner| clocks.get(owner)?.get(&partition));
-            let mut lacking = ours.difference(theirs.next()?);
+            let mut lacking = ours.difference(&theirs.next()?.clock);
             while !lacking.is_empty()
                 && let Some(theirs) = theirs.next()
             {
-                lacking = lacking.difference(theirs);
+                lacking = lacking.difference(&theirs.clock);
             }
             Some(lacking)
         };
@@ -93,12 +87,14 @@ impl HeardClocks {
 
     /// Sets what an owner that is away probably had.
     pub(super) fn assume(&mut self, peer: NodeId, partition: PartitionId, clock: CausalContext) {
-        self.past.entry(peer).or_default().insert(partition, clock);
+        self.past
+            .entry(peer)
+            .or_default()
+            .insert(partition, Heard { clock, epoch: 0 });
     }
 
     /// The connection to a peer is down.
     pub(crate) fn forget(&mut self, peer: NodeId) {
-        self.epochs.remove(&peer);
         if let Some(clocks) = self.present.remove(&peer) {
             self.past.entry(peer).or_default().extend(clocks);
         }
@@ -108,9 +104,6 @@ impl HeardClocks {
     pub(crate) fn keep_only(&mut self, is_shared: impl Fn(NodeId, PartitionId) -> bool) {
         for (peer, clocks) in self.present.iter_mut().chain(&mut self.past) {
             clocks.retain(|partition, _| is_shared(*peer, *partition));
-        }
-        for (peer, epochs) in &mut self.epochs {
-            epochs.retain(|partition, _| is_shared(*peer, *partition));
         }
         self.past.retain(|_, clocks| !clocks.is_empty());
     }
