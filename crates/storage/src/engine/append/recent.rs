@@ -26,6 +26,9 @@ const FETCHED_BYTES: usize = 16 << 20;
 /// Keys up to this length need no memory of their own.
 const SHORT_KEY_BYTES: usize = 48;
 
+/// A value up to this length is copied over the one that it replaces. For longer ones, that costs more than it saves.
+const COPIED_BYTES: usize = 4 << 10;
+
 /// Holds only records that the index refers to. Those in `used` were written in this run, or have passed their check.
 pub(super) struct Recent {
     /// By the head of their key, so a read needs no look at the index. It holds at most one key for each head.
@@ -133,17 +136,19 @@ impl Recent {
 
     /// This is the key's record now.
     pub(super) fn replace(&self, at: Location, record: Record) {
-        let key = record.key;
+        let (key, is_apart) = (record.key, record.head.is_apart);
         let Some(value) = record.value else {
             return self.remove(&key);
         };
+        let (mut cache, head) = (self.used.borrow_mut(), padded(&key));
+        let before = cache.peek_mut(&head).map(|mut used| std::mem::take(&mut used.value));
         let used = Used {
             key: SmallVec::from_slice(&key),
-            value,
+            value: before.and_then(|before| overwritten(before, &value)).unwrap_or(value),
             at,
-            is_apart: record.head.is_apart,
+            is_apart,
         };
-        self.used.borrow_mut().insert(padded(&key), used);
+        cache.insert(head, used);
     }
 
     pub(super) fn insert_fetched(&self, at: Location, record: Record) {
@@ -160,5 +165,68 @@ impl Recent {
 
     pub(super) fn remove(&self, key: &[u8]) {
         self.used.borrow_mut().remove(&padded(key));
+    }
+}
+
+/// A copy of `value` in the memory of `before`, if nobody else uses that and its size suits. The memory of `value` is then freed while the
+/// processor still has it cached, and the allocator gives it to one of the next writes.
+fn overwritten(before: Bytes, value: &[u8]) -> Option<Bytes> {
+    let mut memory = before.try_into_mut().ok()?;
+    // The cache counts only the length.
+    let suits = (value.len()..=value.len() + value.len() / 8 + 64).contains(&memory.capacity());
+    (suits && value.len() <= COPIED_BYTES).then(|| {
+        memory.clear();
+        memory.extend_from_slice(value);
+        // After a split, the next `try_into_mut` keeps the memory of the reference count too.
+        memory.split().freeze()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEY: &[u8] = b"the first key";
+
+    fn write(recent: &Recent, value: &[u8]) -> Bytes {
+        let record = Record {
+            head: Head::of_object(false),
+            key: Bytes::from_static(KEY),
+            value: Some(Bytes::copy_from_slice(value)),
+        };
+        recent.replace(Location::new(0, 0, record.length()), record);
+        let cached = recent.get(KEY).expect("the cache has room");
+        assert_eq!(cached, value);
+        cached
+    }
+
+    #[test]
+    fn an_overwrite_reuses_memory_of_about_its_size() {
+        let recent = Recent::new(1 << 20);
+        let first = write(&recent, &[1; 1000]).as_ptr();
+        assert_eq!(write(&recent, &[2; 990]).as_ptr(), first);
+        assert_eq!(write(&recent, &[3; 1000]).as_ptr(), first);
+        assert_ne!(write(&recent, &[4; 100]).as_ptr(), first);
+    }
+
+    #[test]
+    fn an_overwrite_changes_no_value_that_a_reader_has() {
+        let recent = Recent::new(1 << 20);
+        let read = write(&recent, &[1; 1000]).slice(10..);
+        write(&recent, &[2; 1000]);
+        assert_eq!(read[..], [1; 990]);
+    }
+
+    #[test]
+    fn a_value_that_is_too_large_for_the_cache_removes_the_one_before() {
+        let recent = Recent::new(10_000);
+        write(&recent, &[1; 1000]);
+        let record = Record {
+            head: Head::of_object(false),
+            key: Bytes::from_static(KEY),
+            value: Some(vec![2; 20_000].into()),
+        };
+        recent.replace(Location::new(0, 0, record.length()), record);
+        assert_eq!(recent.get(KEY), None);
     }
 }
