@@ -31,7 +31,14 @@ impl KeyHash {
     }
 }
 
-type Places = TailMap<(Actor, u64), Place>;
+/// The needed entries of one partition.
+#[derive(Clone, Debug, Default)]
+struct Entries {
+    /// By actor and first counter.
+    places: TailMap<(Actor, u64), Place>,
+    /// About how many of them are not the first entry of their write. Only for reports.
+    further: usize,
+}
 
 /// Counts the entries that some owner may lack.
 #[derive(Debug, Default)]
@@ -67,9 +74,7 @@ impl Needed {
 
 #[derive(Debug, Default)]
 pub(crate) struct LogIndex {
-    partitions: PartitionMap<Places>,
-    /// About how many entries of each partition are not the first one of their write. Only for reports.
-    further: PartitionMap<usize>,
+    partitions: PartitionMap<Entries>,
     needed: Needed,
     /// Batches whose records no owner needs. Change feeds may still need them.
     superfluous: BatchSet,
@@ -84,7 +89,7 @@ impl LogIndex {
         };
         // Count the new entry before releasing the former one. If both belong to this batch, the batch must not become free in between.
         self.needed.add(batch, 1);
-        let places = self.partitions.get_or_default(partition);
+        let places = &mut self.partitions.get_or_default(partition).places;
         if let Some(former) = places.insert((entry.actor, *entry.counters.start()), place) {
             self.needed.release(former.batch);
         }
@@ -92,12 +97,14 @@ impl LogIndex {
 
     /// The entry that was inserted last belongs to the same write as the one before it. A forwarded write can have two dots (ADR 16).
     pub(crate) fn note_further_entry(&mut self, partition: PartitionId) {
-        *self.further.get_or_default(partition) += 1;
+        if let Some(entries) = self.partitions.get_mut(partition) {
+            entries.further += 1;
+        }
     }
 
     /// About how many writes so many of a partition's recent dots are.
     pub(crate) fn writes_among(&self, partition: PartitionId, dots: u64) -> u64 {
-        let further = self.further.get(partition).copied().unwrap_or(0);
+        let further = self.partitions.get(partition).map_or(0, |entries| entries.further);
         let share = (u128::from(dots) * further as u128).checked_div(self.length(partition) as u128);
         (dots - share.unwrap_or(0).min(dots.into()) as u64).max(dots.min(1))
     }
@@ -122,22 +129,18 @@ impl LogIndex {
     /// Gives each part of a divided partition all entries of the whole one. The clock of each part contains all these dots, so its owners
     /// may lack any of them.
     pub(crate) fn divide(&mut self, layout: &Layout) {
-        for (whole, further) in self.further.take_all() {
-            self.further.extend(layout.parts_of(whole).map(|part| (part, further)));
-        }
-        for (whole, places) in self.partitions.take_all() {
+        for (whole, entries) in self.partitions.take_all() {
             let parts: Vec<PartitionId> = layout.parts_of(whole).collect();
-            for (_, place) in places.range(..) {
+            for (_, place) in entries.places.range(..) {
                 self.needed.add(place.batch, parts.len() - 1);
             }
             self.partitions
-                .extend(parts.into_iter().map(|part| (part, places.clone())));
+                .extend(parts.into_iter().map(|part| (part, entries.clone())));
         }
     }
 
     pub(crate) fn forget(&mut self, partition: PartitionId) {
-        self.further.remove(partition);
-        for (_, place) in self.partitions.remove(partition).unwrap_or_default().range(..) {
+        for (_, place) in self.partitions.remove(partition).unwrap_or_default().places.range(..) {
             self.needed.release(place.batch);
         }
     }
@@ -152,12 +155,10 @@ impl LogIndex {
         starts: RangeInclusive<(Actor, u64)>,
         matches: impl Fn(&Place) -> bool,
     ) {
-        if let Some(places) = self.partitions.get_mut(partition) {
+        if let Some(Entries { places, further }) = self.partitions.get_mut(partition) {
             let before = places.len();
             places.remove_if(starts, matches, |place| self.needed.release(place.batch));
-            if let Some(further) = self.further.get_mut(partition) {
-                *further = (*further * places.len()).div_ceil(before.max(1));
-            }
+            *further = (*further * places.len()).div_ceil(before.max(1));
             if places.is_empty() {
                 self.partitions.remove(partition);
             }
@@ -168,7 +169,7 @@ impl LogIndex {
     pub(crate) fn find(&self, partition: PartitionId, missing: &CausalContext) -> Option<Vec<(u64, KeyHash)>> {
         let mut named = Vec::new();
         for span in missing.spans() {
-            let places = self.partitions.get(partition).filter(|_| !span.is_closed())?;
+            let places = &self.partitions.get(partition).filter(|_| !span.is_closed())?.places;
             let actor = span.dots().start().actor;
             let (start, end) = span.counters.into_inner();
             let before = places.range(..(actor, start)).next_back();
@@ -195,7 +196,7 @@ impl LogIndex {
         partition: PartitionId,
         ranges: impl Iterator<Item = (Actor, RangeInclusive<u64>)>,
     ) -> Option<u64> {
-        let places = self.partitions.get(partition)?;
+        let places = &self.partitions.get(partition)?.places;
         let batches = ranges.map(|(actor, counters)| {
             let start = *counters.start();
             let ((of, _), place) = places.range(..=(actor, start)).next_back()?;
@@ -207,8 +208,8 @@ impl LogIndex {
     /// All dots that the log names for a partition.
     pub(crate) fn dots(&self, partition: PartitionId) -> CausalContext {
         let mut dots = CausalContext::new();
-        let places = self.partitions.get(partition).into_iter();
-        for ((actor, start), place) in places.flat_map(|places| places.range(..)) {
+        let entries = self.partitions.get(partition).into_iter();
+        for ((actor, start), place) in entries.flat_map(|entries| entries.places.range(..)) {
             dots.insert_range(actor, start..=place.end);
         }
         dots
@@ -227,7 +228,7 @@ impl LogIndex {
     }
 
     pub(crate) fn length(&self, partition: PartitionId) -> usize {
-        self.partitions.get(partition).map_or(0, Places::len)
+        self.partitions.get(partition).map_or(0, |entries| entries.places.len())
     }
 
     /// The number of batches up to `trimmed_to` whose records can be deleted, and of those that need a checkpoint first.

@@ -1,4 +1,4 @@
-//! An ordered map for keys that mostly arrive in ascending order, and are soon removed again.
+//! An ordered map that usually has few entries, but may get millions.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
@@ -7,16 +7,14 @@ use std::ops::{Bound, RangeBounds, RangeInclusive};
 const FIRST_TAIL: usize = 16;
 
 /// A longer tail moves to the tree, so that no operation has to shift many entries.
-const LONGEST_TAIL: usize = 128;
+const LONGEST_TAIL: usize = 64;
 
-/// Keeps its greatest keys in a vector. Appending to that reads no entry, whereas a tree is searched, and misses the processor's cache.
+/// Keeps its greatest keys in a vector. A small map is then one block of memory, and misses the processor's cache less often than a tree.
 #[derive(Clone, Debug)]
 pub(crate) struct TailMap<K, V> {
     tree: BTreeMap<K, V>,
     /// Sorted, and greater than all keys of the tree.
     tail: Vec<(K, V)>,
-    /// No key is greater than this one, which may have been removed.
-    greatest: Option<K>,
 }
 
 impl<K, V> Default for TailMap<K, V> {
@@ -24,7 +22,6 @@ impl<K, V> Default for TailMap<K, V> {
         TailMap {
             tree: BTreeMap::new(),
             tail: Vec::new(),
-            greatest: None,
         }
     }
 }
@@ -40,20 +37,20 @@ impl<K: Copy + Ord, V: Copy> TailMap<K, V> {
 
     /// Returns the value that the key had.
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let is_greatest = Some(key) > self.greatest;
-        if self.tail.len() == LONGEST_TAIL
-            || (!is_greatest && self.tail.first().is_some_and(|(first, _)| *first <= key))
-        {
+        if self.tail.len() == LONGEST_TAIL {
             self.tree.extend(self.tail.drain(..));
         }
-        if !is_greatest {
+        if self.tree.last_key_value().is_some_and(|(last, _)| key <= *last) {
             return self.tree.insert(key, value);
         }
         if self.tail.is_empty() {
             self.tail.reserve(FIRST_TAIL);
         }
-        self.tail.push((key, value));
-        self.greatest = Some(key);
+        // From the end, because the entries after the new one have to move anyway.
+        match self.tail.iter().rposition(|(other, _)| *other <= key) {
+            Some(at) if self.tail[at].0 == key => return Some(std::mem::replace(&mut self.tail[at].1, value)),
+            before => self.tail.insert(before.map_or(0, |at| at + 1), (key, value)),
+        }
         None
     }
 
@@ -64,11 +61,20 @@ impl<K: Copy + Ord, V: Copy> TailMap<K, V> {
     }
 
     /// Removes the entries in this range whose values match, and passes these values to `removed`.
-    pub(crate) fn remove_if(&mut self, keys: RangeInclusive<K>, matches: impl Fn(&V) -> bool, removed: impl FnMut(V)) {
-        let in_tail = self.in_tail(&keys);
-        let of_tree = self.tree.extract_if(keys, |_, value| matches(value));
-        let of_tail = self.tail.extract_if(in_tail, |(_, value)| matches(value));
-        of_tree.chain(of_tail).map(|(_, value)| value).for_each(removed);
+    pub(crate) fn remove_if(
+        &mut self,
+        keys: RangeInclusive<K>,
+        matches: impl Fn(&V) -> bool,
+        mut removed: impl FnMut(V),
+    ) {
+        if !self.tree.is_empty() {
+            let of_tree = self.tree.extract_if(keys.clone(), |_, value| matches(value));
+            of_tree.for_each(|(_, value)| removed(value));
+        }
+        let of_tail = self
+            .tail
+            .extract_if(.., |(key, value)| keys.contains(key) && matches(value));
+        of_tail.for_each(|(_, value)| removed(value));
     }
 
     /// Where the tail has these keys.
