@@ -45,8 +45,8 @@ pub use self::deleted::Forgotten;
 pub use self::expiry::Expiring;
 pub use self::groups::{GroupEntry, GroupState, StoredGroup};
 use self::index_check::Unchecked;
+use self::keys::{InlineKey, object_key, parse_scope, position_of};
 pub(crate) use self::keys::{SCOPE_OFFSET, parse_listed, placement_of};
-use self::keys::{object_key, parse_scope, position_of};
 pub use self::layout::LayoutError;
 use self::recovery::RecoveringPartitions;
 pub use self::sampling::Sample;
@@ -237,7 +237,7 @@ pub struct Replica<E> {
     /// Keys of damaged hints, until they are dropped.
     damaged_hints: RefCell<BTreeSet<Bytes>>,
     /// What [`Replica::read_to_write`] has read last, as it is stored.
-    recent: RefCell<Option<(Bytes, Object)>>,
+    recent: RefCell<Option<(InlineKey, Object)>>,
     /// Every change of an object must go through [`Replica::stage_record`], which forgets its digest.
     digests: Digests,
 }
@@ -557,7 +557,7 @@ impl<E: Engine> Replica<E> {
 
     /// Stages the record of an object; `None` deletes it. Forgets what was remembered of the object.
     fn stage_record(&mut self, key: Bytes, frame: Option<Bytes>) {
-        self.recent.take();
+        *self.recent.get_mut() = None;
         // The key of a damaged record may be too short.
         if key.len() >= SCOPE_OFFSET && !planted(Mutant::DigestOutlivesWrite) {
             self.digests.forget(position_of(&key));

@@ -41,7 +41,7 @@ impl Staged {
 
     pub(crate) fn take(&mut self) -> Batch {
         self.bytes = 0;
-        let mut batch = Batch::new();
+        let mut batch = Batch::with_capacity(self.spaces.iter().map(BTreeMap::len).sum());
         for space in Space::ALL {
             for (key, value) in std::mem::take(self.space_mut(space)) {
                 match value {

@@ -120,6 +120,14 @@ impl Batch {
         Batch::default()
     }
 
+    /// An empty batch with room for so many changes.
+    pub(crate) fn with_capacity(changes: usize) -> Batch {
+        Batch {
+            operations: Vec::with_capacity(changes),
+            bytes: 0,
+        }
+    }
+
     /// Writes a record, replacing any earlier value.
     pub fn put(&mut self, space: Space, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         self.push(Operation {

@@ -13,9 +13,12 @@ pub(super) fn object_key(address: &Address) -> Bytes {
     Bytes::copy_from_slice(&inline_object_key(address))
 }
 
-/// [`object_key`] for a caller that does not keep it. A key of usual length needs no memory of its own.
+/// A key of usual length needs no memory of its own.
+pub(super) type InlineKey = SmallVec<[u8; 96]>;
+
+/// [`object_key`] for a caller that does not share it.
 #[inline]
-pub(super) fn inline_object_key(address: &Address) -> SmallVec<[u8; 96]> {
+pub(super) fn inline_object_key(address: &Address) -> InlineKey {
     let mut out = SmallVec::new();
     out.push(address.partition.placement.number());
     out.extend_from_slice(&address.position.0.to_be_bytes());

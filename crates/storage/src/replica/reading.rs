@@ -8,7 +8,7 @@ use annulus_ring::{Address, PartitionId};
 use bytes::Bytes;
 
 use super::Replica;
-use super::keys::{inline_object_key, object_key, partition_of, position_of};
+use super::keys::{inline_object_key, partition_of, position_of};
 use crate::digests::tag_of;
 use crate::engine::{Engine, EngineError, Space};
 use crate::{index, record};
@@ -25,7 +25,7 @@ impl<E: Engine> Replica<E> {
     /// [`Replica::read`] for a key that is written next. Then the write need not read it again.
     pub fn read_to_write(&self, address: &Address) -> Result<Object, EngineError> {
         self.check()?;
-        let key = object_key(address);
+        let key = inline_object_key(address);
         let object = self.stored(&key)?;
         let filled = self.fill(address.partition, &key, object.clone());
         self.recent.replace(Some((key, object)));
@@ -71,7 +71,7 @@ impl<E: Engine> Replica<E> {
     /// The object as it is stored, without the context that the clock covers.
     pub(super) fn stored(&self, key: &[u8]) -> Result<Object, EngineError> {
         if let Some((of, object)) = self.recent.take()
-            && of == key
+            && *of == *key
         {
             return Ok(object);
         }
