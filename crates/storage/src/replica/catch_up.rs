@@ -25,6 +25,9 @@ use crate::record;
 /// Estimated size of an object without its values.
 pub(super) const OBJECT_BYTES: usize = 64;
 
+/// While records are in memory, reading so many bytes to skip them counts as much as sending one.
+const SKIPPED_PER_BYTE: usize = 8;
+
 /// An object sent to an owner that is missing some of its dots.
 ///
 /// After partitions were divided, its key may lie in another part of the whole. Then the object is empty, and only the dots count.
@@ -272,8 +275,11 @@ impl<E: Engine> Replica<E> {
         self.incorporate(partition, brought);
     }
 
-    /// Reads a piece of a partition of about `max_bytes`, beginning at `from` or at the partition's start. Skips sub-ranges whose
-    /// fingerprints in `theirs` equal this replica's.
+    /// Reads a piece of a partition, beginning at `from` or at the partition's start. Skips sub-ranges whose fingerprints in `theirs` equal
+    /// this replica's.
+    ///
+    /// Skipping reads records too, and its cost is subtracted from `room`. The objects take about as many bytes as are left then. If none
+    /// are left, the piece is empty, and only moves the stream on.
     ///
     /// # Errors
     /// If a record in the piece is damaged or missing. This replica cannot supply the partition then.
@@ -282,7 +288,7 @@ impl<E: Engine> Replica<E> {
         partition: PartitionId,
         from: Option<&Bytes>,
         theirs: &[u64; SUB_RANGES],
-        max_bytes: usize,
+        room: &mut usize,
     ) -> Result<Streamed, EngineError> {
         self.check()?;
         let ours = self.fingerprints(partition);
@@ -292,11 +298,21 @@ impl<E: Engine> Replica<E> {
         let end = self.partition_end(partition);
         let mut from = from.filter(|from| **from > starts[0]).unwrap_or(&starts[0]).clone();
         let is_equal = |index: usize| ours[index] == theirs[index];
+        let max_bytes = *room;
         while let Ok(index) = starts.binary_search(&from)
             && is_equal(index)
-            && !self.knows_beyond_clock(partition, index, max_bytes)?
+            && let Some(cost) = self.cost_of_skipping(partition, index, max_bytes)?
         {
             from = starts.get(index + 1).unwrap_or(&end).clone();
+            *room = room.saturating_sub(cost);
+            if *room == 0 {
+                return Ok(Streamed {
+                    clock: self.clocks.get(partition).clone(),
+                    until: (from < end).then(|| from.clone()),
+                    from,
+                    objects: Vec::new(),
+                });
+            }
         }
         // End the piece where the next equal sub-range begins. On a slow disk, a piece that begins inside a sub-range also ends
         // there, because only that sub-range was fetched.
@@ -306,7 +322,7 @@ impl<E: Engine> Replica<E> {
             .enumerate()
             .find(|(index, start)| **start > from && (stays || is_equal(*index)));
         let limit = next.map_or(&end, |(_, start)| start);
-        let (frames, stopped) = self.frames(partition, &from, limit, max_bytes)?;
+        let (frames, stopped) = self.frames(partition, &from, limit, *room)?;
         let until = stopped.unwrap_or_else(|| limit.clone());
         let mut objects = Vec::new();
         let mut sums = [0_u64; SUB_RANGES];
@@ -339,24 +355,38 @@ impl<E: Engine> Replica<E> {
         })
     }
 
-    /// Whether an object of this sub-range has replaced a version that the partition's clock does not cover yet, or one of a
-    /// linked cluster. Fingerprints do not show that. If the stream skipped such a sub-range, the receiver would accept the replaced version when it arrives
-    /// later. Reads about `max_bytes` at a time.
-    fn knows_beyond_clock(&self, partition: PartitionId, index: usize, max_bytes: usize) -> Result<bool, EngineError> {
+    /// Reads an equal sub-range, about `max_bytes` at a time. Returns how many sent bytes that is worth.
+    ///
+    /// `None` if it must be sent, because an object has replaced a version that the partition's clock does not cover yet, or one of a linked
+    /// cluster. Fingerprints do not show that, and the receiver would accept the replaced version when it arrives later.
+    fn cost_of_skipping(
+        &self,
+        partition: PartitionId,
+        index: usize,
+        max_bytes: usize,
+    ) -> Result<Option<usize>, EngineError> {
         let clock = self.clocks.get(partition);
         let until = self.sub_range_start(partition, index + 1);
-        let mut next = Some(self.sub_range_start(partition, index));
+        let (mut next, mut read) = (Some(self.sub_range_start(partition, index)), 0);
         while let Some(from) = next {
-            let (frames, stopped) = self.frames(partition, &from, &until, max_bytes)?;
+            // The records of other placements take as long to read.
+            let (frames, stopped) = self.frames_of(&|_| true, &from, &until, max_bytes)?;
             for (key, frame) in frames {
-                let object = read_object(&key, frame)?;
-                if !object.context().is_subset(clock) || object.replaced().is_some() {
-                    return Ok(true);
+                read += key.len() + frame.len() + OBJECT_BYTES;
+                if placement_of(&key, &self.layout).is_none_or(|placement| placement == partition.placement) {
+                    let object = read_object(&key, frame)?;
+                    if !object.context().is_subset(clock) || object.replaced().is_some() {
+                        return Ok(None);
+                    }
                 }
             }
             next = stopped;
         }
-        Ok(false)
+        Ok(Some(if self.reads_wait() {
+            read
+        } else {
+            read / SKIPPED_PER_BYTE
+        }))
     }
 
     /// Applies the next piece of a partition stream. `sent` are the fingerprints sent with the request.

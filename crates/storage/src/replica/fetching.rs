@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{LogPosition, Replica, object_key};
 use crate::engine::fetch::up_to;
 use crate::engine::{Engine, Fetch, Fetched, Space};
-use crate::fingerprint::{SUB_RANGES, sub_ranges};
+use crate::fingerprint::sub_ranges;
 use crate::{index, log, record};
 
 /// The size of a usual record of the index, or entry of the log.
@@ -58,13 +58,7 @@ impl<E: Engine> Replica<E> {
     }
 
     /// For [`Replica::stream`], which reads a whole sub-range when it enters or skips it.
-    pub fn fetch_stream(
-        &self,
-        partition: PartitionId,
-        from: Option<&Bytes>,
-        theirs: &[u64; SUB_RANGES],
-        max_bytes: usize,
-    ) -> Vec<Fetch> {
+    pub fn fetch_stream(&self, partition: PartitionId, from: Option<&Bytes>, max_bytes: usize) -> Vec<Fetch> {
         let start_of = |index| self.sub_range_start(partition, index);
         let ahead = (0..sub_ranges(self.layout.partitions()))
             .filter(|index| from.is_none_or(|from| *from < start_of(index + 1)));
@@ -76,15 +70,13 @@ impl<E: Engine> Replica<E> {
             return self.engine.fetch_range(Space::Object, from, Some(&until), bytes);
         }
         let ours = self.fingerprints(partition);
-        let (mut fetches, mut sent, mut all) = (Vec::new(), 0, 0);
+        let (mut fetches, mut bytes) = (Vec::new(), 0);
         for index in ahead.filter(|index| ours[*index] != 0) {
             let [from, until] = [index, index + 1].map(start_of);
             let more = self.fetch_piece(partition, &from, Some(&until));
-            let bytes: usize = more.iter().map(Fetch::bytes).sum();
+            bytes += more.iter().map(Fetch::bytes).sum::<usize>();
             fetches.extend(more);
-            all += bytes;
-            sent += if ours[index] == theirs[index] { 0 } else { bytes };
-            if sent >= max_bytes || all >= MAX_RANGE_BYTES {
+            if bytes >= max_bytes {
                 break;
             }
         }

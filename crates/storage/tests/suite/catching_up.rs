@@ -333,7 +333,7 @@ impl World {
         }
         let part = self.sides[from]
             .replica
-            .stream(PARTITION, cursor.as_ref(), &fingerprints, max_bytes)
+            .stream(PARTITION, cursor.as_ref(), &fingerprints, &mut { max_bytes })
             .unwrap();
         self.sides[at].answer = Some(Answer::Stream(fingerprints, part));
         self.sides[at].streams_from = Some(from);

@@ -157,7 +157,7 @@ fn a_stream_leaves_a_gap_in_the_log_of_its_receiver() {
     let nothing = [0; SUB_RANGES];
     let piece = sender
         .replica
-        .stream(partition, None, &[1; SUB_RANGES], 1 << 20)
+        .stream(partition, None, &[1; SUB_RANGES], &mut (1 << 20))
         .unwrap();
     receiver.replica.apply_streamed(partition, &nothing, piece).unwrap();
     receiver.replica.commit().unwrap();

@@ -114,28 +114,44 @@ fn filled() -> (Replica<SlowEngine>, InMemory) {
     (slow.unwrap(), in_memory)
 }
 
+/// Streams the partition, and returns the number of objects that each piece has fetched.
+fn stream(sender: &Replica<SlowEngine>, in_memory: &InMemory, receiver: &mut Replica<MemoryEngine>) -> Vec<usize> {
+    let mut fetched = Vec::new();
+    loop {
+        in_memory.lock().unwrap().clear();
+        let StreamRequest { from, fingerprints } = receiver.stream_request(partition());
+        let mut room = STEP_BYTES;
+        fetched.push(sender.fetch_stream(partition(), from.as_ref(), room).len());
+        let piece = sender.stream(partition(), from.as_ref(), &fingerprints, &mut room);
+        let applied = receiver.apply_streamed(partition(), &fingerprints, piece.unwrap());
+        if applied.unwrap() == StreamedPart::Done {
+            assert_eq!(receiver.fingerprints(partition()), sender.fingerprints(partition()));
+            return fetched;
+        }
+    }
+}
+
 #[test]
 fn a_stream_does_not_fetch_a_whole_sub_range_for_each_piece() {
     let (sender, in_memory) = filled();
     let mut receiver = Replica::open(MemoryEngine::default(), partitions()).unwrap();
-    let mut fetched = 0;
-    loop {
-        in_memory.lock().unwrap().clear();
-        let StreamRequest { from, fingerprints } = receiver.stream_request(partition());
-        fetched += sender
-            .fetch_stream(partition(), from.as_ref(), &fingerprints, STEP_BYTES)
-            .len();
-        let piece = sender.stream(partition(), from.as_ref(), &fingerprints, STEP_BYTES);
-        if receiver
-            .apply_streamed(partition(), &fingerprints, piece.unwrap())
-            .unwrap()
-            == StreamedPart::Done
-        {
-            break;
-        }
-    }
-    assert_eq!(receiver.fingerprints(partition()), sender.fingerprints(partition()));
+    let fetched: usize = stream(&sender, &in_memory, &mut receiver).iter().sum();
     assert!(fetched < 4 * KEYS, "{fetched}");
+}
+
+#[test]
+fn a_stream_does_not_skip_a_whole_partition_in_one_step() {
+    let (sender, in_memory) = filled();
+    let mut receiver = Replica::open(MemoryEngine::default(), partitions()).unwrap();
+    stream(&sender, &in_memory, &mut receiver);
+    let fetched = stream(&sender, &in_memory, &mut receiver);
+    assert!(fetched.iter().all(|objects| *objects < KEYS / 8), "{fetched:?}");
+    assert_eq!(fetched.iter().sum::<usize>(), KEYS);
+
+    // Skipping also uses up the page if the records are in memory.
+    let (equal, mut room) = (receiver.fingerprints(partition()), STEP_BYTES);
+    let piece = receiver.stream(partition(), None, &equal, &mut room).unwrap();
+    assert_eq!((room, piece.objects.len(), piece.until), (0, 0, Some(piece.from)));
 }
 
 #[test]

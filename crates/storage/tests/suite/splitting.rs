@@ -73,7 +73,9 @@ fn keys_in(replica: &Replica<MemoryEngine>, name: &str) -> usize {
 fn stream(sender: &Replica<MemoryEngine>, receiver: &mut Replica<MemoryEngine>, partition: PartitionId) {
     loop {
         let StreamRequest { from, fingerprints } = receiver.stream_request(partition);
-        let part = sender.stream(partition, from.as_ref(), &fingerprints, 100).unwrap();
+        let part = sender
+            .stream(partition, from.as_ref(), &fingerprints, &mut 100)
+            .unwrap();
         if receiver.apply_streamed(partition, &fingerprints, part).unwrap() == StreamedPart::Done {
             return;
         }

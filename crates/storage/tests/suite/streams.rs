@@ -67,7 +67,9 @@ fn stream_piece(
 ) -> StreamedPart {
     let partition = address.partition;
     let StreamRequest { from, fingerprints } = receiver.stream_request(partition);
-    let part = sender.stream(partition, from.as_ref(), &fingerprints, 100).unwrap();
+    let part = sender
+        .stream(partition, from.as_ref(), &fingerprints, &mut 100)
+        .unwrap();
     receiver.apply_streamed(partition, &fingerprints, part).unwrap()
 }
 
@@ -151,7 +153,7 @@ fn a_stream_ends_although_its_partition_is_written_to() {
     for answers in 1.. {
         assert!(answers < 200, "the stream does not end");
         let StreamRequest { from, fingerprints } = receiver.stream_request(home);
-        let part = sender.stream(home, from.as_ref(), &fingerprints, 1000).unwrap();
+        let part = sender.stream(home, from.as_ref(), &fingerprints, &mut 1000).unwrap();
         (0..8).for_each(|_| write(&mut [&mut sender, &mut receiver]));
         if receiver.apply_streamed(home, &fingerprints, part).unwrap() == StreamedPart::Done {
             break;

@@ -135,7 +135,7 @@ impl CatchUp {
                 let streamed = cx
                     .store
                     .replica
-                    .stream(partition, stream.from.as_ref(), &stream.fingerprints, *left);
+                    .stream(partition, stream.from.as_ref(), &stream.fingerprints, left);
                 streamed.map(|streamed| CaughtPart::Streamed {
                     clock: streamed.clock,
                     from: streamed.from,
@@ -184,9 +184,7 @@ fn fetches_for(store: &Store, stage: Stage, wants: &[Want], mut left: usize) -> 
             (Stage::Names, None) => replica.fetch_log_to_supply(*partition, clock, left),
             (Stage::Names, Some(_)) => Vec::new(),
             (Stage::Objects, None) => replica.fetch_supply(*partition, clock, left),
-            (Stage::Objects, Some(stream)) => {
-                replica.fetch_stream(*partition, stream.from.as_ref(), &stream.fingerprints, left)
-            }
+            (Stage::Objects, Some(stream)) => replica.fetch_stream(*partition, stream.from.as_ref(), left),
         };
         left = left.saturating_sub(more.iter().map(Fetch::bytes).sum());
         fetches.extend(more);
