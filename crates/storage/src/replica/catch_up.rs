@@ -25,8 +25,11 @@ use crate::record;
 /// Estimated size of an object without its values.
 pub(super) const OBJECT_BYTES: usize = 64;
 
-/// While records are in memory, reading so many bytes to skip them counts as much as sending one.
+/// If records are in memory, skipping this many bytes costs as much as sending one.
 const SKIPPED_PER_BYTE: usize = 8;
+
+/// A skipped sub-range is read in parts of this size.
+const SKIPPED_AT_ONCE: usize = 128 << 10;
 
 /// An object sent to an owner that is missing some of its dots.
 ///
@@ -278,8 +281,8 @@ impl<E: Engine> Replica<E> {
     /// Reads a piece of a partition, beginning at `from` or at the partition's start. Skips sub-ranges whose fingerprints in `theirs` equal
     /// this replica's.
     ///
-    /// Skipping reads records too, and its cost is subtracted from `room`. The objects take about as many bytes as are left then. If none
-    /// are left, the piece is empty, and only moves the stream on.
+    /// Subtracts the cost of skipping from `room`. If nothing is left, the piece is empty, and only moves the stream on. Otherwise objects fill
+    /// the rest, and the caller subtracts their size.
     ///
     /// # Errors
     /// If a record in the piece is damaged or missing. This replica cannot supply the partition then.
@@ -298,10 +301,9 @@ impl<E: Engine> Replica<E> {
         let end = self.partition_end(partition);
         let mut from = from.filter(|from| **from > starts[0]).unwrap_or(&starts[0]).clone();
         let is_equal = |index: usize| ours[index] == theirs[index];
-        let max_bytes = *room;
         while let Ok(index) = starts.binary_search(&from)
             && is_equal(index)
-            && let Some(cost) = self.cost_of_skipping(partition, index, max_bytes)?
+            && let Some(cost) = self.cost_of_skipping(partition, index)?
         {
             from = starts.get(index + 1).unwrap_or(&end).clone();
             *room = room.saturating_sub(cost);
@@ -323,6 +325,10 @@ impl<E: Engine> Replica<E> {
             .find(|(index, start)| **start > from && (stays || is_equal(*index)));
         let limit = next.map_or(&end, |(_, start)| start);
         let (frames, stopped) = self.frames(partition, &from, limit, *room)?;
+        if stopped.is_some() {
+            // Records of other placements may have used it up.
+            *room = 0;
+        }
         let until = stopped.unwrap_or_else(|| limit.clone());
         let mut objects = Vec::new();
         let mut sums = [0_u64; SUB_RANGES];
@@ -355,7 +361,7 @@ impl<E: Engine> Replica<E> {
         })
     }
 
-    /// Reads an equal sub-range, about `max_bytes` at a time. Returns how many sent bytes that is worth.
+    /// Reads an equal sub-range. Returns the cost in bytes of a page.
     ///
     /// `None` if it must be sent, because an object has replaced a version that the partition's clock does not cover yet, or one of a linked
     /// cluster. Fingerprints do not show that, and the receiver would accept the replaced version when it arrives later.
@@ -363,14 +369,13 @@ impl<E: Engine> Replica<E> {
         &self,
         partition: PartitionId,
         index: usize,
-        max_bytes: usize,
     ) -> Result<Option<usize>, EngineError> {
         let clock = self.clocks.get(partition);
         let until = self.sub_range_start(partition, index + 1);
         let (mut next, mut read) = (Some(self.sub_range_start(partition, index)), 0);
         while let Some(from) = next {
             // The records of other placements take as long to read.
-            let (frames, stopped) = self.frames_of(&|_| true, &from, &until, max_bytes)?;
+            let (frames, stopped) = self.frames_of(&|_| true, &from, &until, SKIPPED_AT_ONCE)?;
             for (key, frame) in frames {
                 read += key.len() + frame.len() + OBJECT_BYTES;
                 if placement_of(&key, &self.layout).is_none_or(|placement| placement == partition.placement) {

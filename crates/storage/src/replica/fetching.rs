@@ -71,7 +71,8 @@ impl<E: Engine> Replica<E> {
         }
         let ours = self.fingerprints(partition);
         let (mut fetches, mut bytes) = (Vec::new(), 0);
-        for index in ahead.filter(|index| ours[*index] != 0) {
+        let is_shared = self.layout.has_branches(partition.placement);
+        for index in ahead.filter(|index| ours[*index] != 0 || is_shared) {
             let [from, until] = [index, index + 1].map(start_of);
             let more = self.fetch_piece(partition, &from, Some(&until));
             bytes += more.iter().map(Fetch::bytes).sum::<usize>();
