@@ -13,7 +13,7 @@ pub(super) fn object_key(address: &Address) -> Bytes {
     Bytes::copy_from_slice(&inline_object_key(address))
 }
 
-/// A key of usual length needs no memory of its own.
+/// An object's key. One of usual length needs no allocation.
 pub(super) type InlineKey = SmallVec<[u8; 96]>;
 
 /// [`object_key`] for a caller that does not share it.

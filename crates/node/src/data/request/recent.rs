@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use annulus_coordinator::Reply;
 use annulus_protocol::{RequestId, decode_reply, encode_reply};
 
-/// So many finished requests are remembered, and as many refused attempts.
+/// Limit of remembered replies, and separately of refused attempts.
 const MAX_REMEMBERED: usize = 65_536;
 
 /// What became of a request that this node has begun.
@@ -25,7 +25,7 @@ pub(super) struct RecentForwards {
     replies: VecDeque<u8>,
     /// The number of bytes that were removed from the front of `replies`.
     forgotten_bytes: u64,
-    /// Only kept for its memory.
+    /// A scratch buffer for encoding a reply.
     encoded: Vec<u8>,
     /// Attempts that were refused before they began. They are apart, so that they push no result out.
     refused: BTreeSet<(RequestId, u32)>,
@@ -78,7 +78,7 @@ impl RecentForwards {
         Some(reply.map_or(Recent::Running, Recent::Done))
     }
 
-    /// `None` if no peer could decode the reply either.
+    /// `None` if no peer could decode the reply either. The request then counts as running, so it is still not begun again.
     fn reply_at(&self, Place { start, length }: Place) -> Option<Reply> {
         let start = (start - self.forgotten_bytes) as usize;
         decode_reply(self.replies.range(start..start + length).copied().collect()).ok()

@@ -177,7 +177,7 @@ fn overwritten(before: Bytes, value: &[u8]) -> Option<Bytes> {
     (suits && value.len() <= COPIED_BYTES).then(|| {
         memory.clear();
         memory.extend_from_slice(value);
-        // After a split, the next `try_into_mut` keeps the memory of the reference count too.
+        // `split` makes the buffer shared, so later overwrites also reuse the allocation of its reference count.
         memory.split().freeze()
     })
 }
