@@ -4,13 +4,16 @@
 //! Owners keep no hints: other owners catch up from their log. A hint holds the write's delta. Its record's key is the owner's ID
 //! and a sequence number, both big-endian. The bucket's policy is not stored, because neither joins nor stored data depend on it.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use annulus_causality::{CausalContext, DecodeError, Object, Reader, put_bytes, put_u8, put_varint};
 use annulus_ring::{Address, Bucket, Key, Layout, NodeId, PartitionId};
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::clocks::clock_hash;
 use crate::engine::EngineError;
 use crate::index::Liveness;
 use crate::record;
@@ -24,6 +27,12 @@ const HINT_OVERHEAD_BYTES: u64 = 160;
 
 /// Limit of overdue hints returned by one call.
 const OVERDUE_AT_ONCE: usize = 4096;
+
+/// The join of a key's hints is kept in memory if it has at least this many.
+const MANY_HINTS: usize = 16;
+
+/// Limit of the keys whose joins are kept.
+const MAX_JOINS: usize = 256;
 
 /// A hint to be delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,6 +149,13 @@ struct Entry {
     expires_wall_ms: u64,
     /// See [`Address::scope`].
     scope: Bytes,
+    /// See [`hash_of_write`].
+    write: u64,
+}
+
+/// Stands for the key and the dots of a hint. Different writes may have the same hash.
+fn hash_of_write(scope: &[u8], dots: &CausalContext) -> u64 {
+    xxh3_64_with_seed(scope, clock_hash(dots))
 }
 
 /// All hints, without their contents.
@@ -148,6 +164,10 @@ pub(crate) struct Hints {
     owners: BTreeMap<NodeId, (HintCount, BTreeMap<u64, Entry>)>,
     deadlines: BTreeSet<(u64, NodeId, u64)>,
     by_scope: BTreeMap<Bytes, BTreeMap<(NodeId, u64), Liveness>>,
+    /// The owner, the [`hash_of_write`] and the sequence number of each hint.
+    by_write: BTreeSet<(NodeId, u64, u64)>,
+    /// The join of all hints of some keys that have [`MANY_HINTS`]. Otherwise each request for a busy key would read them all.
+    joins: RefCell<BTreeMap<Bytes, Object>>,
     next_sequence: u64,
     pub(crate) limit_bytes: u64,
 }
@@ -158,6 +178,8 @@ impl Default for Hints {
             owners: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             by_scope: BTreeMap::new(),
+            by_write: BTreeSet::new(),
+            joins: RefCell::default(),
             next_sequence: 1,
             limit_bytes: DEFAULT_HINT_LIMIT_BYTES,
         }
@@ -191,6 +213,11 @@ impl Hints {
         let scope = Bytes::from(hint.address.scope());
         let of_scope = self.by_scope.entry(scope.clone()).or_default();
         of_scope.insert((owner, sequence), Liveness::of(&hint.delta));
+        if let Some(joined) = self.joins.get_mut().get_mut(&scope) {
+            *joined = std::mem::take(joined).join(hint.delta.clone());
+        }
+        let write = hash_of_write(&scope, &hint.dots);
+        self.by_write.insert((owner, write, sequence));
         let bytes = record_bytes as u64 + HINT_OVERHEAD_BYTES;
         let (count, entries) = self.owners.entry(owner).or_default();
         count.hints += 1;
@@ -201,6 +228,7 @@ impl Hints {
                 bytes,
                 expires_wall_ms: hint.expires_wall_ms,
                 scope,
+                write,
             },
         );
         self.deadlines.insert((hint.expires_wall_ms, owner, sequence));
@@ -221,6 +249,8 @@ impl Hints {
             self.owners.remove(&owner);
         }
         self.deadlines.remove(&(entry.expires_wall_ms, owner, sequence));
+        self.by_write.remove(&(owner, entry.write, sequence));
+        self.joins.get_mut().remove(&entry.scope);
         if let Some(hints) = self.by_scope.get_mut(&entry.scope) {
             hints.remove(&(owner, sequence));
             if hints.is_empty() {
@@ -267,6 +297,36 @@ impl Hints {
 
     pub(crate) fn of_scope(&self, scope: &[u8]) -> impl Iterator<Item = (NodeId, u64)> + '_ {
         self.by_scope.get(scope).into_iter().flat_map(BTreeMap::keys).copied()
+    }
+
+    /// The sequence numbers of an owner's hints that may have this key and these dots.
+    pub(crate) fn of_write(&self, owner: NodeId, scope: &[u8], dots: &CausalContext) -> impl Iterator<Item = u64> + '_ {
+        let write = hash_of_write(scope, dots);
+        let hints = self.by_write.range((owner, write, 0)..=(owner, write, u64::MAX));
+        hints.map(|(.., sequence)| *sequence)
+    }
+
+    /// The join of all hints for a key. `read` returns the delta of an owner's hint.
+    pub(crate) fn joined(
+        &self,
+        scope: &[u8],
+        read: impl Fn(NodeId, u64) -> Result<Object, EngineError>,
+    ) -> Result<Object, EngineError> {
+        if let Some(joined) = self.joins.borrow().get(scope) {
+            return Ok(joined.clone());
+        }
+        let mut joined = Object::default();
+        for (owner, sequence) in self.of_scope(scope) {
+            joined = joined.join(read(owner, sequence)?);
+        }
+        if self.by_scope.get(scope).is_some_and(|hints| hints.len() >= MANY_HINTS) {
+            let mut joins = self.joins.borrow_mut();
+            if joins.len() == MAX_JOINS {
+                joins.clear();
+            }
+            joins.insert(Bytes::copy_from_slice(scope), joined.clone());
+        }
+        Ok(joined)
     }
 
     /// Keys with hints in `from <= scope < until`, in order, and their liveness.

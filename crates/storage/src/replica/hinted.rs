@@ -81,8 +81,10 @@ impl<E: Engine> Replica<E> {
 
     /// Whether there is already a hint for this owner with this key and these dots.
     pub fn has_hint(&self, owner: NodeId, address: &Address, dots: &CausalContext) -> bool {
-        let mut of_key = self.hints.of_scope(&address.scope()).filter(|(of, _)| *of == owner);
-        of_key.any(|(_, sequence)| self.stored_hint(owner, sequence).is_ok_and(|hint| hint.dots == *dots))
+        let scope = address.scope();
+        let is_same = |hint: StoredHint| hint.dots == *dots && hint.address.scope() == scope;
+        let mut candidates = self.hints.of_write(owner, &scope, dots);
+        candidates.any(|sequence| self.stored_hint(owner, sequence).is_ok_and(is_same))
     }
 
     /// Returns an owner's hints after a sequence number (0 for the first), in order. Stops at about `max_bytes` of values, but
@@ -182,11 +184,9 @@ impl<E: Engine> Replica<E> {
     /// Joins all hints for a key. Without hints, returns an empty object.
     pub fn hinted(&self, address: &Address) -> Result<Object, EngineError> {
         self.check()?;
-        let mut joined = Object::default();
-        for (owner, sequence) in self.hints.of_scope(&address.scope()) {
-            joined = joined.join(self.stored_hint(owner, sequence)?.delta);
-        }
-        Ok(joined)
+        self.hints.joined(&address.scope(), |owner, sequence| {
+            Ok(self.stored_hint(owner, sequence)?.delta)
+        })
     }
 }
 

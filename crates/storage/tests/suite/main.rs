@@ -6,6 +6,7 @@ mod catching_up;
 mod changes;
 mod dividing;
 mod fetching;
+mod hints;
 mod replica;
 mod scrub;
 mod splitting;
