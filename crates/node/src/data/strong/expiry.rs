@@ -11,6 +11,8 @@ use super::{Groups, judge};
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
 use crate::data::Context;
+use crate::data::store::Store;
+use crate::data::store::fetches::{Readahead, Stage};
 
 /// Shortest pause between two rounds, so that an entry deletes many keys.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -20,6 +22,8 @@ const ANSWERS_PAUSE: Duration = Duration::from_millis(500);
 const LOOK_AHEAD: u64 = 1100;
 /// Keys that a round looks at.
 const MAX_LOOKS: usize = 1024;
+/// Approximate size of the values that a round reads.
+const VALUE_BYTES: usize = 2 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
@@ -28,6 +32,7 @@ pub(super) struct Sweep {
     last: Option<Expiring>,
     /// When the next pass is needed, as far as this one has seen.
     next_pass: Option<Instant>,
+    readahead: Readahead,
 }
 
 impl Sweep {
@@ -58,15 +63,35 @@ impl Groups {
         {
             return;
         }
-        let (after, until) = (self.sweep.last.take(), cluster.wall_millis().saturating_add(LOOK_AHEAD));
-        let found = cx
+        let until = cluster.wall_millis().saturating_add(LOOK_AHEAD);
+        let mut found = cx
             .store
             .replica
-            .expiring_strong(after.as_ref(), until, MAX_LOOKS)
+            .expiring_strong(self.sweep.last.as_ref(), until, MAX_LOOKS)
             .unwrap_or_else(|error| {
                 cx.store.on_unreadable(cx.outbox, "expiry", &error);
                 Vec::new()
             });
+        let is_led = |expiring: &Expiring| {
+            self.held
+                .get(&group_of(expiring))
+                .is_some_and(|held| held.lead.is_some())
+        };
+        let is_read = |expiring: &Expiring| expiring.expires <= cluster.wall_millis() && is_led(expiring);
+        let needed = |store: &Store, stage| match stage {
+            Stage::Names => Vec::new(),
+            Stage::Objects => {
+                let read = found.iter().filter(|expiring| is_read(expiring));
+                store
+                    .replica
+                    .fetch_keys(read.map(|expiring| expiring.address.clone()), 2 * VALUE_BYTES)
+            }
+        };
+        if !self.sweep.readahead.is_done(cluster, cx.store, cx.outbox, needed) {
+            self.sweep.due = Some(now + PAUSE);
+            return;
+        }
+        let is_full = cut_after_bytes(cx.store, &mut found, is_read) || found.len() == MAX_LOOKS;
         let mut by_group = BTreeMap::<Group, Vec<&Expiring>>::new();
         let mut next_pass = self.sweep.next_pass.take();
         let mut plan = |at: Instant, address: &Address| {
@@ -80,11 +105,10 @@ impl Groups {
             next_pass = Some(next_pass.map_or(at, |planned| planned.min(at)));
         };
         for expiring in &found {
-            let group = Group::at(expiring.address.partition.placement, expiring.address.position);
             match expiring.expires.checked_sub(cluster.wall_millis()) {
-                _ if self.held.get(&group).is_none_or(|held| held.lead.is_none()) => {}
+                _ if !is_led(expiring) => {}
                 Some(left @ 1..) => plan(now + Duration::from_millis(left + 1), &expiring.address),
-                _ => by_group.entry(group).or_default().push(expiring),
+                _ => by_group.entry(group_of(expiring)).or_default().push(expiring),
             }
         }
         for (group, expired) in by_group {
@@ -122,13 +146,13 @@ impl Groups {
                 self.touched.insert(group);
             }
         }
-        let has_more =
-            found.len() == MAX_LOOKS && found.last().is_some_and(|last| last.expires <= cluster.wall_millis());
+        let has_more = is_full && found.last().is_some_and(|last| last.expires <= cluster.wall_millis());
         self.sweep = if has_more {
             Sweep {
                 due: Some(now + PAUSE),
                 last: found.last().cloned(),
                 next_pass,
+                ..Sweep::default()
             }
         } else {
             Sweep {
@@ -137,4 +161,24 @@ impl Groups {
             }
         };
     }
+}
+
+fn group_of(expiring: &Expiring) -> Group {
+    Group::at(expiring.address.partition.placement, expiring.address.position)
+}
+
+/// Truncates `found` once the values to read reach [`VALUE_BYTES`]. Returns whether they do.
+fn cut_after_bytes(store: &Store, found: &mut Vec<Expiring>, is_read: impl Fn(&Expiring) -> bool) -> bool {
+    let mut bytes = 0;
+    let last = found.iter().position(|expiring| {
+        if is_read(expiring) {
+            // The read that follows reports an error.
+            bytes += store
+                .replica
+                .read(&expiring.address)
+                .map_or(0, |object| object.value_bytes());
+        }
+        bytes >= VALUE_BYTES
+    });
+    last.inspect(|last| found.truncate(last + 1)).is_some()
 }

@@ -299,3 +299,21 @@ fn leaders_and_followers_fetch_the_keys_that_are_not_in_memory() {
     world.write_all(id("n3"), "new");
     world.assert_all(id("n4"), "new");
 }
+
+#[test]
+fn leaders_fetch_the_keys_that_expire() {
+    let mut world = World::on_slow_disks(1, |settings| settings.strong_groups = GROUPS);
+    let node = id("n1");
+    world.ask(node, Request::DeclareBucket(bucket(), spec())).unwrap();
+    world.advance(4 * SECOND);
+    // More than one round reads.
+    for name in ["a", "b", "c", "d", "e"] {
+        let mut line = put(&key(name), &"x".repeat(1 << 20));
+        line.ttl = Some(5 * SECOND);
+        world.write(node, line).unwrap();
+    }
+    world.advance(4 * SECOND);
+    world.evict_all();
+    world.advance(3 * SECOND);
+    assert_eq!(world.metric(node, "expired_versions_dropped_total"), 5);
+}
