@@ -5,11 +5,12 @@ use std::time::Duration;
 use annulus_causality::Instant;
 use annulus_coordinator::{Action, KeyRequest, MAX_PAGE, Request, SourceAnswer, Transaction};
 use annulus_protocol::{Caught, CaughtPart, Message, Question, WireKey, Wish};
-use annulus_ring::{Address, Bucket, Key, NodeId};
+use annulus_ring::{Address, Bucket, Key, NodeId, Placement};
 use annulus_storage::Fetch;
 
 use super::Node;
 use super::lanes::Lane;
+use crate::control::inspect::sizes::fetch_own_sample;
 use crate::data::request::read::is_surely_same;
 use crate::data::request::traffic::written_bytes;
 use crate::io::{Input, Priority};
@@ -34,6 +35,8 @@ enum Reads<'a> {
     Keys(Vec<Address>),
     /// A page of a bucket's keys from this one on.
     Listing(&'a Bucket, &'a [u8], usize),
+    /// A sample of a placement's objects from this position on.
+    Sample(Placement, u64),
     /// The parts of a page that this node has asked for.
     Page(Vec<&'a Caught>),
 }
@@ -124,6 +127,10 @@ impl Node {
                 question: Question::Key(at),
                 ..
             } => Need::of_key(address(at)?),
+            Message::Inspect {
+                question: Question::Sample { placement, from: start },
+                ..
+            } => Need::new(Lane::Listings(from), Reads::Sample(*placement, *start)),
             Message::Forward(forward) => self.need_of_key(&forward.request)?.until(forward.start_by),
             Message::List(list) => {
                 let reads = Reads::Listing(&list.bucket, (&list.start).max(&list.prefix), list.limit as usize);
@@ -197,6 +204,7 @@ impl Node {
                 let placement = self.catalog.bucket_config(cluster, bucket).placement;
                 replica.fetch_listing(bucket, placement, start, MAX_PAGE.min(*limit) + 1)
             }
+            Reads::Sample(placement, from) => fetch_own_sample(cluster, &self.store, *placement, *from),
             Reads::Page(caught) => caught.iter().flat_map(|part| self.fetches_for_part(part)).collect(),
         }
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::catch_up::OBJECT_BYTES;
 use super::keys::address_of;
 use super::{Replica, SCOPE_OFFSET, position_of};
-use crate::engine::{Engine, EngineError};
+use crate::engine::{Engine, EngineError, Fetch, Space};
 
 /// What it costs to look at a partition, compared with reading this many bytes.
 const LOOK_BYTES: usize = 128;
@@ -39,7 +39,32 @@ fn share_before(placement: Placement, position: u128) -> u64 {
     ((group << 54) + (rest.min(1 << 48) << 6)) as u64
 }
 
+/// The smallest key of an object at this position.
+fn first_key(placement: Placement, position: u64) -> Bytes {
+    [&[placement.number()][..], &position.to_be_bytes()[..]].concat().into()
+}
+
 impl<E: Engine> Replica<E> {
+    /// Says what [`Replica::sample`] will read.
+    pub fn fetch_sample(&self, partitions: impl Iterator<Item = PartitionId>, from: u64, budget: usize) -> Vec<Fetch> {
+        // Twice as much, because engines also count the headers of records.
+        let (mut fetches, mut left) = (Vec::new(), 2 * budget);
+        for partition in partitions {
+            let (first, _) = self.layout.partitions().range(partition.index);
+            let (start, end) = (
+                first_key(partition.placement, first.0.max(from)),
+                self.partition_end(partition),
+            );
+            let more = self.engine.fetch_range(Space::Object, &start, Some(&end), left);
+            left = left.saturating_sub(LOOK_BYTES + more.iter().map(Fetch::bytes).sum::<usize>());
+            fetches.extend(more);
+            if left == 0 {
+                break;
+            }
+        }
+        fetches
+    }
+
     /// Reads about `budget` bytes of these partitions, from the position `from` on. They must be in order, and have one placement.
     pub fn sample(
         &self,
@@ -60,7 +85,7 @@ impl<E: Engine> Replica<E> {
                 sample.next = Some(first);
                 break;
             }
-            let start = Bytes::from([&[placement.number()][..], &first.to_be_bytes()[..]].concat());
+            let start = first_key(placement, first);
             let is_wanted = |other: Placement| other == placement;
             let (frames, stopped) = self.frames_of(&is_wanted, &start, &self.partition_end(partition), budget)?;
             for (key, frame) in frames {

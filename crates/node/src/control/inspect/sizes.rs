@@ -9,10 +9,13 @@ use annulus_api as api;
 use annulus_coordinator::Answer;
 use annulus_protocol::{HISTORY_SINCE, Message, Question, SizeSample};
 use annulus_ring::{Bucket, NodeId, PartitionId, Placement, Position};
-use annulus_storage::Sample;
+use annulus_storage::{Fetch, Sample};
 
 use super::availability::used_placements;
+use crate::cluster::Cluster;
 use crate::control::{Behaviour, Control, ControlPlane};
+use crate::data::store::Store;
+use crate::data::store::fetches::{Readahead, Stage};
 use crate::requester::{Requester, TaskId};
 use crate::task::Task;
 
@@ -41,6 +44,8 @@ struct SizesWork {
     covered: BTreeMap<Placement, u64>,
     /// The keys and bytes in the samples.
     found: BTreeMap<(Bucket, Placement), (u64, u64)>,
+    /// For this node's next sample.
+    readahead: Readahead,
 }
 
 impl SizesWork {
@@ -83,8 +88,18 @@ impl Behaviour for Task<SizesWork> {
         let me = control.cluster.me();
         if control.cluster.now() >= self.deadline {
             self.work.wanted.clear();
-        } else if let Some(wanted) = self.work.next_of(me) {
-            self.work.add(me, own_sample(control, wanted.placement, wanted.from));
+        } else if let Some(Wanted { placement, from, .. }) = self.work.next_of(me) {
+            let needed = |store: &Store, stage| match stage {
+                Stage::Names => Vec::new(),
+                Stage::Objects => fetch_own_sample(control.cluster, store, placement, from),
+            };
+            if self
+                .work
+                .readahead
+                .is_done(control.cluster, control.store, control.outbox, needed)
+            {
+                self.work.add(me, own_sample(control, placement, from));
+            }
         }
         advance(control, self);
     }
@@ -115,6 +130,7 @@ pub(crate) fn estimate_sizes(control: &mut Control<'_>, requester: Requester) {
         wanted: all.map(|node| (node, first.clone())).collect(),
         covered: BTreeMap::new(),
         found: BTreeMap::new(),
+        readahead: Readahead::default(),
     };
     let task = Task::new(cluster, id, requester, cluster.now() + PATIENCE, work);
     for peer in nodes {
@@ -149,23 +165,37 @@ fn advance(control: &mut Control<'_>, task: Box<Task<SizesWork>>) {
     }
 }
 
-/// Empty if the records cannot be read.
-pub(super) fn own_sample(control: &Control<'_>, placement: Placement, from: u64) -> SizeSample {
-    let (cluster, store) = (&*control.cluster, &*control.store);
-    let Some(topology) = cluster.topology().filter(|_| store.readiness(cluster).is_ok()) else {
-        return SizeSample::default();
-    };
+/// The partitions that this node samples, from this position on.
+fn own_partitions(
+    cluster: &Cluster,
+    store: &Store,
+    placement: Placement,
+    from: u64,
+) -> impl Iterator<Item = PartitionId> {
+    let topology = cluster.topology().filter(|_| store.readiness(cluster).is_ok());
     let samples = |node: &&NodeId| {
         **node == cluster.me() || (cluster.is_reachable(**node) && cluster.speaks(**node, HISTORY_SINCE))
     };
-    let is_mine = |partition: &PartitionId| {
-        let first = topology.preference_list(*partition).owners.iter().find(samples);
+    let is_mine = move |partition: &PartitionId| {
+        let first = topology.and_then(|topology| topology.preference_list(*partition).owners.iter().find(samples));
         first == Some(&cluster.me()) && !store.is_recovering(*partition)
     };
     let partitions = store.replica().layout().partitions();
     let first = partitions.at(placement, Position(from)).index;
-    let later = (first..partitions.count()).map(|index| partitions.id(placement, index));
-    let sample = store.replica().sample(later.filter(is_mine), from, SAMPLE_BYTES);
+    let later = (first..partitions.count()).map(move |index| partitions.id(placement, index));
+    later.filter(is_mine)
+}
+
+/// What [`own_sample`] will read that is not in memory.
+pub(crate) fn fetch_own_sample(cluster: &Cluster, store: &Store, placement: Placement, from: u64) -> Vec<Fetch> {
+    let partitions = own_partitions(cluster, store, placement, from);
+    store.replica().fetch_sample(partitions, from, SAMPLE_BYTES)
+}
+
+/// Empty if the records cannot be read.
+pub(super) fn own_sample(control: &Control<'_>, placement: Placement, from: u64) -> SizeSample {
+    let partitions = own_partitions(control.cluster, control.store, placement, from);
+    let sample = control.store.replica().sample(partitions, from, SAMPLE_BYTES);
     let Sample { covered, buckets, next } = sample.unwrap_or_default();
     SizeSample {
         covered,
