@@ -365,11 +365,7 @@ impl<E: Engine> Replica<E> {
     ///
     /// `None` if it must be sent, because an object has replaced a version that the partition's clock does not cover yet, or one of a linked
     /// cluster. Fingerprints do not show that, and the receiver would accept the replaced version when it arrives later.
-    fn cost_of_skipping(
-        &self,
-        partition: PartitionId,
-        index: usize,
-    ) -> Result<Option<usize>, EngineError> {
+    fn cost_of_skipping(&self, partition: PartitionId, index: usize) -> Result<Option<usize>, EngineError> {
         let clock = self.clocks.get(partition);
         let until = self.sub_range_start(partition, index + 1);
         let (mut next, mut read) = (Some(self.sub_range_start(partition, index)), 0);

@@ -1,7 +1,7 @@
 //! Finds in the log what another owner lacks, one page at a time.
 //!
-//! A page has the keys of the oldest missing writes, each with all of its missing dots. So a key is sent once however often it was
-//! written, and a page reads only the log records that name its keys.
+//! A page has the keys of the oldest missing writes, each with all of its missing dots. So a key that was written many times is sent once, and a
+//! page reads only the log records that name its keys. Their number is limited: a key with more is sent alone, and again with its later dots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,15 +22,32 @@ const MAX_KEYS: usize = 1024;
 /// What fetches assume that a key takes in a page, at least.
 const SMALL_KEY_BYTES: usize = 256;
 
+/// A page may read `max_bytes / BYTES_PER_BATCH` log records, and at least [`FEWEST_BATCHES`].
+const BYTES_PER_BATCH: usize = 16;
+const FEWEST_BATCHES: usize = 8;
+
+fn max_batches(max_bytes: usize) -> usize {
+    (max_bytes / BYTES_PER_BATCH).max(FEWEST_BATCHES)
+}
+
 struct Page {
     objects: BTreeMap<Bytes, Supplied>,
     keys: BTreeSet<KeyHash>,
     bytes_left: usize,
+    /// How many more log entries its keys may have.
+    entries_left: usize,
 }
 
 impl Page {
     fn is_full(&self) -> bool {
-        self.bytes_left == 0 || self.objects.len() >= MAX_KEYS
+        self.bytes_left == 0 || self.entries_left == 0 || self.objects.len() >= MAX_KEYS
+    }
+
+    /// Makes room for a key with so many log entries. Returns false if it must wait for a later page. The first key always fits.
+    fn reserve(&mut self, entries: usize) -> bool {
+        let fits = self.objects.is_empty() || (!self.is_full() && entries <= self.entries_left);
+        self.entries_left = self.entries_left.saturating_sub(entries);
+        fits
     }
 
     fn add(&mut self, scope: Bytes, supplied: Supplied) {
@@ -60,13 +77,29 @@ impl<E: Engine> Replica<E> {
             objects: BTreeMap::new(),
             keys: BTreeSet::new(),
             bytes_left: max_bytes.max(1),
+            entries_left: max_batches(max_bytes),
         };
-        let mut more = false;
+        let mut entries_of_key = BTreeMap::<KeyHash, usize>::new();
+        named
+            .iter()
+            .for_each(|(_, key)| *entries_of_key.entry(*key).or_default() += 1);
+        let (mut more, mut batches_left) = (false, max_batches(max_bytes));
         for batch in named.chunk_by(|one, other| one.0 == other.0) {
             if page.is_full() && !batch.iter().any(|(_, key)| page.keys.contains(key)) {
                 more = true;
                 continue;
             }
+            if batches_left == 0 {
+                // The page's clock will lack writes that its object has replaced. They must not count as new if they arrive late.
+                let here = page
+                    .objects
+                    .values_mut()
+                    .filter(|supplied| supplied.address.partition == partition);
+                here.for_each(|supplied| supplied.object = supplied.object.filled(clock));
+                more = true;
+                break;
+            }
+            batches_left -= 1;
             let Some(entries) = self.entries_of(batch[0].0, partition)? else {
                 return Ok(Supply::LogShort);
             };
@@ -79,11 +112,11 @@ impl<E: Engine> Replica<E> {
                 let dots = dots.difference(theirs);
                 if let Some(supplied) = page.objects.get_mut(&entry.scope) {
                     supplied.dots.union(&dots);
-                } else if page.is_full() {
-                    more = true;
-                } else {
+                } else if page.reserve(entries_of_key.get(&KeyHash::of(&entry.scope)).copied().unwrap_or(1)) {
                     let supplied = self.supplied(partition, &entry.scope, dots)?;
                     page.add(entry.scope, supplied);
+                } else {
+                    more = true;
                 }
             }
         }
@@ -99,35 +132,35 @@ impl<E: Engine> Replica<E> {
 
     /// The records of the log that [`Replica::supply`] will read.
     pub fn fetch_log_to_supply(&self, partition: PartitionId, theirs: &CausalContext, max_bytes: usize) -> Vec<Fetch> {
-        let (_, batches) = self.batches_to_supply(partition, theirs, max_bytes);
+        let batches = self.batches_to_supply(partition, &self.clock(partition).difference(theirs), max_bytes);
         let fetch = |batch| self.engine.fetch(Space::Log, &log::key(batch));
         batches.into_iter().filter_map(fetch).collect()
     }
 
     /// The objects that [`Replica::supply`] will read. This reads the log.
     pub fn fetch_supply(&self, partition: PartitionId, theirs: &CausalContext, max_bytes: usize) -> Vec<Fetch> {
-        let (missing, batches) = self.batches_to_supply(partition, theirs, max_bytes);
-        let entries = batches
-            .into_iter()
-            .filter_map(|batch| self.entries_of(batch, partition).ok()?);
+        let (missing, mut seen) = (self.clock(partition).difference(theirs), BTreeSet::new());
+        let batches = self.batches_to_supply(partition, &missing, max_bytes).into_iter();
+        let entries = batches.filter_map(|batch| self.entries_of(batch, partition).ok()?);
         let addresses = entries
             .flatten()
             .filter(|entry| missing.contains(Dot::new(entry.actor, *entry.counters.end())))
+            .filter(|entry| seen.insert(entry.scope.clone()))
             .filter_map(|entry| parse_scope(partition.placement, &entry.scope, &self.layout));
         self.fetch_keys(addresses, max_bytes)
     }
 
-    /// The missing dots, and the batches that name the first of them.
-    fn batches_to_supply(
-        &self,
-        partition: PartitionId,
-        theirs: &CausalContext,
-        max_bytes: usize,
-    ) -> (CausalContext, BTreeSet<u64>) {
-        let missing = self.clocks.get(partition).difference(theirs);
-        let named = self.log_index.find(partition, &missing).unwrap_or_default();
-        let first = named.iter().take(max_bytes.div_ceil(SMALL_KEY_BYTES).min(MAX_KEYS));
-        (missing, first.map(|(batch, _)| *batch).collect())
+    /// The batches that name the keys of the first missing dots.
+    fn batches_to_supply(&self, partition: PartitionId, missing: &CausalContext, max_bytes: usize) -> BTreeSet<u64> {
+        let (mut keys, mut batches) = (BTreeSet::new(), BTreeSet::new());
+        let max_keys = max_bytes.div_ceil(SMALL_KEY_BYTES).min(MAX_KEYS);
+        for (batch, key) in self.log_index.find(partition, missing).unwrap_or_default() {
+            if batches.len() < max_batches(max_bytes) && (keys.len() < max_keys || keys.contains(&key)) {
+                keys.insert(key);
+                batches.insert(batch);
+            }
+        }
+        batches
     }
 
     fn entries_of(&self, batch: u64, partition: PartitionId) -> Result<Option<Vec<LogEntry>>, EngineError> {

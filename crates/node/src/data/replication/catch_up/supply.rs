@@ -153,7 +153,9 @@ impl CatchUp {
                 cx.outbox.counters.supplied_objects += objects.len() as u64;
                 let bytes: usize = objects.iter().map(object_bytes).sum();
                 cx.outbox.counters.supplied_bytes += bytes as u64;
-                *left = left.saturating_sub(bytes);
+                // The page may have reached its limit of log records, so add no more partitions.
+                let is_full = matches!(part, CaughtPart::Objects { more: true, .. });
+                *left = if is_full { 0 } else { left.saturating_sub(bytes) };
                 part
             }
             Err(error) => {
