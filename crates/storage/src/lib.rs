@@ -42,7 +42,7 @@ pub use history::DEFAULT_HISTORY_BYTES;
 pub use index::{Deletion, Page};
 pub use log::{Cause, Done, LogBatch, LogEntry};
 pub use replica::{
-    Applied, ApplyError, Brings, DEFAULT_LOG_LIMIT, Expiring, Forgotten, GroupEntry, GroupState, LayoutError,
+    Applied, ApplyError, Brings, DEFAULT_LOG_LIMIT, Expiring, GroupEntry, GroupState, IndexPage, LayoutError,
     LogPosition, LoggedChange, LoggedChanges, MAX_COUNTER, Replica, ReplicaSize, Sample, Scrubbed, StoredGroup,
     StreamRequest, Streamed, StreamedPart, Supplied, Supply, Volume,
 };

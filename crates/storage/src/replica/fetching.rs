@@ -51,6 +51,11 @@ impl<E: Engine> Replica<E> {
             .fetch_range(Space::Index, &from, None, bytes.min(MAX_RANGE_BYTES))
     }
 
+    /// For a look at so many keys of the whole index, as in [`Replica::deleted_keys`].
+    pub fn fetch_index(&self, from: &[u8], keys: usize) -> Vec<Fetch> {
+        self.engine.fetch_range(Space::Index, from, None, keys * NAME_BYTES)
+    }
+
     /// For [`Replica::changes`].
     pub fn fetch_changes(&self, from: LogPosition, limit: usize) -> Vec<Fetch> {
         self.engine

@@ -5,16 +5,14 @@
 //! pass is over, the objects decide: a key without an object is absent, and is not listed.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 
 use annulus_causality::put_varint;
 use annulus_ring::{Address, Layout, PartitionId};
 use bytes::Bytes;
 
 use super::catch_up::read_object;
-use super::keys::parse_listed;
-use super::{Replica, object_key};
-use crate::engine::{Engine, EngineError, Space};
+use super::{IndexPage, Replica, object_key};
+use crate::engine::{Engine, EngineError, Fetch, Space};
 use crate::index::{self, Liveness, Page, Query};
 use crate::record::{self, put_partition, read_partition};
 
@@ -27,7 +25,7 @@ pub(super) struct Unchecked {
     now: BTreeSet<PartitionId>,
     /// The next pass checks these: their recovery began during the present one.
     next: BTreeSet<PartitionId>,
-    /// Where the present pass goes on.
+    /// Where the present pass goes on. Empty between two passes.
     from: Bytes,
     /// Whether the partitions differ from what is stored or staged.
     pub(super) has_changed: bool,
@@ -104,37 +102,40 @@ impl<E: Engine> Replica<E> {
 
     /// Continues the pass over the index by at most `max_keys` keys. Removes those of recovered partitions that have no object.
     pub fn check_index(&mut self, max_keys: usize) -> Result<(), EngineError> {
-        self.check()?;
-        let Unchecked { now, next, from, .. } = &mut self.unchecked;
-        if now.is_empty() {
-            (*now, *from) = (std::mem::take(next), Bytes::new());
+        let page = self.next_to_check(max_keys)?;
+        if self.unchecked.now.is_empty() {
+            self.unchecked.now = std::mem::take(&mut self.unchecked.next);
         }
-        let (mut looked, mut listed, mut stopped) = (0, Vec::new(), None);
-        self.engine.scan(Space::Index, from, None, &mut |scope, _| {
-            let scope = Bytes::copy_from_slice(scope);
-            if looked == max_keys {
-                stopped = Some(scope);
-                return ControlFlow::Break(());
-            }
-            looked += 1;
-            let address = parse_listed(&scope, &self.layout);
-            listed.extend(address.filter(|address| now.contains(&address.partition)));
-            ControlFlow::Continue(())
-        })?;
-        for address in listed {
+        for address in page.addresses {
             if self.liveness(&address)? == Liveness::Absent {
                 let scope = index::scope_of(&object_key(&address));
                 self.staged.delete(Space::Index, scope);
             }
         }
-        match stopped {
-            Some(stopped) => self.unchecked.from = stopped,
-            None => {
-                self.unchecked.now.clear();
-                self.unchecked.has_changed = true;
-            }
+        if page.next.is_none() {
+            self.unchecked.now.clear();
+            self.unchecked.has_changed = true;
         }
+        self.unchecked.from = page.next.unwrap_or_default();
         Ok(())
+    }
+
+    /// The records of the index that [`Replica::check_index`] will read.
+    pub fn fetch_index_to_check(&self, max_keys: usize) -> Vec<Fetch> {
+        self.fetch_index(&self.unchecked.from, max_keys)
+    }
+
+    /// The objects that [`Replica::check_index`] will read. This reads the index.
+    pub fn fetch_objects_to_check(&self, max_keys: usize) -> Vec<Fetch> {
+        self.fetch_keys(self.next_to_check(max_keys).unwrap_or_default().addresses, usize::MAX)
+    }
+
+    fn next_to_check(&self, max_keys: usize) -> Result<IndexPage, EngineError> {
+        let Unchecked { now, next, from, .. } = &self.unchecked;
+        let partitions = if now.is_empty() { next } else { now };
+        let mut page = self.index_page(from, max_keys, |_, _| true)?;
+        page.addresses.retain(|address| partitions.contains(&address.partition));
+        Ok(page)
     }
 
     /// Drops listed keys that have neither an object nor a hint.

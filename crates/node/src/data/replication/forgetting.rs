@@ -12,7 +12,7 @@ use annulus_causality::{Instant, Origin, Replaced};
 use annulus_coordinator::{LinkRole, LinkState};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::Bucket;
-use annulus_storage::Deletion;
+use annulus_storage::{Deletion, EngineError};
 use bytes::Bytes;
 
 use crate::catalog::Catalog;
@@ -20,6 +20,7 @@ use crate::catalog::origins::{consumer_prefix, source_origins};
 use crate::cluster::disk_space::Stores;
 use crate::data::Context;
 use crate::data::store::Store;
+use crate::data::store::fetches::{LOOK_FOR_FETCHES, Readahead, Stage};
 
 /// Keys that a round looks at, and the pause after it: some 10,000 per second.
 const MAX_LOOKS: usize = 512;
@@ -33,6 +34,7 @@ pub(crate) struct Forgetting {
     from: Bytes,
     /// What was confirmed when the last pass ended. Pages that were in flight then have been applied or dropped since.
     earlier: Option<Cutoffs>,
+    readahead: Readahead,
 }
 
 /// Which deletes all linked clusters had confirmed at some time.
@@ -109,7 +111,22 @@ impl Forgetting {
             self.next_round = now + Duration::from_secs(1);
             return;
         }
-        let next = (self.earlier.as_ref()).and_then(|earlier| forget_deleted(cx, &self.from, earlier));
+        let needed = |store: &Store, stage| match stage {
+            Stage::Names => store.replica.fetch_index(&self.from, MAX_LOOKS),
+            Stage::Objects => {
+                let page = store.replica.deleted_keys(&self.from, MAX_LOOKS).unwrap_or_default();
+                store.replica.fetch_keys(page.addresses, usize::MAX)
+            }
+        };
+        if self.earlier.is_some() && !self.readahead.is_done(cluster, cx.store, cx.outbox, needed) {
+            self.next_round = now + LOOK_FOR_FETCHES;
+            return;
+        }
+        let next = self.earlier.as_ref().and_then(|earlier| {
+            let next = forget_deleted(cx, &self.from, earlier);
+            next.inspect_err(|error| cx.store.on_unreadable(cx.outbox, "forgetting", error))
+                .ok()?
+        });
         self.next_round = now
             + if next.is_some() {
                 ROUND
@@ -124,35 +141,25 @@ impl Forgetting {
 }
 
 /// Returns where to go on.
-fn forget_deleted(cx: &mut Context<'_>, from: &[u8], earlier: &Cutoffs) -> Option<Bytes> {
+fn forget_deleted(cx: &mut Context<'_>, from: &[u8], earlier: &Cutoffs) -> Result<Option<Bytes>, EngineError> {
+    let page = cx.store.replica.deleted_keys(from, MAX_LOOKS)?;
     // With many buckets, the present cutoffs take long to find. Most rounds meet no deleted key, and need none.
-    let mut has_deleted = false;
-    let mut result = cx.store.replica.forget_deleted(from, MAX_LOOKS, |_, _, _| {
-        has_deleted = true;
-        true
-    });
-    if has_deleted {
-        let present = cutoffs(cx);
-        let is_needed = |bucket: &Bucket, deletion: Deletion, replaced: &Replaced| {
-            // Links and followers may have been added meanwhile.
-            let (then, now) = (earlier.of(bucket), present.of(bucket));
+    if page.addresses.is_empty() {
+        return Ok(page.next);
+    }
+    let present = cutoffs(cx);
+    for address in &page.addresses {
+        // Links and followers may have been added meanwhile.
+        let (then, now) = (earlier.of(&address.bucket), present.of(&address.bucket));
+        let is_needed = |deletion: Deletion, replaced: &Replaced| {
             let is_confirmed = then.covers(deletion, replaced)
                 && now.covers(deletion, replaced)
                 && now.wall_ms > earlier.unlinked.wall_ms;
             !is_confirmed && !planted(Mutant::DeleteForgottenEarly)
         };
-        result = cx.store.replica.forget_deleted(from, MAX_LOOKS, is_needed);
+        cx.outbox.counters.deletes_forgotten += u64::from(cx.store.replica.forget_deleted(address, is_needed)?);
     }
-    match result {
-        Ok(forgotten) => {
-            cx.outbox.counters.deletes_forgotten += forgotten.keys;
-            forgotten.next
-        }
-        Err(error) => {
-            cx.store.on_unreadable(cx.outbox, "forgetting", &error);
-            None
-        }
-    }
+    Ok(page.next)
 }
 
 fn cutoffs(cx: &Context<'_>) -> Cutoffs {

@@ -44,6 +44,7 @@ const SCRUB_BYTES: usize = 16 << 10;
 #[derive(Debug)]
 pub(crate) struct IndexCheck {
     pace: Pace,
+    readahead: Readahead,
 }
 
 /// Keys of the index that one step looks at. That takes about a millisecond.
@@ -142,6 +143,7 @@ impl IndexCheck {
     pub(crate) fn starting(now: Instant) -> IndexCheck {
         IndexCheck {
             pace: Pace::starting(now),
+            readahead: Readahead::default(),
         }
     }
 
@@ -158,6 +160,13 @@ impl IndexCheck {
             || cx.store.failed.is_some()
         {
             return;
+        }
+        let needed = |store: &Store, stage| match stage {
+            Stage::Names => store.replica.fetch_index_to_check(CHECKED_KEYS),
+            Stage::Objects => store.replica.fetch_objects_to_check(CHECKED_KEYS),
+        };
+        if !self.readahead.is_done(cx.cluster, cx.store, cx.outbox, needed) {
+            return self.pace.rest(now, LOOK_FOR_FETCHES);
         }
         let checked = cx.store.replica.check_index(CHECKED_KEYS);
         let pause = match &checked {
