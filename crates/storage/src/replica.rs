@@ -23,6 +23,7 @@ mod reading;
 mod recovery;
 mod sampling;
 mod scrub;
+mod shelf;
 mod splitting;
 mod supply;
 mod voided;
@@ -35,7 +36,7 @@ use std::ops::ControlFlow;
 
 use annulus_causality::{Actor, CausalContext, Dot, Object, Span, Timestamp};
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::{Address, Dividing, Layout, PartitionId, Partitions};
+use annulus_ring::{Address, Dividing, Layout, PartitionId, PartitionMap, Partitions};
 use bytes::Bytes;
 
 use self::abandoned::Abandoned;
@@ -223,6 +224,7 @@ pub struct Replica<E> {
     has_recovering_changed: bool,
     unchecked: Unchecked,
     abandoned: Abandoned,
+    shelf: PartitionMap<shelf::Shelved>,
     next_batch: u64,
     /// See [`Replica::set_last_stamp`].
     last_stamp: Option<Timestamp>,
@@ -273,6 +275,7 @@ impl<E: Engine> Replica<E> {
             has_recovering_changed: false,
             unchecked: Unchecked::default(),
             abandoned: Abandoned::default(),
+            shelf: PartitionMap::default(),
             next_batch: 1,
             last_stamp: None,
             layout_known: false,
@@ -302,6 +305,7 @@ impl<E: Engine> Replica<E> {
         self.digests = Digests::default();
         self.log = LogWriter::default();
         self.streams.clear();
+        self.clear_shelf();
         let loaded = self
             .load_layout()
             .and_then(|()| self.load_recovering())
@@ -559,6 +563,7 @@ impl<E: Engine> Replica<E> {
     /// Stages the record of an object; `None` deletes it. Forgets what was remembered of the object.
     fn stage_record(&mut self, key: Bytes, frame: Option<Bytes>) {
         *self.recent.get_mut() = None;
+        self.drop_from_shelf(&key);
         // The key of a damaged record may be too short.
         if key.len() >= SCOPE_OFFSET && !planted(Mutant::DigestOutlivesWrite) {
             self.digests.forget(position_of(&key));

@@ -277,3 +277,35 @@ fn a_coordinator_whose_disk_is_behind_says_so_at_once() {
     let client = world.send(other, put("b", "k0", "new", None, Options::default()));
     assert!(matches!(world.reply(client), Some(Ok(_))));
 }
+
+#[test]
+fn sizes_of_buckets_fetch_their_samples_on_every_node() {
+    let mut world = cluster(3);
+    world.fill("v", all());
+    world.evict_all();
+    let answer = world.ask(id("n1"), Request::Sizes);
+    assert!(
+        matches!(&answer, Ok(Answer::Sizes(sizes)) if sizes.buckets[0].keys == 20),
+        "{answer:?}"
+    );
+}
+
+#[test]
+fn partitions_that_return_before_they_are_deleted_are_not_read_at_once() {
+    let mut world = World::on_slow_disks(3, |settings| settings.discard_pause = 60 * MINUTE);
+    world.join("n4");
+    world.fill("old", all());
+    ring_changes::change(&mut world, &ring_changes::add(&["n4"]));
+    world.advance(2 * SECOND);
+    world.fill("new", all());
+    keys()
+        .step_by(2)
+        .for_each(|key| _ = world.delete(id("n1"), &key, all()).unwrap());
+    world.advance(5 * SECOND);
+    world.evict_all();
+    ring_changes::change(&mut world, &ring_changes::remove(&["n4"]));
+    for (number, key) in keys().enumerate() {
+        let expected = &["new"][..number % 2];
+        assert_eq!(values(&world.get(id("n1"), &key, all()).unwrap()), expected);
+    }
+}

@@ -18,18 +18,26 @@ const ABANDONED: &[u8] = b"abandoned";
 #[derive(Debug, Default)]
 pub(super) struct Abandoned {
     partitions: BTreeSet<PartitionId>,
-    /// Whether they differ from what is stored or staged.
+    /// Those that [`Replica::discard`] has emptied. Kept only in memory.
+    emptied: BTreeSet<PartitionId>,
+    /// Whether `partitions` differ from what is stored or staged.
     pub(super) has_changed: bool,
 }
 
 impl Abandoned {
     pub(super) fn add(&mut self, partition: PartitionId) {
         self.has_changed |= self.partitions.insert(partition);
+        self.emptied.remove(&partition);
+    }
+
+    pub(super) fn note_empty(&mut self, partition: PartitionId) {
+        self.emptied.extend(self.partitions.get(&partition));
     }
 
     pub(super) fn retain(&mut self, stays: impl Fn(PartitionId) -> bool) {
         let before = self.partitions.len();
         self.partitions.retain(|partition| stays(*partition));
+        self.emptied.retain(|partition| stays(*partition));
         self.has_changed |= self.partitions.len() < before;
     }
 }
@@ -37,7 +45,11 @@ impl Abandoned {
 impl<E: Engine> Replica<E> {
     /// False if a partition without a clock is known to have no objects.
     pub(super) fn may_have_objects(&self, partition: PartitionId) -> bool {
-        !self.layout.has_branches(partition.placement) || self.abandoned.partitions.contains(&partition)
+        let Abandoned {
+            partitions, emptied, ..
+        } = &self.abandoned;
+        !self.layout.has_branches(partition.placement)
+            || (partitions.contains(&partition) && !emptied.contains(&partition))
     }
 
     /// The abandoned partitions in the `next` layout. Those whose placement gets its first branch are looked for now.
@@ -54,6 +66,7 @@ impl<E: Engine> Replica<E> {
         Ok(Abandoned {
             has_changed: !wholes.is_empty() || self.abandoned.has_changed,
             partitions: wholes.into_iter().flat_map(|whole| next.parts_of(whole)).collect(),
+            emptied: BTreeSet::new(),
         })
     }
 
@@ -68,7 +81,7 @@ impl<E: Engine> Replica<E> {
         self.abandoned = match payload.and_then(|payload| payload.map(decode).transpose()) {
             Ok(partitions) => Abandoned {
                 partitions: partitions.unwrap_or_default(),
-                has_changed: false,
+                ..Abandoned::default()
             },
             // Any of them may have objects.
             Err(EngineError::Damaged { .. }) => {
@@ -78,6 +91,7 @@ impl<E: Engine> Replica<E> {
                         .flat_map(|placement| self.layout.partitions().ids(placement))
                         .collect(),
                     has_changed: true,
+                    ..Abandoned::default()
                 }
             }
             Err(error) => return Err(error),

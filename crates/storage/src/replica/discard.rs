@@ -25,6 +25,7 @@ impl<E: Engine> Replica<E> {
     /// of all partitions, so forget all of them before it.
     pub fn forget(&mut self, partition: PartitionId) {
         let (start, until) = (self.sub_range_start(partition, 0), self.partition_end(partition));
+        self.shelf.remove(partition);
         if self.clocks.forget(partition) {
             self.fingerprints.forget(partition);
             self.log_index.forget(partition);
@@ -52,12 +53,13 @@ impl<E: Engine> Replica<E> {
         while budget > 0 {
             let Some(partition) = self.partition_from(&from)? else {
                 self.abandoned.retain(wanted);
+                self.clear_shelf();
                 return Ok(None);
             };
             let until = self.partition_end(partition);
             let neighbours = self.sharing_range_of(partition);
             let unwanted = neighbours.filter(|partition| !wanted(*partition) && self.may_have_objects(*partition));
-            let unwanted: Vec<Placement> = unwanted.map(|partition| partition.placement).collect();
+            let unwanted: Vec<PartitionId> = unwanted.collect();
             if unwanted.is_empty() {
                 budget = budget.saturating_sub(LOOK_BYTES);
                 from = until;
@@ -68,8 +70,14 @@ impl<E: Engine> Replica<E> {
             if from < start && !planted(Mutant::NewWritesDiscarded) {
                 from = start;
             }
+            let placements: Vec<Placement> = unwanted.iter().map(|partition| partition.placement).collect();
             let stopped;
-            (stopped, budget) = self.discard_range(&unwanted, &from, &until, budget)?;
+            (stopped, budget) = self.discard_range(&placements, &from, &until, budget)?;
+            if stopped.is_none() {
+                unwanted
+                    .iter()
+                    .for_each(|partition| self.abandoned.note_empty(*partition));
+            }
             from = stopped.unwrap_or(until);
         }
         Ok(Some(from))

@@ -64,6 +64,7 @@ impl<E: Engine> Replica<E> {
             });
         }
         self.layout = layout.clone();
+        self.clear_shelf();
         self.stage_layout();
         Ok(())
     }

@@ -154,6 +154,7 @@ impl<E: Engine> Replica<E> {
     /// and the indexes list the others. [`Replica::check_index`] then removes keys whose objects have vanished.
     ///
     /// If all sub-ranges match, the clock is still true, and stays. Other owners then see from it which deletes only this one has.
+    /// A [shelved](Replica::shelve) partition gets its clock back without being read.
     pub fn recover(&mut self, partition: PartitionId) -> Result<(), EngineError> {
         self.check()?;
         // From now on, the log names what the partition receives. It does not name what was lost, or what happened while this node was no
@@ -162,7 +163,8 @@ impl<E: Engine> Replica<E> {
         let fingerprints = self.fingerprints(partition);
         let was_empty =
             self.clocks.get(partition).is_empty() && fingerprints == [0; SUB_RANGES] && self.lost.get_mut().is_empty();
-        if was_empty && !(self.may_have_objects(partition) && self.has_objects(partition)?) {
+        let is_restored = was_empty && self.take_from_shelf(partition);
+        if is_restored || (was_empty && !(self.may_have_objects(partition) && self.has_objects(partition)?)) {
             // The usual case for a partition that this node has just been given.
             self.recovering.set(partition, true);
             self.stage_recovering();

@@ -248,7 +248,7 @@ fn a_partition_that_comes_back_while_it_is_discarded_is_complete() {
                 }
             }
             receiver.commit().unwrap();
-            receiver.forget(home);
+            receiver.shelve(home);
             let mut from = Some(Bytes::new());
             for _ in 0..steps {
                 let Some(next) = from else { break };
@@ -381,4 +381,31 @@ fn an_undamaged_partition_keeps_its_deletes_in_its_clock_while_it_recovers() {
     replica.recover(address.partition).unwrap();
     assert!(replica.is_recovering(address.partition));
     assert!(replica.clock(address.partition).contains(dot(2, 1)));
+}
+
+#[test]
+fn a_busy_key_takes_several_pages_and_no_replaced_value_returns_between_them() {
+    let (mut sender, mut receiver, address) = (replica(), replica(), address_of("k"));
+    let (partition, mut deltas) = (address.partition, Vec::new());
+    for counter in 1..=1000 {
+        let version = Version::new(counter.to_string().into(), None, Vec::new(), Timestamp::default(), None);
+        let known = sender.read(&address).unwrap();
+        let put = known.write(dot(1, counter), Some(version), None, ConflictPolicy::Siblings);
+        sender.apply(&address, put.clone(), &CausalContext::new()).unwrap();
+        sender.commit().unwrap();
+        deltas.push(put);
+    }
+    let (latest, mut pages) = (deltas.pop().unwrap(), 0);
+    while receiver.clock(partition) != sender.clock(partition) {
+        let supply = sender.supply(partition, receiver.clock(partition), 1600).unwrap();
+        let Supply::Objects { clock, objects, .. } = supply else {
+            panic!("the log names all writes");
+        };
+        receiver.apply_supply(partition, &clock, objects).unwrap();
+        let late = deltas.pop().unwrap();
+        receiver.apply(&address, late, &CausalContext::new()).unwrap();
+        assert_eq!(receiver.read(&address).unwrap().versions(), latest.versions());
+        pages += 1;
+    }
+    assert_eq!(pages, 10);
 }

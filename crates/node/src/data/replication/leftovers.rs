@@ -4,6 +4,8 @@
 //!
 //! Exception: a node that was declared lost keeps its data, because it may have the only copy of a write.
 
+use std::collections::BTreeSet;
+
 use annulus_causality::Instant;
 use annulus_ring::PartitionId;
 use bytes::Bytes;
@@ -21,6 +23,8 @@ const LONGER_PAUSE: u32 = 20;
 pub(crate) struct Leftovers {
     /// The storage key at which to go on. `None` when nothing is left.
     next_key: Option<Bytes>,
+    /// The partitions that this node stores in the present ring.
+    held: BTreeSet<PartitionId>,
     pace: Pace,
     readahead: Readahead,
 }
@@ -29,6 +33,7 @@ impl Leftovers {
     pub(crate) fn starting(now: Instant) -> Leftovers {
         Leftovers {
             next_key: None,
+            held: BTreeSet::new(),
             pace: Pace::starting(now),
             readahead: Readahead::default(),
         }
@@ -42,10 +47,17 @@ impl Leftovers {
     pub(crate) fn on_new_ring(&mut self, cluster: &Cluster, store: &mut Store) {
         self.next_key = (!records::is_declared_lost(&store.replica)).then(Bytes::new);
         store.has_leftovers = self.next_key.is_some();
+        let held_before = std::mem::replace(&mut self.held, BTreeSet::from_iter(cluster.held()));
         if store.has_leftovers {
             let partitions = store.replica.partitions();
             let unwanted: Vec<PartitionId> = partitions.filter(|partition| !cluster.holds(*partition)).collect();
-            unwanted.iter().for_each(|partition| store.replica.forget(*partition));
+            for partition in unwanted {
+                if held_before.contains(&partition) {
+                    store.replica.shelve(partition);
+                } else {
+                    store.replica.forget(partition);
+                }
+            }
         }
     }
 
