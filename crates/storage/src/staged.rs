@@ -43,6 +43,9 @@ impl Staged {
         self.bytes = 0;
         let mut batch = Batch::with_capacity(self.spaces.iter().map(BTreeMap::len).sum());
         for space in Space::ALL {
+            if self.space(space).is_empty() {
+                continue;
+            }
             for (key, value) in std::mem::take(self.space_mut(space)) {
                 match value {
                     Some(value) => batch.put(space, key, value),

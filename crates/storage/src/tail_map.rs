@@ -40,7 +40,11 @@ impl<K: Copy + Ord, V: Copy> TailMap<K, V> {
         if self.tail.len() == LONGEST_TAIL {
             self.tree.extend(self.tail.drain(..));
         }
-        if self.tree.last_key_value().is_some_and(|(last, _)| key <= *last) {
+        let is_for_tree = match self.tail.first() {
+            Some((first, _)) => key < *first && !self.tree.is_empty(),
+            None => self.tree.last_key_value().is_some_and(|(last, _)| key <= *last),
+        };
+        if is_for_tree {
             return self.tree.insert(key, value);
         }
         if self.tail.is_empty() {

@@ -42,7 +42,7 @@ impl<E: Engine> Replica<E> {
             changed.note(number, &self.log);
         }
         let (key, stamp) = (log::key(number), self.last_stamp.max(self.log.stamp()));
-        let frame = record::seal_sized(Space::Log, &key, 128 + 2 * self.log.bytes(), |out| {
+        let frame = record::seal(Space::Log, &key, |out| {
             self.log.encode(out);
             self.fingerprints.finish(out);
             if self.log.has_details() {
