@@ -99,7 +99,7 @@ impl Store {
             // No later write may seem to be from before the loss.
             let millis = wall_ms_of(both.last);
             self.observe_stamp(cluster, Timestamp { millis, logical: 0 });
-            // If the owners give up a lost write, an old clock would remove the value that it has replaced, too.
+            // The owners may have lost a write, and kept the value before it. A shelved clock would delete that value.
             self.replica.clear_shelf();
             self.losses.of_cluster = both;
             records::put_losses(&mut self.replica, &self.losses);

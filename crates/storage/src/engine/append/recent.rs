@@ -26,7 +26,7 @@ const FETCHED_BYTES: usize = 16 << 20;
 /// Keys up to this length need no memory of their own.
 const SHORT_KEY_BYTES: usize = 48;
 
-/// A value up to this length is copied over the one that it replaces. For longer ones, that costs more than it saves.
+/// A value up to this length is copied over the one that it replaces. The cost of that copy grows with the length.
 const COPIED_BYTES: usize = 4 << 10;
 
 /// Holds only records that the index refers to. Those in `used` were written in this run, or have passed their check.
