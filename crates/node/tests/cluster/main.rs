@@ -37,6 +37,7 @@ mod ring_changes;
 mod scripted;
 mod scrub;
 mod sessions;
+mod shelf;
 mod sizes;
 mod slow_reads;
 mod streams;

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use annulus_causality::Instant;
+use annulus_coordinator::Losses;
 use annulus_ring::PartitionId;
 use bytes::Bytes;
 
@@ -25,8 +26,19 @@ pub(crate) struct Leftovers {
     next_key: Option<Bytes>,
     /// The partitions that this node stores in the present ring.
     held: BTreeSet<PartitionId>,
+    ring: SeenRing,
     pace: Pace,
     readahead: Readahead,
+}
+
+/// What this node has seen of the ring since it started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SeenRing {
+    /// Nothing, or a change that had begun earlier.
+    Unknown,
+    Settled,
+    /// A change, and the cluster's losses when this node first saw it.
+    Changing(Losses),
 }
 
 impl Leftovers {
@@ -34,6 +46,7 @@ impl Leftovers {
         Leftovers {
             next_key: None,
             held: BTreeSet::new(),
+            ring: SeenRing::Unknown,
             pace: Pace::starting(now),
             readahead: Readahead::default(),
         }
@@ -48,11 +61,18 @@ impl Leftovers {
         self.next_key = (!records::is_declared_lost(&store.replica)).then(Bytes::new);
         store.has_leftovers = self.next_key.is_some();
         let held_before = std::mem::replace(&mut self.held, BTreeSet::from_iter(cluster.held()));
+        // After a loss, the owners may have given up a write that only this node has. Its clock would delete the value before that write.
+        let may_shelve = self.ring == SeenRing::Changing(store.losses());
+        self.ring = match self.ring {
+            _ if !cluster.is_ring_changing() => SeenRing::Settled,
+            SeenRing::Settled => SeenRing::Changing(store.losses()),
+            same => same,
+        };
         if store.has_leftovers {
             let partitions = store.replica.partitions();
             let unwanted: Vec<PartitionId> = partitions.filter(|partition| !cluster.holds(*partition)).collect();
             for partition in unwanted {
-                if held_before.contains(&partition) {
+                if may_shelve && held_before.contains(&partition) && !store.is_recovering(partition) {
                     store.replica.shelve(partition);
                 } else {
                     store.replica.forget(partition);

@@ -43,6 +43,7 @@ impl Store {
     pub(crate) fn note_loss(&mut self, loss: Loss) {
         if self.losses.pending < Some(loss) && !planted(Mutant::LossNotAnnounced) {
             self.losses.pending = Some(loss);
+            self.replica.clear_shelf();
             records::put_losses(&mut self.replica, &self.losses);
         }
     }
@@ -76,10 +77,18 @@ impl Store {
         let Some(loss) = self.losses.pending.take() else { return };
         // Deletes tell losses apart by their milliseconds.
         let number = self.version_after(cluster, last_version_at(wall_ms_of(self.losses.of_cluster.last)));
-        self.losses.of_cluster.last = number;
+        let mut losses = self.losses.of_cluster;
+        losses.last = number;
         if loss == Loss::Certain {
-            self.losses.of_cluster.certain = number;
+            losses.certain = number;
         }
+        self.set_losses(losses);
+    }
+
+    fn set_losses(&mut self, losses: Losses) {
+        // The owners may have lost a write, and kept the value before it. A shelved clock would delete that value.
+        self.replica.clear_shelf();
+        self.losses.of_cluster = losses;
         records::put_losses(&mut self.replica, &self.losses);
     }
 
@@ -99,10 +108,7 @@ impl Store {
             // No later write may seem to be from before the loss.
             let millis = wall_ms_of(both.last);
             self.observe_stamp(cluster, Timestamp { millis, logical: 0 });
-            // The owners may have lost a write, and kept the value before it. A shelved clock would delete that value.
-            self.replica.clear_shelf();
-            self.losses.of_cluster = both;
-            records::put_losses(&mut self.replica, &self.losses);
+            self.set_losses(both);
         }
     }
 
