@@ -1,8 +1,8 @@
 //! How fast and how often a node checks its stored data.
 
-use annulus_coordinator::{Options, Request};
+use annulus_coordinator::{Operation, Options, Request};
 
-use crate::testbed::{SECOND, World, id};
+use crate::testbed::{SECOND, World, id, on_key};
 
 const MIB: u64 = 1 << 20;
 
@@ -49,4 +49,31 @@ fn data_in_memory_is_checked_every_minute() {
     let before = world.metric(id("n1"), "scrubs_total");
     world.advance(190 * SECOND);
     assert_eq!(world.metric(id("n1"), "scrubs_total"), before + 3);
+}
+
+/// The KiB per second that the node checks in its next pass, while a client sends requests.
+fn rate_under_load(world: &mut World) -> u64 {
+    let mut scrubbed_after = |seconds: u32| {
+        for _ in 0..seconds * 20 {
+            world.send(id("n1"), on_key("b", "k0", Operation::Get, Options::default()));
+            world.advance(SECOND / 20);
+        }
+        world.metric(id("n1"), "scrubbed_bytes_total")
+    };
+    let before = scrubbed_after(60);
+    (scrubbed_after(30) - before) / 30 / 1024
+}
+
+#[test]
+fn clients_slow_the_scrub_down() {
+    let rate = rate_under_load(&mut filled());
+    assert!((55..=65).contains(&rate), "{rate}");
+}
+
+#[test]
+fn with_clients_and_a_slow_disk_the_scrub_takes_one_step_per_second() {
+    let mut world = filled();
+    world.evict(id("n1"));
+    let rate = rate_under_load(&mut world);
+    assert!((14..=17).contains(&rate), "{rate}");
 }

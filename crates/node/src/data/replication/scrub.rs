@@ -16,7 +16,7 @@ pub(crate) struct Scrub {
     /// Where the pass continues. `None` between two passes.
     at: Option<(PartitionId, u8)>,
     next_pass: Instant,
-    /// Whether this pass keeps to the highest rate even if it must read from the disk.
+    /// Whether this pass keeps to the highest rate even if it competes with clients.
     is_urgent: bool,
     stored_bytes: u64,
     /// When `stored_bytes` must be looked up again. With sled, that reads a directory.
@@ -25,17 +25,10 @@ pub(crate) struct Scrub {
     readahead: Readahead,
 }
 
-/// A node with little data checks it at its rate divided by this.
-const LEISURE: u32 = 16;
+/// While the scrub competes with clients, a node with little data checks it at its rate divided by this.
+const LEISURE: f64 = 16.0;
 /// A node with more data is faster, so that it checks all of it within this time, if its rate allows that.
 const DAY: Duration = Duration::from_secs(24 * 3600);
-
-/// The bytes per second of a pass that reads from the disk, if `rate` is its limit. Each record is a random read, and
-/// clients need the disk too.
-fn needed_rate(rate: u64, stored_bytes: u64) -> f64 {
-    let daily = stored_bytes as f64 / DAY.as_secs_f64();
-    daily.clamp(rate as f64 / f64::from(LEISURE), rate as f64)
-}
 
 /// How much one step reads. With small records, that takes about a millisecond.
 const SCRUB_BYTES: usize = 16 << 10;
@@ -71,10 +64,10 @@ impl Scrub {
     /// Checks some of the stored data against its fingerprints.
     pub(crate) fn scrub(&mut self, cx: &mut Context<'_>) {
         let cluster = cx.cluster;
-        let (rate, now) = (cluster.settings().scrub_bytes_per_second, cluster.now());
+        let now = cluster.now();
         let begins = self.at.is_none();
         if !self.pace.is_due(now, cx.store.is_busy(cluster))
-            || rate == 0
+            || cluster.settings().scrub_bytes_per_second == 0
             || (begins && now < self.next_pass)
             || cx.store.failed.is_some()
         {
@@ -88,20 +81,12 @@ impl Scrub {
         if !self.readahead.is_done(cluster, cx.store, cx.outbox, needed) {
             return self.pace.rest(now, LOOK_FOR_FETCHES);
         }
-        let interval = cluster.settings().scrub_interval;
         if begins {
-            self.next_pass = now + interval;
+            self.next_pass = now + cluster.settings().scrub_interval;
         }
-        let rate = if self.is_urgent || !cx.store.replica.reads_wait() {
-            rate as f64
-        } else {
-            if self.size_due <= now {
-                (self.stored_bytes, self.size_due) = (cx.store.replica.stored_size().bytes, now + interval);
-            }
-            needed_rate(rate, self.stored_bytes)
-        };
         match cx.store.replica.scrub(self.at, SCRUB_BYTES) {
             Ok(scrubbed) => {
+                let rate = self.rate_after(cx, scrubbed.bytes);
                 self.at = scrubbed.next;
                 self.is_urgent &= scrubbed.next.is_some();
                 self.pace
@@ -126,6 +111,25 @@ impl Scrub {
                 cx.store.on_unreadable(cx.outbox, "scrub", &error);
             }
         }
+    }
+
+    /// The bytes per second after a step that has read so many. Each record is a random read, and clients need the processor and the disk too.
+    fn rate_after(&mut self, cx: &Context<'_>, bytes: usize) -> f64 {
+        let (settings, now) = (cx.cluster.settings(), cx.cluster.now());
+        let limit = settings.scrub_bytes_per_second as f64;
+        let (is_busy, reads_wait) = (cx.store.is_busy(cx.cluster), cx.store.replica.reads_wait());
+        if self.is_urgent || !(is_busy || reads_wait) {
+            return limit;
+        }
+        let mut least = limit / LEISURE;
+        if is_busy && reads_wait {
+            // One step per second.
+            least = least.min(bytes.max(SCRUB_BYTES) as f64);
+        }
+        if self.size_due <= now {
+            (self.stored_bytes, self.size_due) = (cx.store.replica.stored_size().bytes, now + settings.scrub_interval);
+        }
+        (self.stored_bytes as f64 / DAY.as_secs_f64()).clamp(least, limit)
     }
 }
 
