@@ -163,7 +163,7 @@ impl Node {
     pub fn step(&mut self, now: Now, input: Input) {
         self.set_time(now);
         self.outbox.record_input(&input);
-        if self.lanes.is_empty() && !self.store.replica().reads_wait() {
+        if !self.may_have_to_wait(&input) {
             self.handle(input, self.cluster.now());
         } else if let Some(input) = self.queue_unless_ready(input) {
             self.handle(input, self.cluster.now());

@@ -225,6 +225,19 @@ impl Node {
     }
 }
 
+/// Whether this is a request about one key, or one of its usual messages. These never scan.
+pub(super) fn is_about_one_key(input: &Input) -> bool {
+    use Message::{Forward, Forwarded, Read, ReadDone, Write, WriteDone};
+    match input {
+        Input::Client { request, .. } => matches!(request, Request::Key(_) | Request::InSession { .. }),
+        Input::Message { message, .. } => matches!(
+            message,
+            Read(_) | ReadDone { .. } | Write(_) | WriteDone { .. } | Forward(_) | Forwarded { .. }
+        ),
+        _ => false,
+    }
+}
+
 /// The time that a request may take, for those that can wait for the disk.
 pub(super) fn timeout_of(request: &mut Request) -> Option<&mut Option<Duration>> {
     match request {

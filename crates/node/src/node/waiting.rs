@@ -13,7 +13,7 @@ use annulus_storage::Fetched;
 
 use super::Node;
 use super::lanes::{Lane, Queued};
-use super::needs::timeout_of;
+use super::needs::{is_about_one_key, timeout_of};
 use crate::data::request::peer_write::pass_on;
 use crate::data::store::fetches::LONGEST_FETCH;
 use crate::io::{Input, Ticket};
@@ -26,11 +26,19 @@ const MAX_WAITING_BYTES: usize = 64 << 20;
 const MESSAGES_PER_REQUEST: usize = 4;
 
 impl Node {
+    /// A quick check that spares most inputs [`Node::queue_unless_ready`].
+    pub(super) fn may_have_to_wait(&self, input: &Input) -> bool {
+        let replica = self.store.replica();
+        let is_slow = if is_about_one_key(input) {
+            replica.lookups_wait()
+        } else {
+            replica.reads_wait()
+        };
+        is_slow || !self.lanes.is_empty()
+    }
+
     /// Returns the input if it can be handled now.
     pub(super) fn queue_unless_ready(&mut self, mut input: Input) -> Option<Input> {
-        if self.lanes.is_empty() && !self.store.replica().reads_wait() {
-            return Some(input);
-        }
         if let Some(peer) = self.outdates_clocks_of(&input) {
             self.lanes.clear(Lane::CatchUp(peer));
         }

@@ -481,6 +481,10 @@ impl Engine for AppendEngine {
         self.scans_wait() || self.small.database().reads_wait()
     }
 
+    fn lookups_wait(&self) -> bool {
+        self.times.are_slow() || self.small.database().lookups_wait()
+    }
+
     fn fetch(&self, space: Space, key: &[u8]) -> Option<Fetch> {
         match space {
             Space::Object if self.times.are_slow() && self.recent.find(key).is_none() => {

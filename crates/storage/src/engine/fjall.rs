@@ -305,8 +305,12 @@ impl Engine for FjallEngine {
         self.times.are_slow() || self.scan_times.are_slow()
     }
 
+    fn lookups_wait(&self) -> bool {
+        self.times.are_slow()
+    }
+
     fn fetch(&self, space: Space, key: &[u8]) -> Option<Fetch> {
-        self.times.are_slow().then(|| {
+        self.lookups_wait().then(|| {
             let (keyspace, times) = (self.keyspace(space).clone(), self.times.clone());
             let key = stored_key(key).into_owned();
             Fetch::new(BLOCK_BYTES, move || {

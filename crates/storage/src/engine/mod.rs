@@ -228,9 +228,14 @@ pub trait Engine: Send {
         checked(self.get(space, key)?, check)
     }
 
-    /// Whether reads have lately waited for the disk. Then it is worth the time to call [`Engine::fetch`].
+    /// Whether reads have lately waited for the disk. If not, there is nothing to fetch.
     fn reads_wait(&self) -> bool {
         false
+    }
+
+    /// The same for reads of single keys. These can be fast while scans are slow, because scans also read records that no client uses.
+    fn lookups_wait(&self) -> bool {
+        self.reads_wait()
     }
 
     /// What another thread should read first, so that [`Engine::get`] does not wait for the disk.
@@ -307,6 +312,10 @@ impl Engine for Box<dyn Engine> {
 
     fn reads_wait(&self) -> bool {
         (**self).reads_wait()
+    }
+
+    fn lookups_wait(&self) -> bool {
+        (**self).lookups_wait()
     }
 
     fn fetch(&self, space: Space, key: &[u8]) -> Option<Fetch> {

@@ -23,6 +23,11 @@ impl<E: Engine> Replica<E> {
         self.engine.reads_wait()
     }
 
+    /// The same for [`Replica::fetch_key`].
+    pub fn lookups_wait(&self) -> bool {
+        self.engine.lookups_wait()
+    }
+
     /// Takes what a fetch has read.
     pub fn keep(&self, fetched: Fetched) {
         self.engine.keep(fetched);

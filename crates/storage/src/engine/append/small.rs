@@ -94,7 +94,7 @@ impl Small {
 
     pub(super) fn fetch(&self, space: Space, key: &[u8]) -> Option<Fetch> {
         let is_here = |layer: &Layer| layer.spaces[at(space)].contains_key(key);
-        let is_needed = self.database.reads_wait() && !is_here(&self.latest) && !is_here(&self.moving);
+        let is_needed = self.database.lookups_wait() && !is_here(&self.latest) && !is_here(&self.moving);
         is_needed.then(|| self.database.fetch(space, key))?
     }
 

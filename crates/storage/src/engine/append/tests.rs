@@ -491,6 +491,16 @@ fn make_slow(engine: &AppendEngine) {
 }
 
 #[test]
+fn slow_scans_do_not_make_lookups_wait() {
+    let place = Directory::empty();
+    let engine = uncached(&place);
+    (0..8).for_each(|_| engine.scan_times.note(Some(std::time::Duration::from_secs(1))));
+    assert!(engine.reads_wait() && !engine.lookups_wait());
+    make_slow(&engine);
+    assert!(engine.lookups_wait());
+}
+
+#[test]
 fn a_fetched_record_is_read_without_the_disk() {
     let place = Directory::empty();
     let mut engine = slow(&place);
