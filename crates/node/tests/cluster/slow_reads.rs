@@ -1,11 +1,16 @@
 //! Objects that are not in memory. The engine of these tests panics if a node reads one without a fetch.
 
+use std::ops::ControlFlow;
 use std::time::Duration;
 
-use annulus_coordinator::{Answer, Failure, Level, Operation, Options, Outcome, Request, Since};
+use annulus_coordinator::{
+    Answer, ConsumerName, ConsumerSpec, Failure, Level, Operation, Options, Outcome, Request, Since,
+};
 use annulus_ring::{Bucket, Key};
+use annulus_storage::Engine;
+use annulus_storage::engine::{Batch, Space};
 
-use crate::testbed::{MINUTE, SECOND, World, id, on_key, put, values, within};
+use crate::testbed::{MINUTE, SECOND, World, address, bucket, id, keys_beside, on_key, put, values, within};
 use crate::{feeds, ring_changes};
 
 fn cluster(count: usize) -> World {
@@ -308,4 +313,59 @@ fn partitions_that_return_before_they_are_deleted_are_not_read_at_once() {
         let expected = &["new"][..number % 2];
         assert_eq!(values(&world.get(id("n1"), &key, all()).unwrap()), expected);
     }
+}
+
+#[test]
+fn deleted_keys_are_fetched_before_they_are_forgotten() {
+    let mut world = World::on_slow_disks(3, |settings| {
+        settings.scrub_bytes_per_second = 0;
+        settings.link_delete_lifetime = MINUTE;
+    });
+    let (node, link) = (id("n1"), ConsumerName::parse("link-dr").unwrap());
+    let spec = ConsumerSpec {
+        bucket: bucket(),
+        prefix: None,
+        part: None,
+        token: None,
+    };
+    world.ask(node, Request::PutConsumer(link.clone(), spec)).unwrap();
+    world.fill("v", all());
+    // Deletes leave records while a follower has not checked a loss.
+    world.replace(id("n3"), |_| {});
+    world.advance(10 * SECOND);
+    keys().for_each(|key| _ = world.delete(node, &key, all()).unwrap());
+    world.advance(5 * SECOND);
+    world.evict(node);
+    world.ask(node, Request::DeleteConsumer(link)).unwrap();
+    world.advance(3 * MINUTE);
+    assert_eq!(world.metric(node, "linked_deletes_forgotten_total"), 20);
+    assert_eq!(world.metric(node, "disk_fetches_total"), 20);
+}
+
+#[test]
+fn the_index_check_after_a_lost_record_fetches_what_it_reads() {
+    let mut world = World::on_slow_disks(1, |settings| settings.scrub_bytes_per_second = 0);
+    let (node, mut beside) = (id("n1"), keys_beside("k"));
+    let (unread, kept) = (beside.next().unwrap(), beside.next().unwrap());
+    for key in ["k", unread.as_str(), kept.as_str()] {
+        world.put(node, key, "v", None, all()).unwrap();
+    }
+    world.advance(SECOND);
+    let (mut engine, mut lost) = (world.engine(node), Batch::new());
+    let visit = &mut |key: &[u8], _: &[u8]| {
+        if !key.ends_with(kept.as_bytes()) {
+            lost.delete(Space::Object, key.to_vec());
+        }
+        ControlFlow::Continue(())
+    };
+    engine.scan(Space::Object, &[], None, visit).unwrap();
+    engine.apply(lost).unwrap();
+    // Recovery reads the partition without fetches, so evict after it. The check begins only when time passes.
+    world.send(node, get("k", all()));
+    world.evict(node);
+    let is_indexed = |key: &str| engine.get(Space::Index, &address(key).scope()).unwrap().is_some();
+    assert!(is_indexed(&unread) && !world.node(node).replica().is_index_checked());
+    world.advance(SECOND);
+    assert!(is_indexed(&kept) && !is_indexed(&unread));
+    assert_eq!(world.metric(node, "disk_fetches_total"), 1);
 }

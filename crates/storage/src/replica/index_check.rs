@@ -18,6 +18,11 @@ use crate::record::{self, put_partition, read_partition};
 
 const UNCHECKED: &[u8] = b"unchecked-index";
 
+/// A step of the pass ends once it has read this many bytes of objects.
+const STEP_BYTES: usize = 1 << 20;
+/// More is fetched, because some engines count a whole block for each small object.
+const FETCHED_BYTES: usize = 4 * STEP_BYTES;
+
 /// Partitions whose keys in the index may have no object.
 #[derive(Debug, Default)]
 pub(super) struct Unchecked {
@@ -27,6 +32,8 @@ pub(super) struct Unchecked {
     next: BTreeSet<PartitionId>,
     /// Where the present pass goes on. Empty between two passes.
     from: Bytes,
+    /// Limits the keys of the next step while objects are large. Otherwise each step would fetch many objects that it does not reach.
+    most_keys: Option<usize>,
     /// Whether the partitions differ from what is stored or staged.
     pub(super) has_changed: bool,
 }
@@ -102,14 +109,23 @@ impl<E: Engine> Replica<E> {
 
     /// Continues the pass over the index by at most `max_keys` keys. Removes those of recovered partitions that have no object.
     pub fn check_index(&mut self, max_keys: usize) -> Result<(), EngineError> {
-        let page = self.next_to_check(max_keys)?;
+        let mut page = self.next_to_check(max_keys)?;
         if self.unchecked.now.is_empty() {
             self.unchecked.now = std::mem::take(&mut self.unchecked.next);
         }
-        for address in page.addresses {
-            if self.liveness(&address)? == Liveness::Absent {
-                let scope = index::scope_of(&object_key(&address));
-                self.staged.delete(Space::Index, scope);
+        let mut bytes = 0;
+        self.unchecked.most_keys = self.unchecked.most_keys.and_then(|most| most.checked_mul(2));
+        for (checked, address) in page.addresses.into_iter().enumerate() {
+            let key = object_key(&address);
+            if bytes >= STEP_BYTES {
+                page.next = Some(index::scope_of(&key));
+                self.unchecked.most_keys = Some(checked);
+                break;
+            }
+            let frame = self.staged.read_frame(&self.engine, Space::Object, &key)?;
+            bytes += frame.as_ref().map_or(0, Bytes::len);
+            if liveness_of(&key, frame) == Liveness::Absent {
+                self.staged.delete(Space::Index, index::scope_of(&key));
             }
         }
         if page.next.is_none() {
@@ -127,11 +143,15 @@ impl<E: Engine> Replica<E> {
 
     /// The objects that [`Replica::check_index`] will read. This reads the index.
     pub fn fetch_objects_to_check(&self, max_keys: usize) -> Vec<Fetch> {
-        self.fetch_keys(self.next_to_check(max_keys).unwrap_or_default().addresses, usize::MAX)
+        self.fetch_keys(
+            self.next_to_check(max_keys).unwrap_or_default().addresses,
+            FETCHED_BYTES,
+        )
     }
 
     fn next_to_check(&self, max_keys: usize) -> Result<IndexPage, EngineError> {
         let Unchecked { now, next, from, .. } = &self.unchecked;
+        let max_keys = self.unchecked.most_keys.map_or(max_keys, |most| most.min(max_keys));
         let partitions = if now.is_empty() { next } else { now };
         let mut page = self.index_page(from, max_keys, |_, _| true)?;
         page.addresses.retain(|address| partitions.contains(&address.partition));
@@ -157,12 +177,17 @@ impl<E: Engine> Replica<E> {
         Ok(())
     }
 
-    /// What the object says, whatever the index says. A damaged object counts as live: whoever reads it finds the damage.
+    /// What the object says, whatever the index says.
     fn liveness(&self, address: &Address) -> Result<Liveness, EngineError> {
         let key = object_key(address);
-        let object = self.staged.read_frame(&self.engine, Space::Object, &key)?;
-        let liveness =
-            object.map(|frame| read_object(&key, frame).map_or(Liveness::Forever, |object| Liveness::of(&object)));
-        Ok(liveness.unwrap_or(Liveness::Absent))
+        let frame = self.staged.read_frame(&self.engine, Space::Object, &key)?;
+        Ok(liveness_of(&key, frame))
     }
+}
+
+/// A damaged object counts as live: whoever reads it finds the damage.
+fn liveness_of(key: &Bytes, frame: Option<Bytes>) -> Liveness {
+    frame.map_or(Liveness::Absent, |frame| {
+        read_object(key, frame).map_or(Liveness::Forever, |object| Liveness::of(&object))
+    })
 }

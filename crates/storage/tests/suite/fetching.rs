@@ -168,3 +168,14 @@ fn a_scrub_does_not_fetch_a_whole_sub_range_for_each_step() {
     }
     assert!(fetched < 3 * KEYS, "{fetched}");
 }
+
+#[test]
+fn the_index_check_limits_the_bytes_of_a_step() {
+    let (mut replica, _) = filled();
+    replica.fetch_piece(partition(), &[], None);
+    replica.recover(partition()).unwrap();
+    replica.check_index(KEYS).unwrap();
+    assert!(!replica.is_index_checked());
+    replica.check_index(KEYS).unwrap();
+    assert!(replica.is_index_checked());
+}
