@@ -103,9 +103,16 @@ impl CausalContext {
 
     /// Adds all dots of `other`.
     pub fn union(&mut self, other: &Self) {
-        if self.is_empty() {
-            return self.runs.extend_from_slice(&other.runs);
+        match other.runs[..] {
+            [] => {}
+            [only] => _ = self.add(only),
+            _ if self.is_empty() => self.runs.extend_from_slice(&other.runs),
+            _ => self.merge(other),
         }
+    }
+
+    /// The general case of [`CausalContext::union`].
+    fn merge(&mut self, other: &Self) {
         let known = self.runs.len();
         let mut position = other.runs.first().map_or(0, |run| self.first_touching_or_after(run));
         let mut has_grown = false;
@@ -211,8 +218,12 @@ impl CausalContext {
     ///
     /// Never iterate over the contents of a span. It can cover 2⁶⁴ incarnations of 2⁶⁴ counters.
     pub fn spans(&self) -> impl Iterator<Item = Span> + '_ {
-        let pieces = self.entries().flat_map(|entry| entry.pieces());
-        pieces.map(|piece| piece.span())
+        let (mut runs, mut rest) = (self.runs.iter().copied(), None);
+        iter::from_fn(move || {
+            let (piece, after) = rest.or_else(|| runs.next())?.split();
+            rest = after;
+            Some(piece.span())
+        })
     }
 
     /// The ranges of the actors that are not closed, ascending by actor and counter.
@@ -367,7 +378,9 @@ impl CausalContext {
             return false;
         }
         self.runs[first] = self.runs[first].joined(&run).joined(&self.runs[after - 1]);
-        self.runs.drain(first + 1..after);
+        if after > first + 1 {
+            self.runs.drain(first + 1..after);
+        }
         true
     }
 

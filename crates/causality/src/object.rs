@@ -264,7 +264,7 @@ impl Object {
     ) -> Self {
         debug_assert!(dot.counter > 0, "0 is not a dot");
         let mut versions = match (policy, context) {
-            (ConflictPolicy::LastWriteWins, _) | (_, None) => Vec::new(),
+            (ConflictPolicy::LastWriteWins, _) | (_, None) => Vec::with_capacity(version.iter().len()),
             (_, Some(seen)) => self
                 .versions
                 .iter()

@@ -123,6 +123,7 @@ impl Run {
     }
 
     /// Splits off the first piece. A piece belongs to one actor, or consists of closed incarnations.
+    #[inline]
     pub(crate) fn split(self) -> (Self, Option<Self>) {
         let (first, last) = (self.first_actor().incarnation, self.last_actor().incarnation);
         let last_of_piece = match self.counters() {
@@ -136,6 +137,7 @@ impl Run {
         (Self { end, ..self }, Some(rest))
     }
 
+    #[inline]
     pub(crate) fn span(&self) -> Span {
         let (start, end) = self.counters();
         Span {
