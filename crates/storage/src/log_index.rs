@@ -81,7 +81,8 @@ pub(crate) struct LogIndex {
 }
 
 impl LogIndex {
-    pub(crate) fn insert(&mut self, partition: PartitionId, entry: &LogEntry, batch: u64) {
+    /// A *further* entry belongs to the same write as the one before it. A forwarded write can have two dots (ADR 16).
+    pub(crate) fn insert(&mut self, partition: PartitionId, entry: &LogEntry, batch: u64, is_further: bool) {
         let place = Place {
             end: *entry.counters.end(),
             batch,
@@ -89,16 +90,10 @@ impl LogIndex {
         };
         // Count the new entry before releasing the former one. If both belong to this batch, the batch must not become free in between.
         self.needed.add(batch, 1);
-        let places = &mut self.partitions.get_or_default(partition).places;
+        let Entries { places, further } = self.partitions.get_or_default(partition);
+        *further += usize::from(is_further);
         if let Some(former) = places.insert((entry.actor, *entry.counters.start()), place) {
             self.needed.release(former.batch);
-        }
-    }
-
-    /// The entry that was inserted last belongs to the same write as the one before it. A forwarded write can have two dots (ADR 16).
-    pub(crate) fn note_further_entry(&mut self, partition: PartitionId) {
-        if let Some(entries) = self.partitions.get_mut(partition) {
-            entries.further += 1;
         }
     }
 

@@ -47,7 +47,7 @@ pub use self::expiry::Expiring;
 pub use self::groups::{GroupEntry, GroupState, StoredGroup};
 use self::index_check::Unchecked;
 pub use self::index_pages::IndexPage;
-use self::keys::{InlineKey, object_key, parse_scope, position_of};
+use self::keys::{InlineKey, object_key, parse_scope, position_of, shared_object_key};
 pub(crate) use self::keys::{SCOPE_OFFSET, parse_listed, placement_of};
 pub use self::layout::LayoutError;
 use self::recovery::RecoveringPartitions;
@@ -355,10 +355,7 @@ impl<E: Engine> Replica<E> {
                 for partition in layout.parts_of(entry.partition) {
                     // A partition without a clock was forgotten. No owner would release its entries.
                     if batch.number > checkpoint || !clocks.get(partition).is_empty() {
-                        log_index.insert(partition, entry, batch.number);
-                        if is_further {
-                            log_index.note_further_entry(partition);
-                        }
+                        log_index.insert(partition, entry, batch.number, is_further);
                     }
                 }
             }
@@ -471,7 +468,7 @@ impl<E: Engine> Replica<E> {
         if self.are_closed(address.partition, &dots) {
             return Ok(Applied::default());
         }
-        let key = object_key(address);
+        let key = shared_object_key(address);
         let (before, joined) = self.joined(address.partition, &key, delta)?;
         let brought = Brought {
             key: &key,

@@ -12,7 +12,7 @@ use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Address, PartitionId, Placement};
 use bytes::Bytes;
 
-use super::keys::{address_of, placement_of};
+use super::keys::{address_of, first_key, placement_of};
 use super::{
     ApplyError, Brought, Replica, SCOPE_OFFSET, Source, check_clock, check_plausible, object_key, position_of,
 };
@@ -626,9 +626,7 @@ impl<E: Engine> Replica<E> {
             return self.partition_end(partition);
         }
         let position = first_position(partition.index, index as u8, self.layout.partitions());
-        let mut key = vec![partition.placement.number()];
-        key.extend_from_slice(&position.0.to_be_bytes());
-        key.into()
+        first_key(partition.placement, position.0)
     }
 
     /// The smallest key after the partition.

@@ -265,24 +265,16 @@ impl<E: Engine> Replica<E> {
             let new = brought.dots.difference(self.clocks.get(partition));
             if new.is_empty() {
                 if let Some(dot) = brought.first_difference() {
-                    self.log_entry(whole, &brought, &new, dot, dot.counter);
+                    let entry = self.log_entry(whole, &brought, &new, dot, dot.counter);
+                    self.add_to_log(entry, false);
                 }
                 continue;
             }
             // This covers all new dots: those of closed actors were rejected as implausible.
-            for (actor, counters) in new.open_ranges() {
-                self.log_entry(
-                    whole,
-                    &brought,
-                    &new,
-                    Dot::new(actor, *counters.start()),
-                    *counters.end(),
-                );
-            }
-            for _ in new.open_ranges().skip(1) {
-                self.layout
-                    .parts_of(whole)
-                    .for_each(|part| self.log_index.note_further_entry(part));
+            for (index, (actor, counters)) in new.open_ranges().enumerate() {
+                let first = Dot::new(actor, *counters.start());
+                let entry = self.log_entry(whole, &brought, &new, first, *counters.end());
+                self.add_to_log(entry, index > 0);
             }
             received.add(brought.volume(&new));
             all.union(&new);
@@ -296,8 +288,15 @@ impl<E: Engine> Replica<E> {
         !all.is_empty()
     }
 
-    /// Logs the dots from `first` to the one with the counter `last`. `new` has all dots that the replica lacked.
-    fn log_entry(&mut self, whole: PartitionId, brought: &Brought<'_>, new: &CausalContext, first: Dot, last: u64) {
+    /// The entry for the dots from `first` to the one with the counter `last`. `new` has all dots that the replica lacked.
+    fn log_entry(
+        &self,
+        whole: PartitionId,
+        brought: &Brought<'_>,
+        new: &CausalContext,
+        first: Dot,
+        last: u64,
+    ) -> LogEntry {
         let counters = first.counter..=last;
         let is_written = |dot: Dot| dot.actor == first.actor && counters.contains(&dot.counter);
         let done = match brought.source {
@@ -318,17 +317,19 @@ impl<E: Engine> Replica<E> {
             Source::Expiry => Cause::Incidental,
             Source::Unknown | Source::Write(_) | Source::Merge { .. } => Cause::Any,
         };
-        let entry = LogEntry {
+        LogEntry {
             partition: whole,
             actor: first.actor,
             counters,
             scope: brought.key.slice(SCOPE_OFFSET..),
             done,
             cause,
-        };
-        for part in self.layout.parts_of(whole) {
-            self.log_index.insert(part, &entry, self.next_batch);
         }
+    }
+
+    fn add_to_log(&mut self, entry: LogEntry, is_further: bool) {
+        let parts = self.layout.parts_of(entry.partition);
+        parts.for_each(|part| self.log_index.insert(part, &entry, self.next_batch, is_further));
         self.log.push(entry, self.wall_ms);
     }
 

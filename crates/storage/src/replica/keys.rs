@@ -13,6 +13,16 @@ pub(super) fn object_key(address: &Address) -> Bytes {
     Bytes::copy_from_slice(&inline_object_key(address))
 }
 
+/// [`object_key`] for a caller that clones it. A key of usual length shares one allocation with its reference count.
+pub(super) fn shared_object_key(address: &Address) -> Bytes {
+    Bytes::from_owner(inline_object_key(address))
+}
+
+/// The smallest key of an object at this position.
+pub(super) fn first_key(placement: Placement, position: u64) -> Bytes {
+    [&[placement.number()][..], &position.to_be_bytes()].concat().into()
+}
+
 /// An object's key. One of usual length needs no allocation.
 pub(super) type InlineKey = SmallVec<[u8; 96]>;
 

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use annulus_ring::{Bucket, PartitionId, Placement};
-use bytes::Bytes;
 
 use super::catch_up::OBJECT_BYTES;
-use super::keys::address_of;
+use super::keys::{address_of, first_key};
 use super::{Replica, SCOPE_OFFSET, position_of};
 use crate::engine::{Engine, EngineError, Fetch, Space};
 
@@ -37,11 +36,6 @@ fn share_before(placement: Placement, position: u128) -> u64 {
     // The position of a strong key is its group, a zero byte, and 48 bits of a hash.
     let (group, rest) = (position >> 56, position % (1 << 56));
     ((group << 54) + (rest.min(1 << 48) << 6)) as u64
-}
-
-/// The smallest key of an object at this position.
-fn first_key(placement: Placement, position: u64) -> Bytes {
-    [&[placement.number()][..], &position.to_be_bytes()[..]].concat().into()
 }
 
 impl<E: Engine> Replica<E> {
