@@ -384,12 +384,7 @@ impl CatchUp {
             let clock = store.replica.clock(partition);
             if !clock.is_empty() {
                 let co_owner = self.peers.entry(peer).or_default();
-                let heard = Heard {
-                    clock: clock.clone(),
-                    epoch,
-                };
-                let before = store.heard.replace(peer, partition, heard);
-                if before.is_none_or(|before| before.clock != *clock) {
+                if store.heard.update(peer, partition, clock, epoch) {
                     self.released.remove(partition);
                 }
                 co_owner

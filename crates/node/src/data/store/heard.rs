@@ -48,6 +48,21 @@ impl HeardClocks {
         self.present.entry(peer).or_default().insert(partition, heard)
     }
 
+    /// [`HeardClocks::replace`] for a clock that is usually known already. Returns whether it has changed.
+    pub(crate) fn update(&mut self, peer: NodeId, partition: PartitionId, clock: &CausalContext, epoch: u64) -> bool {
+        let heard = self
+            .present
+            .get_mut(&peer)
+            .and_then(|clocks| clocks.get_mut(&partition));
+        if let Some(heard) = heard.filter(|heard| heard.clock == *clock) {
+            heard.epoch = epoch;
+            return false;
+        }
+        let clock = clock.clone();
+        self.replace(peer, partition, Heard { clock, epoch });
+        true
+    }
+
     /// Whether the connection to a peer is up, and it has sent clocks.
     pub(super) fn has_any_of(&self, peer: NodeId) -> bool {
         self.present.contains_key(&peer)
