@@ -184,19 +184,15 @@ impl Service {
 
     /// Passes a request to the node and waits for its answer.
     pub(crate) fn ask(&self, request: Request) -> impl Future<Output = Reply> + 'static {
-        let writes = request.policy().writes;
-        let queued = self.queue(request);
-        async move {
-            let gone = |_| Err(closed(writes, "the node is stopping"));
-            queued?.await.unwrap_or_else(gone)
-        }
+        reply_of(request.policy().writes, self.queue(request))
     }
 
-    fn queue(&self, request: Request) -> Result<oneshot::Receiver<Reply>, Failure> {
+    fn queue(&self, request: Request) -> oneshot::Receiver<Reply> {
         let mut requests = self.queue.requests();
-        let requests = requests
-            .as_mut()
-            .map_err(|reason| Failure::NotReady { reason: reason.clone() })?;
+        let requests = match &mut *requests {
+            Ok(requests) => requests,
+            Err(reason) => return refused(Failure::NotReady { reason: reason.clone() }),
+        };
         let (answer, answered) = oneshot::channel();
         let policy = request.policy();
         let waiting = Waiting {
@@ -209,21 +205,31 @@ impl Service {
             self.queue.arrived.notify_one();
         }
         requests.push((request, waiting));
-        Ok(answered)
+        answered
     }
+}
+
+/// Sends a refusal like any other reply, which keeps the future of each request small.
+fn refused(failure: Failure) -> oneshot::Receiver<Reply> {
+    let (answer, answered) = oneshot::channel();
+    let _ = answer.send(Err(failure));
+    answered
+}
+
+async fn reply_of(writes: bool, answered: oneshot::Receiver<Reply>) -> Reply {
+    answered
+        .await
+        .unwrap_or_else(|_| Err(closed(writes, "the node is stopping")))
 }
 
 impl annulus_http::Service for Service {
     fn call(&self, request: Request) -> impl Future<Output = Reply> + 'static {
-        let checked = match request {
-            Request::Ready => self.health.check(),
-            _ => Ok(()),
-        };
-        let answer = self.ask(request);
-        async move {
-            checked?;
-            answer.await
+        if matches!(request, Request::Ready)
+            && let Err(failure) = self.health.check()
+        {
+            return reply_of(false, refused(failure));
         }
+        reply_of(request.policy().writes, self.queue(request))
     }
 
     fn is_leaving(&self) -> bool {

@@ -11,6 +11,7 @@ use annulus_coordinator::{AccountView, Failure, May, Right, Rights, TokenHash};
 use annulus_security::{Actor, Opened, Port, Presented, Security, Stream, Token};
 use http::{HeaderValue, StatusCode, header, request::Parts};
 
+use crate::lookup::Lookup as _;
 use crate::problem::{INVALID_HEADER, Problem, TLS_REQUIRED};
 
 /// The other end of one connection.
@@ -127,7 +128,7 @@ impl Caller {
             self.claim.set(Claim::Anybody);
             return Ok(());
         }
-        let mut headers = head.headers.get_all(header::AUTHORIZATION).iter();
+        let mut headers = head.headers.all(header::AUTHORIZATION);
         let token = headers.next().and_then(|value| Token::hash_in(value.as_bytes()));
         if headers.next().is_some() {
             let detail = "the request has more than one Authorization header; nothing was done";

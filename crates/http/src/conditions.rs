@@ -11,6 +11,7 @@ use annulus_coordinator::Condition;
 use http::{HeaderMap, HeaderName, header};
 
 use crate::{
+    lookup::Lookup as _,
     problem::{INVALID_HEADER, Problem, condition_failed},
     siblings::Form,
 };
@@ -60,7 +61,7 @@ impl Tags {
     /// Parses a header that may be repeated; `None` if it is absent.
     fn of(headers: &HeaderMap, name: HeaderName) -> Result<Option<Tags>, Problem> {
         let mut tags: Option<Tags> = None;
-        for line in headers.get_all(&name) {
+        for line in headers.all(&name) {
             // Tags of other servers may have bytes above 0x7F (RFC 9110 §8.8.3).
             let line = String::from_utf8_lossy(line.as_bytes());
             let parsed = Tags::parse(&line).ok_or_else(|| malformed(&name))?;
@@ -171,7 +172,7 @@ pub(crate) fn of_write(headers: &HeaderMap) -> Result<WriteCondition, Problem> {
 
 /// The date in `If-Unmodified-Since`, in seconds since 1970. `None` if there is no valid one.
 fn unmodified_since(headers: &HeaderMap) -> Option<u64> {
-    let mut dates = headers.get_all(header::IF_UNMODIFIED_SINCE).iter();
+    let mut dates = headers.all(header::IF_UNMODIFIED_SINCE);
     let (Some(date), None) = (dates.next(), dates.next()) else {
         return None;
     };

@@ -13,6 +13,7 @@ use std::{
 
 use annulus_security::Stream;
 use bytes::{Buf as _, Bytes};
+use smallvec::SmallVec;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::Sleep,
@@ -165,10 +166,10 @@ impl AsyncWrite for Socket {
         let written = match slices {
             [only] => stream.poll_write(cx, only),
             [head, body] if head.len() + body.len() <= COPIED_BYTES => {
-                let mut both = [0; COPIED_BYTES];
-                both[..head.len()].copy_from_slice(head);
-                both[head.len()..][..body.len()].copy_from_slice(body);
-                stream.poll_write(cx, &both[..head.len() + body.len()])
+                let mut both = SmallVec::<[u8; COPIED_BYTES]>::new();
+                both.extend_from_slice(head);
+                both.extend_from_slice(body);
+                stream.poll_write(cx, &both)
             }
             _ => stream.poll_write_vectored(cx, slices),
         };

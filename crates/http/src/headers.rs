@@ -5,6 +5,7 @@ use http::{HeaderMap, HeaderName, header};
 
 use crate::{
     limits::{MAX_CONTENT_TYPE_BYTES, MAX_META_BYTES, MAX_META_COUNT},
+    lookup::Lookup as _,
     problem::{
         HEADERS_TOO_LARGE, INVALID_CONTEXT, INVALID_HEADER, INVALID_SESSION, Kind, Problem,
         UNSUPPORTED_CONTENT_ENCODING, UNSUPPORTED_CONTENT_TYPE,
@@ -52,7 +53,7 @@ impl Session {
 
 /// Refuses `Annulus-Session` on routes that cannot keep a session's guarantees.
 pub(crate) fn refuse_session(headers: &HeaderMap) -> Result<(), Problem> {
-    if headers.contains_key(response::SESSION) {
+    if headers.has(response::SESSION) {
         Err(INVALID_SESSION.because("only requests about a single key support sessions; request each key by itself"))
     } else {
         Ok(())
@@ -66,7 +67,7 @@ pub(crate) fn context(headers: &HeaderMap) -> Result<Option<String>, Problem> {
 
 /// A header that holds a token, at most once.
 pub(crate) fn token(headers: &HeaderMap, name: &HeaderName, invalid: Kind) -> Result<Option<String>, Problem> {
-    let mut tokens = headers.get_all(name).iter();
+    let mut tokens = headers.all(name);
     let Some(token) = tokens.next() else { return Ok(None) };
     if tokens.next().is_some() {
         return Err(invalid.because(format!("{name} is given more than once")));
@@ -79,7 +80,7 @@ pub(crate) fn token(headers: &HeaderMap, name: &HeaderName, invalid: Kind) -> Re
 
 /// The `Content-Type` header, at most once. It must be valid, because it is stored and returned unchanged.
 pub(crate) fn content_type(headers: &HeaderMap) -> Result<Option<String>, Problem> {
-    let mut types = headers.get_all(header::CONTENT_TYPE).iter();
+    let mut types = headers.all(header::CONTENT_TYPE);
     let Some(value) = types.next() else { return Ok(None) };
     let text = value
         .to_str()
@@ -114,7 +115,7 @@ pub(crate) fn is_token(text: &str) -> bool {
 
 /// Refuses encoded bodies. `Content-Encoding` is not stored, so readers could not know that they must decode a value.
 pub(crate) fn refuse_encoding(headers: &HeaderMap) -> Result<(), Problem> {
-    match headers.get(header::CONTENT_ENCODING) {
+    match headers.first(header::CONTENT_ENCODING) {
         Some(encoding) if !encoding.as_bytes().eq_ignore_ascii_case(b"identity") => {
             Err(UNSUPPORTED_CONTENT_ENCODING.because("a body with Content-Encoding is not accepted; send it unencoded"))
         }

@@ -9,6 +9,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
     headers,
+    lookup::Lookup as _,
     percent::decode_query,
     problem::{INVALID_HEADER, Problem},
     response::META_PREFIX,
@@ -35,7 +36,7 @@ pub(crate) struct Keyed {
 impl Keyed {
     #[inline]
     pub(crate) fn of(head: &Parts) -> Option<Box<Keyed>> {
-        head.headers.contains_key(KEY).then(|| {
+        head.headers.has(KEY).then(|| {
             Box::new(Keyed {
                 given: parse(&head.headers),
                 head: hash_head(head),

@@ -18,6 +18,7 @@ mod headers;
 mod idempotency;
 mod limits;
 mod listing;
+mod lookup;
 mod metrics;
 mod parameters;
 mod percent;

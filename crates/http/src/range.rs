@@ -5,6 +5,8 @@ use std::ops::Range;
 
 use http::{HeaderMap, Method, header, request::Parts};
 
+use crate::lookup::Lookup as _;
+
 /// The header `Range: bytes=…`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WantedRange {
@@ -43,7 +45,7 @@ impl WantedRange {
 }
 
 fn parse(headers: &HeaderMap) -> Option<WantedRange> {
-    let text = headers.get(header::RANGE)?.to_str().ok()?;
+    let text = headers.first(header::RANGE)?.to_str().ok()?;
     let (first, last) = text.strip_prefix("bytes=")?.trim().split_once('-')?;
     let number = |text: &str| {
         text.bytes()
@@ -58,7 +60,7 @@ fn parse(headers: &HeaderMap) -> Option<WantedRange> {
     if matches!(bytes, Bytes::From(first, Some(last)) if last < first) {
         return None;
     }
-    let only_of = headers.get(header::IF_RANGE).map(|etag| etag.as_bytes().to_vec());
+    let only_of = headers.first(header::IF_RANGE).map(|etag| etag.as_bytes().to_vec());
     Some(WantedRange { bytes, only_of })
 }
 

@@ -14,6 +14,7 @@ use http::{HeaderMap, HeaderValue, Version, header, request::Parts};
 use crate::{
     activity::Activity,
     limits::MAX_URI_BYTES,
+    lookup::Lookup as _,
     problem::{MALFORMED_REQUEST, Problem, UNSUPPORTED_EXPECTATION, URI_TOO_LONG},
     sites::Sites,
 };
@@ -24,7 +25,7 @@ pub(crate) fn check(head: &Parts, sites: &Sites, activity: &Activity) -> Result<
     sites.check(head)?;
     let target = head.uri.path_and_query().map_or("", |target| target.as_str());
     check_length(&head.headers, target, activity)?;
-    if let Some(expectation) = head.headers.get(header::EXPECT)
+    if let Some(expectation) = head.headers.first(header::EXPECT)
         && !expectation.as_bytes().eq_ignore_ascii_case(b"100-continue")
     {
         return Err(UNSUPPORTED_EXPECTATION.because("the only supported expectation is 100-continue"));
@@ -42,7 +43,7 @@ pub(crate) fn check(head: &Parts, sites: &Sites, activity: &Activity) -> Result<
 
 /// An HTTP/1.1 request must have exactly one valid `Host` header (RFC 9112 §3.2).
 fn check_host(head: &Parts) -> Result<(), Problem> {
-    let mut hosts = head.headers.get_all(header::HOST).iter();
+    let mut hosts = head.headers.all(header::HOST);
     match (hosts.next(), hosts.next()) {
         (Some(host), None) if is_host(host) => Ok(()),
         (Some(_), None) => Err(MALFORMED_REQUEST.because("the Host header is not a valid host and port")),
@@ -65,12 +66,12 @@ fn is_host(value: &HeaderValue) -> bool {
 }
 
 fn check_length(headers: &HeaderMap, target: &str, activity: &Activity) -> Result<(), Problem> {
-    let mut codings = headers.get_all(header::TRANSFER_ENCODING).iter();
+    let mut codings = headers.all(header::TRANSFER_ENCODING);
     let Some(coding) = codings.next() else { return Ok(()) };
     if codings.next().is_some() || !coding.as_bytes().eq_ignore_ascii_case(b"chunked") {
         return Err(MALFORMED_REQUEST.because("the only supported Transfer-Encoding is a single `chunked`"));
     }
-    if headers.contains_key(header::CONTENT_LENGTH) || activity.recent.borrow().has_two_lengths(target) {
+    if headers.has(header::CONTENT_LENGTH) || activity.recent.borrow().has_two_lengths(target) {
         return Err(MALFORMED_REQUEST.because("the request has both Content-Length and Transfer-Encoding"));
     }
     Ok(())

@@ -90,9 +90,10 @@ thread_local! {
     static SPARE_MAPS: RefCell<Vec<HeaderMap>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Drops a request's head, so that hyper can reuse the read buffer. Keeps its header map for a later response.
-pub(crate) fn recycle(head: Parts) {
-    let mut map = head.headers;
+/// Empties a request's head, so that hyper can reuse the read buffer. Keeps its header map for a later response.
+pub(crate) fn recycle(head: &mut Parts) {
+    head.uri = http::Uri::default();
+    let mut map = std::mem::take(&mut head.headers);
     SPARE_MAPS.with_borrow_mut(|spare| {
         if spare.len() < MOST_SPARE_MAPS && (USUAL_HEADERS..=2 * USUAL_HEADERS).contains(&map.capacity()) {
             map.clear();

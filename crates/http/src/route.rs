@@ -1,6 +1,7 @@
 //! Passes each request to its route, and refuses requests while the node is overloaded.
 
 use std::{
+    convert::Infallible,
     rc::Rc,
     time::{Duration, Instant},
 };
@@ -28,9 +29,12 @@ use crate::{
 pub(crate) const LONGEST_SILENCE: Duration = Duration::from_secs(2);
 
 /// Answers one request. Every error becomes a problem document.
-pub(crate) async fn answer<S: Service>(connection: Rc<Connection<S>>, request: http::Request<Incoming>) -> Response {
+pub(crate) async fn answer<S: Service>(
+    connection: Rc<Connection<S>>,
+    request: http::Request<Incoming>,
+) -> Result<Response, Infallible> {
     let began = Instant::now();
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
     connection.trace.begin(&head, began);
     let is_read = verb_of(&head.method) == Some(Verb::Get);
     let start_of_events = feed::start_of_events(&head);
@@ -38,7 +42,7 @@ pub(crate) async fn answer<S: Service>(connection: Rc<Connection<S>>, request: h
     let is_last = version == Version::HTTP_10 && !has_keep_alive(&head.headers);
     let sharing = connection.server.limits.sites.sharing(&head.headers);
     let body = RequestBody::new(body, Rc::clone(&connection.activity));
-    let (route, handled) = check_and_dispatch(&connection, head, body).await;
+    let (route, handled) = check_and_dispatch(&connection, &mut head, body).await;
     let status = handled.as_ref().map_or_else(Problem::status, Response::status);
     if handled.as_ref().is_err_and(Problem::is_overload) {
         increment(&connection.server.metrics.overloaded);
@@ -83,7 +87,7 @@ pub(crate) async fn answer<S: Service>(connection: Rc<Connection<S>>, request: h
     if !matches!(connection.activity.phase(), Phase::Stream | Phase::Waiting) {
         connection.activity.enter(Phase::Answering);
     }
-    response
+    Ok(response)
 }
 
 /// Whether an HTTP/1.0 client wants to use the connection again.
@@ -95,22 +99,22 @@ fn has_keep_alive(headers: &HeaderMap) -> bool {
 
 async fn check_and_dispatch<S: Service>(
     connection: &Rc<Connection<S>>,
-    head: Parts,
+    head: &mut Parts,
     body: RequestBody,
 ) -> (Route, Handled) {
     let sites = &connection.server.limits.sites;
-    if let Err(problem) = request_head::check(&head, sites, &connection.activity) {
+    if let Err(problem) = request_head::check(head, sites, &connection.activity) {
         connection.activity.cut_short();
         return (Route::None, Err(problem));
     }
-    if let Some(response) = sites.answer_preflight(&head) {
+    if let Some(response) = sites.answer_preflight(head) {
         return (Route::None, Ok(response));
     }
     let target = Target::of(head.uri.path());
     if connection.server.security.has_tls()
-        && let Err(problem) = Box::pin(check_caller(connection, &head, target.as_ref().ok())).await
+        && let Err(problem) = Box::pin(check_caller(connection, head, target.as_ref().ok())).await
     {
-        discard(&head, body).await;
+        discard(head, body).await;
         connection.pause_if_limited();
         return (Route::None, Err(problem));
     }
@@ -120,16 +124,12 @@ async fn check_and_dispatch<S: Service>(
     };
     // Strangers must not be able to fill the collector of traces.
     let is_stranger = target.is_public() && connection.identify().is_err();
-    if !is_stranger
-        && let Err(problem) = connection
-            .trace
-            .set_target(&target, &head, &connection.server.telemetry)
-    {
+    if !is_stranger && let Err(problem) = connection.trace.set_target(&target, head, &connection.server.telemetry) {
         return (Route::None, Err(problem));
     }
-    connection.note_request((!target.is_about_data()).then_some(&head));
+    connection.note_request((!target.is_about_data()).then_some(head));
     if matches!(target.resource.kind(), Kind::Monitoring | Kind::Public) {
-        return (Route::Operations, operations::handle(connection, &target, &head).await);
+        return (Route::Operations, operations::handle(connection, &target, head).await);
     }
     if let Err(problem) = check_own_headers(&head.headers) {
         return (Route::None, Err(problem));
@@ -143,7 +143,7 @@ async fn check_and_dispatch<S: Service>(
         Some(entered) => dispatch(connection, target, head, body, entered).await,
         None => {
             let pause = connection.server.refuse();
-            discard(&head, body).await;
+            discard(head, body).await;
             connection.activity.pause(pause.min(LONGEST_SILENCE));
             let problem = OVERLOADED
                 .because("too many requests are in progress; nothing was done, so retry")
@@ -196,11 +196,11 @@ fn check_own_headers(headers: &HeaderMap) -> Result<(), Problem> {
 async fn dispatch<S: Service>(
     connection: &Rc<Connection<S>>,
     target: Target,
-    head: Parts,
+    head: &mut Parts,
     body: RequestBody,
     entered: Entered,
 ) -> (Route, Handled) {
-    let checked = write_headers::check(&head, target.resource).and_then(|()| target.verb(&head.method));
+    let checked = write_headers::check(head, target.resource).and_then(|()| target.verb(&head.method));
     let verb = match checked.and_then(|verb| check_name(&target, verb).map(|()| verb)) {
         Ok(verb) => verb,
         Err(problem) => return (Route::None, Err(problem)),
@@ -212,20 +212,36 @@ async fn dispatch<S: Service>(
             Verb::Put => kv::put(connection, bucket, key, head, body).await,
             Verb::Delete => kv::delete(connection, bucket, key, head).await,
             // The table has refused `PATCH`.
-            Verb::Post | Verb::Patch => Box::pin(change::post(connection, bucket, key, head, body)).await,
+            Verb::Post | Verb::Patch => Box::pin(change::post(connection, bucket, key, take(head), body)).await,
         },
         // Less frequent routes are boxed, because every connection's future is as large as the largest route inside it.
-        (Resource::Keys, Named::Bucket(bucket)) => Box::pin(list::page(connection, bucket, head)).await,
-        (Resource::Changes, Named::Bucket(bucket)) => Box::pin(feed::read(connection, bucket, head, entered)).await,
-        (Resource::Batch, _) => Box::pin(batch::run(connection, head, body, entered)).await,
-        (Resource::BackupPage, Named::Bucket(bucket)) => Box::pin(backup::page(connection, bucket, head)).await,
-        (Resource::Inventory, _) => Box::pin(follow::inventory(connection, head, body)).await,
-        (Resource::Follow, Named::Bucket(bucket)) => {
-            Box::pin(follow::page(connection, bucket, head, body, entered)).await
+        (Resource::Keys, Named::Bucket(bucket)) => Box::pin(list::page(connection, bucket, take(head))).await,
+        (Resource::Changes, Named::Bucket(bucket)) => {
+            Box::pin(feed::read(connection, bucket, take(head), entered)).await
         }
-        (resource, named) => Box::pin(admin::handle(connection, Target { resource, named }, verb, head, body)).await,
+        (Resource::Batch, _) => Box::pin(batch::run(connection, take(head), body, entered)).await,
+        (Resource::BackupPage, Named::Bucket(bucket)) => Box::pin(backup::page(connection, bucket, take(head))).await,
+        (Resource::Inventory, _) => Box::pin(follow::inventory(connection, take(head), body)).await,
+        (Resource::Follow, Named::Bucket(bucket)) => {
+            Box::pin(follow::page(connection, bucket, take(head), body, entered)).await
+        }
+        (resource, named) => {
+            Box::pin(admin::handle(
+                connection,
+                Target { resource, named },
+                verb,
+                take(head),
+                body,
+            ))
+            .await
+        }
     };
     (route, handled)
+}
+
+/// The frequent routes borrow the head, because each `async fn` would copy it twice.
+fn take(head: &mut Parts) -> Parts {
+    std::mem::replace(head, http::Request::new(()).into_parts().0)
 }
 
 /// Refuses new data in buckets whose names HTTP clients cannot send.

@@ -1,7 +1,6 @@
 //! Accepts connections and serves them, and drains them on shutdown.
 
 use std::{
-    convert::Infallible,
     future::poll_fn,
     io::{self, Write as _},
     net::SocketAddr,
@@ -299,7 +298,7 @@ async fn run<S: Service>(open: Rc<Connection<S>>, stream: TcpStream) {
     let service = service_fn(|request| {
         let connection = Rc::clone(&open);
         connection.activity.begin_request();
-        async move { Ok::<_, Infallible>(route::answer(connection, request).await) }
+        route::answer(connection, request)
     });
     let mut connection = pin!(
         http1::Builder::new()

@@ -7,6 +7,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde::{Serialize, Serializer};
 
+use crate::lookup::Lookup as _;
 use crate::response::{self, Body, Response};
 
 /// One value as JSON.
@@ -106,7 +107,7 @@ impl Form {
     pub(crate) fn of(headers: &HeaderMap) -> Form {
         let (mut multipart, mut json) = (0, 0);
         // Most clients send `*/*`, which is too short to name one of these types.
-        let lines = headers.get_all(header::ACCEPT).iter();
+        let lines = headers.all(header::ACCEPT);
         for line in lines.filter(|line| line.len() >= "multipart/*".len()) {
             for range in line.to_str().unwrap_or_default().split(',') {
                 let (media, quality) = media_range(range);

@@ -15,6 +15,7 @@ use std::{collections::BTreeSet, net::IpAddr};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts};
 
 use crate::{
+    lookup::Lookup as _,
     problem::{CROSS_SITE, FOREIGN_HOST, Problem},
     response::{self, Body, Response},
 };
@@ -71,12 +72,12 @@ impl Sites {
     /// Refuses what a browser sends for a page that may not do this.
     pub(crate) fn check(&self, head: &Parts) -> Result<(), Problem> {
         let headers = &head.headers;
-        let origin = headers.get(header::ORIGIN);
+        let origin = headers.first(header::ORIGIN);
         if origin.is_some_and(|origin| self.allows(origin)) {
             return Ok(());
         }
         if is_from_browser_without_tls(headers)
-            && let Some(host) = headers.get(header::HOST).and_then(|host| host.to_str().ok())
+            && let Some(host) = headers.first(header::HOST).and_then(|host| host.to_str().ok())
             && self.is_foreign(host)
         {
             return Err(foreign_host(host));
@@ -113,7 +114,7 @@ impl Sites {
         if !self.allows_all && self.origins.is_empty() {
             return Sharing::Never;
         }
-        let origin = headers.get(header::ORIGIN).filter(|origin| self.allows(origin));
+        let origin = headers.first(header::ORIGIN).filter(|origin| self.allows(origin));
         if self.allows_all {
             Sharing::WithAll(origin.cloned())
         } else {
@@ -173,7 +174,7 @@ impl Sharing {
 
 /// Whether a browser asks for permission to send another request.
 fn is_preflight(head: &Parts) -> bool {
-    head.method == Method::OPTIONS && head.headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
+    head.method == Method::OPTIONS && head.headers.has(header::ACCESS_CONTROL_REQUEST_METHOD)
 }
 
 /// Whether the request may come from a browser that has not checked the name of the server. TLS proves the name.
@@ -182,21 +183,21 @@ fn is_preflight(head: &Parts) -> bool {
 /// `Sec-Fetch-Mode` and accept Brotli. The few programs that send `Accept-Language` do one of these, too.
 fn is_from_browser_without_tls(headers: &HeaderMap) -> bool {
     let accepts_brotli = |encodings: &HeaderValue| encodings.as_bytes().windows(2).any(|pair| pair == b"br");
-    headers.contains_key(header::ACCEPT_LANGUAGE)
-        && !headers.contains_key(SEC_FETCH_MODE)
-        && !headers.get(header::ACCEPT_ENCODING).is_some_and(accepts_brotli)
+    headers.has(header::ACCEPT_LANGUAGE)
+        && !headers.has(SEC_FETCH_MODE)
+        && !headers.first(header::ACCEPT_ENCODING).is_some_and(accepts_brotli)
 }
 
 /// Whether a program has sent the request, or a browser for a page of the node's own origin.
 fn is_from_own_page(headers: &HeaderMap, origin: Option<&HeaderValue>) -> bool {
-    if let Some(site) = headers.get(SEC_FETCH_SITE) {
+    if let Some(site) = headers.first(SEC_FETCH_SITE) {
         // `none` is the user, for example with a bookmark.
         return site == "same-origin" || site == "none";
     }
     let Some(origin) = origin else { return true };
     // Some proxies replace `Host`, and say what it was. Further proxies add their own names after it. A page cannot send this header to another
     // origin.
-    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    let host = headers.first(header::HOST).and_then(|host| host.to_str().ok());
     let forwarded = headers.get("x-forwarded-host").and_then(|hosts| hosts.to_str().ok());
     let first = forwarded.and_then(|hosts| hosts.split(',').next()).map(str::trim);
     [host, first]

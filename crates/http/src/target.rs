@@ -3,7 +3,9 @@
 use annulus_api::routes::{Kind, Resource, Verb};
 use annulus_coordinator::{AccountName, ConsumerName, LinkName, Serial, SerialError};
 use annulus_ring::{Bucket, Key};
+use bytes::Bytes;
 use http::{HeaderValue, Method, header};
+use smallvec::SmallVec;
 
 use crate::{
     parameters::invalid,
@@ -140,7 +142,9 @@ pub(crate) fn consumer_name(text: &str) -> Result<ConsumerName, Problem> {
 /// Parses a key in a path. Every byte counts: `a//b` and `a/b` are different keys.
 fn key(text: &str) -> Result<Key, Problem> {
     let bytes = decode_path(text).map_err(|bad| INVALID_KEY.because(escape(bad)))?;
-    Key::parse(bytes.into_owned()).map_err(|error| {
+    // The key is cloned. This way, one of usual length shares an allocation with its reference count.
+    let bytes = Bytes::from_owner(SmallVec::<[u8; 64]>::from_slice(&bytes));
+    Key::parse(bytes).map_err(|error| {
         INVALID_KEY
             .because(error.to_string())
             .fact("limit", annulus_ring::MAX_KEY_BYTES)

@@ -13,6 +13,7 @@ use http::{HeaderName, HeaderValue, Method, header, request::Parts};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use self::parent::TraceParent;
+use crate::lookup::Lookup as _;
 use crate::parameters;
 use crate::problem::Problem;
 use crate::response::{Response, write_hexadecimal};
@@ -140,11 +141,10 @@ impl Trace {
     /// A new request has arrived.
     pub(crate) fn begin(&self, head: &Parts, began: Instant) {
         let id = request_id_from_client(head).map_or_else(|| self.new_id(), Id::Given);
-        self.current.replace(Current {
-            parent: TraceParent::of(&head.headers),
-            method: head.method.clone(),
-            ..Current::new(began, id)
-        });
+        let mut current = self.current.borrow_mut();
+        *current = Current::new(began, id);
+        current.parent = TraceParent::of(&head.headers);
+        current.method = head.method.clone();
     }
 
     fn new_id(&self) -> Id {
@@ -263,7 +263,7 @@ impl<S: Service> Connection<S> {
 
 /// The ID that a client or proxy has given to the request, if it is safe to show in headers and logs.
 fn request_id_from_client(head: &Parts) -> Option<HeaderValue> {
-    let id = head.headers.get(REQUEST_ID)?.as_bytes();
+    let id = head.headers.first(REQUEST_ID)?.as_bytes();
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.:/+=@|".contains(byte);
     let is_usable = (1..=MAX_ID_BYTES).contains(&id.len()) && id.iter().all(is_plain);
     // A copy, because the header refers to the connection's read buffer.

@@ -15,7 +15,9 @@ use annulus_api::routes::Resource;
 use http::{Method, Version, header, request::Parts};
 
 use crate::{
-    headers, parameters,
+    headers,
+    lookup::Lookup as _,
+    parameters,
     problem::{INVALID_HEADER, LENGTH_REQUIRED, Problem},
 };
 
@@ -53,7 +55,7 @@ pub(crate) fn check(head: &Parts, resource: Resource) -> Result<(), Problem> {
 
 /// `curl -C - -T FILE` sends such a part (RFC 9110 §14.5).
 fn refuse_part(head: &Parts) -> Result<(), Problem> {
-    if head.headers.contains_key(header::CONTENT_RANGE) {
+    if head.headers.has(header::CONTENT_RANGE) {
         let detail = "content-range: a part of a value cannot be written, and nothing was; send the whole value";
         Err(INVALID_HEADER.because(detail).fact("header", "content-range"))
     } else {
@@ -64,7 +66,7 @@ fn refuse_part(head: &Parts) -> Result<(), Problem> {
 /// In HTTP/1.0, a body may end with the connection. The server then takes it for an empty one. Operations on keys call this only if they need a
 /// body.
 pub(crate) fn require_length(head: &Parts) -> Result<(), Problem> {
-    if head.version == Version::HTTP_10 && !head.headers.contains_key(header::CONTENT_LENGTH) {
+    if head.version == Version::HTTP_10 && !head.headers.has(header::CONTENT_LENGTH) {
         Err(LENGTH_REQUIRED
             .because("an HTTP/1.0 request needs a Content-Length, also for an empty body; nothing was written"))
     } else {

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use annulus_causality::{Version, revision_of};
 use annulus_coordinator::{Answer, Condition, Failure, Found, KeyRequest, NewValue, Operation, Options, Written};
 use annulus_ring::{Bucket, Key};
-use http::{HeaderName, HeaderValue, StatusCode, header, request::Parts};
+use http::{HeaderValue, StatusCode, header, request::Parts};
 
 use super::{strong, unexpected, wait};
 use crate::{
@@ -15,6 +15,7 @@ use crate::{
     gate::Entered,
     headers::{self, Session},
     idempotency::Keyed,
+    lookup::Lookup as _,
     parameters::{self, ReadParameters, Wanted},
     problem::{self, Handled, INVALID_CONTEXT, NO_SUCH_KEY, NOT_IN_RANGE, Problem, json_bytes},
     range::WantedRange,
@@ -28,7 +29,7 @@ pub(crate) async fn read<S: Service>(
     connection: &Rc<Connection<S>>,
     bucket: Bucket,
     key: Key,
-    head: Parts,
+    head: &mut Parts,
     entered: Entered,
 ) -> Handled {
     let ReadParameters { options, wanted, wait } = parameters::of_read(head.uri.query())?;
@@ -36,8 +37,8 @@ pub(crate) async fn read<S: Service>(
         conditions: ReadConditions::of(&head.headers)?,
         session: Session::of(&head.headers)?,
         form: Form::of(&head.headers),
-        range: WantedRange::of(&head),
-        has_context: head.headers.contains_key(response::CONTEXT),
+        range: WantedRange::of(head),
+        has_context: head.headers.has(response::CONTEXT),
         options,
         wanted,
     };
@@ -78,18 +79,19 @@ impl Read {
         } else {
             None
         };
-        let mut called = call(connection, self.session, request, (&bucket, &key)).await;
-        match &mut called {
-            Ok((Answer::Found(found), _)) => turns.end(turn, &mut found.versions),
+        let mut answer = ask(connection, self.session, request).await;
+        let session = take_session(&mut answer);
+        match &mut answer {
+            Ok(Answer::Found(found)) => turns.end(turn, &mut found.versions),
             // A failure says nothing about the size of values.
             _ => drop(turn),
         }
-        match called? {
-            (Answer::Found(found), _) if self.has_context && revision_of(found.etag).is_some() => {
+        match answer {
+            Ok(Answer::Found(found)) if self.has_context && revision_of(found.etag).is_some() => {
                 let problem = INVALID_CONTEXT.because("a strong bucket has no Annulus-Context; leave it out");
                 Err(about(problem, &bucket, &key))
             }
-            (Answer::Found(found), session) => {
+            Ok(Answer::Found(found)) => {
                 let is_stale = self.options.is_stale && revision_of(found.etag).is_some();
                 let mut response = respond(found, &self.conditions, (self.form, self.wanted), (&bucket, &key));
                 if let Some(range) = self.range.filter(|_| self.wanted != Wanted::Exact) {
@@ -100,28 +102,36 @@ impl Read {
                         .headers_mut()
                         .insert(response::STALE, HeaderValue::from_static("true"));
                 }
-                if let Some((name, token)) = session {
-                    response.headers_mut().insert(name, token);
+                if let Some(token) = session {
+                    response.headers_mut().insert(response::SESSION, token);
                 }
                 Ok(response)
             }
-            _ => Err(unexpected()),
+            Ok(_) => Err(unexpected()),
+            Err(problem) => Err(about(problem, &bucket, &key)),
         }
     }
 }
 
 /// Sends the request to the node.
-pub(super) async fn ask<S: Service>(
+///
+/// An `async fn` would copy the request into its future, and out again.
+#[inline]
+pub(super) fn ask<S: Service>(
     connection: &Rc<Connection<S>>,
     session: Session,
     request: KeyRequest,
-) -> Result<Answer, Problem> {
+) -> impl Future<Output = Result<Answer, Problem>> {
     let condition = match &request.operation {
         Operation::Write { condition, .. } => condition.clone(),
         _ => None,
     };
-    let reply = connection.ask(session.with(request)).await;
-    reply.map_err(|failure| match (failure, condition) {
+    let reply = connection.ask(session.with(request));
+    async move { reply.await.map_err(|failure| problem_of(failure, condition)) }
+}
+
+fn problem_of(failure: Failure, condition: Option<Condition>) -> Problem {
+    match (failure, condition) {
         (Failure::ConditionFailed { etag, region }, Some(condition)) => {
             conditions::failed(&condition, etag).in_region(region.as_deref())
         }
@@ -129,21 +139,17 @@ pub(super) async fn ask<S: Service>(
             "the counter has changed since this Annulus-Context was read; read it again, or delete it without a context",
         ),
         (failure, _) => failure.into(),
-    })
+    }
 }
 
-/// Sends the request to the node. Returns the answer and, in a session, the `Annulus-Session` header.
-async fn call<S: Service>(
-    connection: &Rc<Connection<S>>,
-    session: Session,
-    request: KeyRequest,
-    (bucket, key): (&Bucket, &Key),
-) -> Result<(Answer, Option<(HeaderName, HeaderValue)>), Problem> {
-    let reply = ask(connection, session, request).await;
-    match reply.map_err(|problem| about(problem, bucket, key))? {
-        Answer::InSession { token, answer } => Ok((*answer, Some((response::SESSION, response::token(token))))),
-        answer => Ok((answer, None)),
-    }
+/// In a session, takes the value of `Annulus-Session` out of the answer.
+fn take_session(answer: &mut Result<Answer, Problem>) -> Option<HeaderValue> {
+    let Ok(Answer::InSession { token, answer: inner }) = answer else {
+        return None;
+    };
+    let token = response::token(std::mem::take(token));
+    *answer = Ok(std::mem::replace(inner, Answer::Dropped));
+    Some(token)
 }
 
 fn respond(
@@ -297,7 +303,7 @@ pub(crate) async fn put<S: Service>(
     connection: &Rc<Connection<S>>,
     bucket: Bucket,
     key: Key,
-    head: Parts,
+    head: &mut Parts,
     body: RequestBody,
 ) -> Handled {
     let (options, expiry) = parameters::put_options(head.uri.query())?;
@@ -306,7 +312,7 @@ pub(crate) async fn put<S: Service>(
     let session = Session::of(&head.headers)?;
     let content_type = headers::content_type(&head.headers)?;
     let meta = headers::meta(&head.headers)?;
-    let keyed = Keyed::of(&head);
+    let keyed = Keyed::of(head);
     response::recycle(head);
     let server = &connection.server;
     let (value, _held) = body.read(server.limits.max_value_bytes, &server.gate).await?;
@@ -345,13 +351,13 @@ pub(crate) async fn delete<S: Service>(
     connection: &Rc<Connection<S>>,
     bucket: Bucket,
     key: Key,
-    head: Parts,
+    head: &mut Parts,
 ) -> Handled {
     let options = parameters::options(head.uri.query())?;
     let condition = conditions::of_write(&head.headers)?;
     let token = headers::context(&head.headers)?;
     let session = Session::of(&head.headers)?;
-    let keyed = Keyed::of(&head);
+    let keyed = Keyed::of(head);
     response::recycle(head);
     let idempotency = match keyed {
         Some(keyed) => Box::pin(keyed.complete(connection, (&bucket, key.as_bytes()), b"")).await?,
@@ -401,7 +407,9 @@ pub(super) async fn find<S: Service>(
         seen: None,
         idempotency: None,
     };
-    match call(connection, session, request, (bucket, key)).await?.0 {
+    let mut answer = ask(connection, session, request).await;
+    take_session(&mut answer);
+    match answer.map_err(|problem| about(problem, bucket, key))? {
         Answer::Found(found) => Ok(found),
         _ => Err(unexpected()),
     }
@@ -437,15 +445,18 @@ pub(super) async fn write<S: Service>(
         return Box::pin(strong::refuse_unless_done(connection, request, session, *refusal)).await;
     }
     let (bucket, key) = (request.bucket.clone(), request.key.clone());
-    match call(connection, session, request, (&bucket, &key)).await? {
-        (Answer::Written(written), session) => {
+    let mut answer = ask(connection, session, request).await;
+    let session = take_session(&mut answer);
+    match answer {
+        Ok(Answer::Written(written)) => {
             let mut response = no_content(written);
-            if let Some((name, token)) = session {
-                response.headers_mut().insert(name, token);
+            if let Some(token) = session {
+                response.headers_mut().insert(response::SESSION, token);
             }
             Ok(response)
         }
-        _ => Err(unexpected()),
+        Ok(_) => Err(unexpected()),
+        Err(problem) => Err(about(problem, &bucket, &key)),
     }
 }
 

@@ -2,6 +2,8 @@
 
 use http::{HeaderMap, HeaderName};
 
+use crate::lookup::Lookup as _;
+
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 
 /// The caller's place in a distributed trace.
@@ -18,7 +20,7 @@ pub struct TraceParent {
 impl TraceParent {
     /// An invalid or repeated header is ignored, as the standard says.
     pub(super) fn of(headers: &HeaderMap) -> Option<TraceParent> {
-        let mut all = headers.get_all(TRACEPARENT).iter();
+        let mut all = headers.all(TRACEPARENT);
         let only = all.next().filter(|_| all.next().is_none())?;
         TraceParent::parse(only.to_str().ok()?)
     }
