@@ -3,6 +3,7 @@
 //! Batching makes many inputs share one engine batch, one sync, and one socket write per peer.
 
 use std::cell::RefCell;
+use std::ops::Range;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -29,6 +30,11 @@ use super::syncer::{Report, SyncThread};
 
 /// Minimum time between two checks of the data directory and its free space. Heartbeats ensure that there are enough rounds.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// While this many inputs wait, [`Driver::gather`] looks for more. A single client is not delayed, and a large round would gain nothing.
+const GATHERED_INPUTS: Range<usize> = 2..64;
+/// How often it looks at most.
+const GATHERING_LOOKS: usize = 3;
 
 /// A node, shared between the driver, its connections and the metrics.
 pub(crate) struct NodeCell {
@@ -142,12 +148,37 @@ impl Driver<'_> {
                     // The timer fires only at the next whole millisecond. Background work would take that for the length of its step.
                     () = tokio::task::yield_now(), if is_overdue => break,
                 }
-                self.readers.take(&mut inputs);
-                self.inbox.take(&mut inputs);
-                self.clients.take(&mut inputs);
+                self.gather().await;
+                self.take_waiting(&mut inputs);
                 if inputs.is_empty() && !timer.is_elapsed() {
                     self.set(timer.as_mut());
                 }
+            }
+        }
+    }
+
+    fn take_waiting(&mut self, inputs: &mut Vec<Input>) {
+        if let Ok(report) = self.reports.try_recv() {
+            inputs.push(self.on_report(Some(report)));
+        }
+        self.readers.take(inputs);
+        self.inbox.take(inputs);
+        self.clients.take(inputs);
+    }
+
+    /// Reads what has reached the sockets since the last poll, without waiting for more. That is cheaper than a second round, which would write to
+    /// each peer again.
+    async fn gather(&self) {
+        let waiting = || self.inbox.len() + self.clients.queued();
+        for _ in 0..GATHERING_LOOKS {
+            let before = waiting();
+            if !GATHERED_INPUTS.contains(&before) {
+                return;
+            }
+            // Usually tokio polls the sockets now, and runs their tasks first. If it does not, the round is only smaller.
+            tokio::task::yield_now().await;
+            if waiting() == before {
+                return;
             }
         }
     }
