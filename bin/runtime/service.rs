@@ -296,7 +296,7 @@ mod tests {
         ] {
             let (clients, service) = start();
             clients.open();
-            let mut reply = service.queue(request).unwrap();
+            let mut reply = service.queue(request);
             clients.take(&mut Vec::new());
             clients.close("stopping");
             assert_eq!(reply.try_recv().unwrap().unwrap_err().outcome(), Outcome::Unknown);
@@ -306,10 +306,12 @@ mod tests {
     #[test]
     fn a_request_is_answered_once_and_late_answers_are_ignored() {
         let (clients, service) = start();
-        assert!(matches!(service.queue(Request::Ready), Err(Failure::NotReady { reason }) if reason == "opening"));
+        assert!(
+            matches!(service.queue(Request::Ready).try_recv().unwrap(), Err(Failure::NotReady { reason }) if reason == "opening")
+        );
         clients.open();
-        let mut first = service.queue(Request::Ready).unwrap();
-        let mut second = service.queue(Request::Ready).unwrap();
+        let mut first = service.queue(Request::Ready);
+        let mut second = service.queue(Request::Ready);
         let mut inputs = Vec::new();
         clients.take(&mut inputs);
         let [Input::Client { id: first_id, .. }, Input::Client { id: second_id, .. }] = &inputs[..] else {
@@ -339,7 +341,7 @@ mod tests {
             })
         };
         let in_progress = |wait| {
-            let _answered = service.queue(changes(wait)).unwrap();
+            let _answered = service.queue(changes(wait));
             let requests = clients.queue.requests();
             requests.as_ref().unwrap().last().unwrap().1._admitted.is_some()
         };
@@ -351,9 +353,9 @@ mod tests {
     fn when_the_node_closes_the_outcome_of_writes_in_progress_is_unknown() {
         let (clients, service) = start();
         clients.open();
-        let mut written = service.queue(write()).unwrap();
+        let mut written = service.queue(write());
         clients.take(&mut Vec::new());
-        let mut read = service.queue(Request::Ready).unwrap();
+        let mut read = service.queue(Request::Ready);
         clients.close("the disk failed");
         assert!(matches!(
             written.try_recv().unwrap(),
@@ -363,7 +365,10 @@ mod tests {
             })
         ));
         assert!(matches!(read.try_recv().unwrap(), Err(Failure::NotReady { reason }) if reason == "the disk failed"));
-        assert!(matches!(service.queue(write()), Err(Failure::NotReady { .. })));
+        assert!(matches!(
+            service.queue(write()).try_recv().unwrap(),
+            Err(Failure::NotReady { .. })
+        ));
     }
 
     #[test]

@@ -30,6 +30,11 @@ const LEISURE: f64 = 16.0;
 /// A node with more data is faster, so that it checks all of it within this time, if its rate allows that.
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
+/// The bytes per second of a pass that takes a day, within these bounds.
+fn daily_rate(stored_bytes: u64, least: f64, most: f64) -> f64 {
+    (stored_bytes as f64 / DAY.as_secs_f64()).clamp(least, most)
+}
+
 /// How much one step reads. With small records, that takes about a millisecond.
 const SCRUB_BYTES: usize = 16 << 10;
 
@@ -129,7 +134,7 @@ impl Scrub {
         if self.size_due <= now {
             (self.stored_bytes, self.size_due) = (cx.store.replica.stored_size().bytes, now + settings.scrub_interval);
         }
-        (self.stored_bytes as f64 / DAY.as_secs_f64()).clamp(least, limit)
+        daily_rate(self.stored_bytes, least, limit)
     }
 }
 
@@ -190,7 +195,8 @@ mod tests {
 
     #[test]
     fn all_data_is_checked_daily_if_the_rate_allows_it() {
-        let hours = |bytes: u64| (bytes as f64 / needed_rate(4 << 20, bytes) / 3600.0).round() as u64;
+        let limit = f64::from(4 << 20);
+        let hours = |bytes: u64| (bytes as f64 / daily_rate(bytes, limit / LEISURE, limit) / 3600.0).round() as u64;
         assert_eq!([1 << 30, 100 << 30, 1 << 40].map(hours), [1, 24, 73]);
     }
 }
