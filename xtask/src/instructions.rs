@@ -11,8 +11,8 @@ use crate::programs;
 /// The tests in `crates/node/tests/cluster/costs.rs`, with the budget for one request in thousands of instructions. All nodes together,
 /// without HTTP, sockets and disks.
 const BUDGETS: [(&str, u64); 3] = [
-    ("a_write_at_its_coordinator", 162),
-    ("a_write_that_is_forwarded", 205),
+    ("a_write_at_its_coordinator", 157),
+    ("a_write_that_is_forwarded", 198),
     ("a_read", 42),
 ];
 

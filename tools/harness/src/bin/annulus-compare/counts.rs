@@ -24,8 +24,8 @@ type Counts = [f64; COUNTED.len()];
 /// For a release build. The program must have its symbols, or no allocations are counted.
 #[cfg(not(debug_assertions))]
 const BUDGETS: [(Operation, &str, Counts); 2] = [
-    (Operation::Write, "PUT", [265_000.0, 21_500.0, 92.0, 45.0]),
-    (Operation::Read, "GET", [82_000.0, 7900.0, 15.5, 9.3]),
+    (Operation::Write, "PUT", [265_000.0, 21_500.0, 90.0, 45.0]),
+    (Operation::Read, "GET", [82_000.0, 7900.0, 14.5, 9.3]),
 ];
 
 /// For the program that the tests have built, without incremental compilation. CI's machine is busy, so the writes take longer there, and nodes
