@@ -31,7 +31,7 @@ use super::syncer::{Report, SyncThread};
 /// Minimum time between two checks of the data directory and its free space. Heartbeats ensure that there are enough rounds.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// While this many inputs wait, [`Driver::gather`] looks for more. A single client is not delayed, and a large round would gain nothing.
+/// While this many inputs wait, [`Driver::gather`] looks for more. A single input is not delayed, and a large round would gain nothing.
 const GATHERED_INPUTS: Range<usize> = 2..64;
 /// How often it looks at most.
 const GATHERING_LOOKS: usize = 3;

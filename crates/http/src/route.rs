@@ -239,7 +239,7 @@ async fn dispatch<S: Service>(
     (route, handled)
 }
 
-/// The frequent routes borrow the head, because each `async fn` would copy it twice.
+/// Moves the head out for a boxed route. The frequent routes borrow it, because each `async fn` would copy it twice.
 fn take(head: &mut Parts) -> Parts {
     std::mem::replace(head, http::Request::new(()).into_parts().0)
 }

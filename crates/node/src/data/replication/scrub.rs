@@ -118,7 +118,7 @@ impl Scrub {
         }
     }
 
-    /// The bytes per second after a step that has read so many. Each record is a random read, and clients need the processor and the disk too.
+    /// The bytes per second after a step that has read `bytes`. Each record is a random read, and clients need the processor and the disk too.
     fn rate_after(&mut self, cx: &Context<'_>, bytes: usize) -> f64 {
         let (settings, now) = (cx.cluster.settings(), cx.cluster.now());
         let limit = settings.scrub_bytes_per_second as f64;
