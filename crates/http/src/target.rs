@@ -142,7 +142,7 @@ pub(crate) fn consumer_name(text: &str) -> Result<ConsumerName, Problem> {
 /// Parses a key in a path. Every byte counts: `a//b` and `a/b` are different keys.
 fn key(text: &str) -> Result<Key, Problem> {
     let bytes = decode_path(text).map_err(|bad| INVALID_KEY.because(escape(bad)))?;
-    // The key is cloned. This way, one of usual length shares an allocation with its reference count.
+    // With a `Vec`, the first clone of the key would need a second allocation.
     let bytes = Bytes::from_owner(SmallVec::<[u8; 64]>::from_slice(&bytes));
     Key::parse(bytes).map_err(|error| {
         INVALID_KEY

@@ -26,7 +26,7 @@ const MAX_WAITING_BYTES: usize = 64 << 20;
 const MESSAGES_PER_REQUEST: usize = 4;
 
 impl Node {
-    /// A quick check that spares most inputs [`Node::queue_unless_ready`].
+    /// A quick check. If it is false, the input can skip [`Node::queue_unless_ready`].
     pub(super) fn may_have_to_wait(&self, input: &Input) -> bool {
         let replica = self.store.replica();
         let is_slow = if is_about_one_key(input) {
