@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import threading
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -92,7 +93,8 @@ def test_keys_that_always_fail_do_not_hold_up_the_others() -> None:
 
 def test_both_clients_start_the_time_of_a_request_when_it_is_its_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     limits: list[float] = []
-    now = 0.0
+    # A thread that waits for its turn compares its deadline with the real clock.
+    now = int(time.monotonic()) + 3600
 
     def pass_time() -> None:
         nonlocal now
