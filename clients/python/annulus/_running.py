@@ -52,6 +52,7 @@ def carry_out_together(plans: Sequence[Plan[Any]], pool: Pool) -> list[Any]:
     """This thread does its share, so it also works when no other thread can be started."""
     results: list[Any] = [None] * len(plans)
     remaining = deque(enumerate(plans))
+    raised: list[BaseException] = []
 
     def work() -> None:
         while remaining:
@@ -61,9 +62,16 @@ def carry_out_together(plans: Sequence[Plan[Any]], pool: Pool) -> list[Any]:
                 return  # Another thread was faster.
             results[number] = carry_out(plan, pool)
 
+    def work_for_caller() -> None:
+        try:
+            work()
+        except BaseException as exception:
+            raised.append(exception)
+            remaining.clear()
+
     # The caller's context has its trace, and says whether requests are explained.
     contexts = [contextvars.copy_context() for _ in range(min(MAX_TOGETHER, len(plans)) - 1)]
-    threads = [threading.Thread(target=context.run, args=(work,), daemon=True) for context in contexts]
+    threads = [threading.Thread(target=context.run, args=(work_for_caller,), daemon=True) for context in contexts]
     try:
         with contextlib.suppress(RuntimeError):  # At the end of the program, no thread can be started.
             for thread in threads:
@@ -74,6 +82,8 @@ def carry_out_together(plans: Sequence[Plan[Any]], pool: Pool) -> list[Any]:
                 thread.join()
     finally:
         remaining.clear()  # After an exception, such as Ctrl-C, the rest is not sent.
+    if raised:
+        raise raised[0]
     return results
 
 

@@ -120,3 +120,19 @@ def test_both_clients_start_the_time_of_a_request_when_it_is_its_turn(monkeypatc
     client.bucket("b").put_many(ROWS, timeout=30)
     asyncio.run(async_client.bucket("b").put_many(ROWS, timeout=30))
     assert limits == [30] * (2 * 5 * MAX_TOGETHER)
+
+
+def test_an_exception_in_another_thread_reaches_the_caller(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise its keys would count as not sent, although a node may have stored them."""
+    caller, has_failed = threading.current_thread(), threading.Event()
+
+    def request(_: object, step: Attempt) -> Response:
+        if threading.current_thread() is not caller:
+            has_failed.set()
+            raise MemoryError
+        assert has_failed.wait(60)
+        return answer(step)
+
+    monkeypatch.setattr(_pool.Pool, "request", request)
+    with pytest.raises(MemoryError):
+        Client("http://a", discover=False).bucket("b").put_many(ROWS)
