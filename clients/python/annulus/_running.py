@@ -132,4 +132,9 @@ async def carry_out_together_async(plans: Iterable[Plan[Any]], pool: AsyncPool) 
         async with room:
             return await carry_out_async(plan, pool)
 
-    return await asyncio.gather(*map(one, plans))
+    tasks = [asyncio.create_task(one(plan)) for plan in plans]
+    try:
+        return await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()  # After an exception, the rest is not sent.

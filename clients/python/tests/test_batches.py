@@ -136,3 +136,24 @@ def test_an_exception_in_another_thread_reaches_the_caller(monkeypatch: pytest.M
     monkeypatch.setattr(_pool.Pool, "request", request)
     with pytest.raises(MemoryError):
         Client("http://a", discover=False).bucket("b").put_many(ROWS)
+
+
+def test_the_async_client_sends_nothing_after_an_exception(monkeypatch: pytest.MonkeyPatch) -> None:
+    sent: list[Attempt] = []
+
+    async def request(_: object, step: Attempt) -> Response:
+        sent.append(step)
+        await asyncio.sleep(0)
+        if step is sent[0]:
+            raise MemoryError
+        return answer(step)
+
+    async def main() -> None:
+        with pytest.raises(MemoryError):
+            await AsyncClient("http://a", discover=False).bucket("b").put_many(ROWS)
+        before = len(sent)
+        await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()}, return_exceptions=True)
+        assert len(sent) == before
+
+    monkeypatch.setattr(_async_pool.Pool, "request", request)
+    asyncio.run(main())
