@@ -8,6 +8,7 @@
 //! After a restart, the engine loads the last copy of the index (`snapshot.rs`), and applies the log since then again. Whatever fails,
 //! the log has all that the database lacks.
 
+mod cache_shares;
 mod cleaning;
 mod index;
 mod log;
@@ -25,6 +26,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
+use self::cache_shares::CacheShares;
 use self::cleaning::Cleaning;
 use self::index::{Found, HEAD_BYTES, Index, padded};
 use self::log::{Log, Replayed};
@@ -34,7 +36,7 @@ use self::record::{Head, Record};
 use self::small::Small;
 use self::snapshotting::Snapshot;
 use super::create::create_atomically;
-use super::fetch::{Fetch, Fetched, ReadTimes, SLOW_READ};
+use super::fetch::{BLOCK_BYTES, Fetch, Fetched, ReadTimes, SLOW_READ};
 use super::fjall::{FjallEngine, FjallOptions};
 use super::{
     Batch, Check, Engine, EngineError, EngineSize, Operation, Space, Stored, Syncer, Visit, check_free, checked,
@@ -71,7 +73,7 @@ const OWED_SHARE: u64 = 16;
 pub struct AppendOptions {
     /// The smallest size of a segment of the log, in bytes (default 64 MiB).
     pub segment_bytes: u64,
-    /// The limit of its caches, in bytes (default 128 MiB). A quarter is for small records, and the rest for objects.
+    /// The limit of its caches, in bytes (default 128 MiB). Small records take up to a quarter, and objects get the rest.
     pub cache_bytes: u64,
     /// While the disk has less free space than this (default 256 MiB), the log does not grow, and batches that do not fit into it fail with
     /// [`EngineError::Full`]. With less than a quarter of this, the background work stops, too.
@@ -117,6 +119,7 @@ pub struct AppendEngine {
     /// The bytes of batches since the last step of the background work.
     since_step: usize,
     recent: Recent,
+    shares: CacheShares,
     /// The keys of cached records that a scan has found damaged on the disk.
     endangered: RefCell<BTreeSet<Bytes>>,
     /// One of them is in the part of the log that a restart reads. Without a new snapshot, the engine would not open again.
@@ -143,8 +146,9 @@ impl AppendEngine {
     /// # Errors
     /// [`EngineError::Io`] also if another process uses the directory, [`EngineError::Corrupt`] if its files are damaged.
     pub fn open(path: &Path, options: AppendOptions) -> Result<AppendEngine, EngineError> {
+        let shares = CacheShares::of(options.cache_bytes);
         let small = FjallOptions {
-            cache_bytes: options.cache_bytes / 4,
+            cache_bytes: shares.small_limit(),
             reserve_bytes: 0,
             ..FjallOptions::default()
         };
@@ -203,6 +207,8 @@ impl AppendEngine {
             options,
             log,
             index,
+            recent: Recent::new(shares.object_limit(small.database().cached_bytes())),
+            shares,
             small,
             snapshot: Snapshot::Since(0),
             cleaning: None,
@@ -210,7 +216,6 @@ impl AppendEngine {
             owed: 0,
             counted_in: 0,
             since_step: 0,
-            recent: Recent::new(options.cache_bytes / 4 * 3),
             endangered: RefCell::default(),
             needs_snapshot: Cell::new(false),
             times: ReadTimes::of_keys(SLOW_READ),
@@ -293,6 +298,20 @@ impl AppendEngine {
         Ok(value)
     }
 
+    fn read_small(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        let value = self.small.get(space, key)?;
+        self.make_room_for_small(BLOCK_BYTES + value.as_ref().map_or(0, Bytes::len));
+        Ok(value)
+    }
+
+    /// Shrinks the cache of objects as the database's cache grows. Call it with about the bytes that were read there.
+    fn make_room_for_small(&self, read_bytes: usize) {
+        if self.shares.is_due_after(read_bytes) {
+            let used = self.small.database().cached_bytes();
+            self.recent.shrink_to(self.shares.object_limit(used));
+        }
+    }
+
     /// Reads a record that the index refers to. `None` if it is damaged.
     fn read(&self, head: [u8; HEAD_BYTES], at: Location) -> Result<Option<Record>, EngineError> {
         match self.recent.peek(head, at) {
@@ -355,11 +374,12 @@ impl AppendEngine {
 
     /// Gives a record another place in the log.
     fn put_again(&mut self, key: &Bytes, is_apart: bool, value: Option<&[u8]>) -> Result<(), EngineError> {
-        self.recent.remove(key);
-        self.put(key, is_apart, value).map(drop)
+        let at = self.put(key, is_apart, value)?;
+        self.recent.relocate(key, at, is_apart);
+        Ok(())
     }
 
-    /// Adds an object's record to the batch, and changes the index. The caller must replace or remove the key in the cache.
+    /// Adds an object's record to the batch, and changes the index. The caller must replace or relocate the key in the cache.
     fn put(&mut self, key: &Bytes, is_apart: bool, value: Option<&[u8]>) -> Result<Location, EngineError> {
         let head = Head::of_object(is_apart);
         let at = self.log.add(head, key, value);
@@ -466,14 +486,14 @@ impl Engine for AppendEngine {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         match space {
             Space::Object => self.read_object(key, None),
-            _ => self.small.get(space, key),
+            _ => self.read_small(space, key),
         }
     }
 
     fn get_checked(&self, space: Space, key: &[u8], check: &Check<'_>) -> Result<Option<Bytes>, EngineError> {
         match space {
             Space::Object => self.read_object(key, Some(check)),
-            _ => checked(self.small.get(space, key)?, check),
+            _ => checked(self.read_small(space, key)?, check),
         }
     }
 
@@ -533,7 +553,11 @@ impl Engine for AppendEngine {
             return Ok(());
         }
         if space != Space::Object {
-            return self.small.scan(space, from, until, visit);
+            self.make_room_for_small(BLOCK_BYTES);
+            return self.small.scan(space, from, until, &mut |key, value| {
+                self.make_room_for_small(key.len() + value.len());
+                visit(key, value)
+            });
         }
         for (head, at) in self.index.range(from, until) {
             let Some(record) = self.read_for_scan(head, at)? else {

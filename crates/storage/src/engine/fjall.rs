@@ -197,6 +197,21 @@ impl FjallEngine {
         &self.keyspaces[usize::from(space.tag()) - 1]
     }
 
+    /// Bytes in the block cache. fjall does not document this call, which locks every shard (about four per processor).
+    pub(super) fn cached_bytes(&self) -> u64 {
+        self.database.cache_size()
+    }
+
+    /// Moves a space's records from memory to tables, so that reads use the cache.
+    #[cfg(test)]
+    pub(super) fn write_tables(&self, space: Space) {
+        self.keyspace(space).rotate_memtable_and_wait().expect("the disk works");
+        // That does not wait if the worker has just sealed the memtable itself.
+        while self.keyspace(space).sealed_memtable_count() > 0 {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
     pub(super) fn greatest_key(&self, space: Space) -> Result<Option<Bytes>, EngineError> {
         let last = self.keyspace(space).last_key_value().map(fjall::Guard::key).transpose();
         let last = last.map_err(|error| classify("reading the last key", &error))?;

@@ -88,6 +88,19 @@ impl Recent {
         }
     }
 
+    /// Lowers the limit, and drops the records that no longer fit. A higher limit is ignored.
+    pub(super) fn shrink_to(&self, bytes: u64) {
+        let mut cache = self.used.borrow_mut();
+        if bytes < cache.capacity() {
+            cache.set_capacity(bytes);
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn bytes(&self) -> u64 {
+        self.used.borrow().weight()
+    }
+
     /// The value of a key that was used lately. This counts as another use.
     pub(super) fn get(&self, key: &[u8]) -> Option<Bytes> {
         let cache = self.used.borrow();
@@ -149,6 +162,14 @@ impl Recent {
             is_apart,
         };
         cache.insert(head, used);
+    }
+
+    /// The key's record was written again with the same value. This does not count as a use.
+    pub(super) fn relocate(&self, key: &[u8], at: Location, is_apart: bool) {
+        let mut cache = self.used.borrow_mut();
+        if let Some(mut used) = cache.peek_mut(&padded(key)).filter(|used| *used.key == *key) {
+            (used.at, used.is_apart) = (at, is_apart);
+        }
     }
 
     pub(super) fn insert_fetched(&self, at: Location, record: Record) {
@@ -215,6 +236,16 @@ mod tests {
         let read = write(&recent, &[1; 1000]).slice(10..);
         write(&recent, &[2; 1000]);
         assert_eq!(read[..], [1; 990]);
+    }
+
+    #[test]
+    fn only_its_own_key_relocates_a_record() {
+        let (recent, at) = (Recent::new(1 << 20), Location::new(1, 0, 100));
+        write(&recent, b"value");
+        recent.relocate(b"the first of the others", at, true);
+        assert!(matches!(recent.find(KEY), Some(Found::Head(Some(found))) if found != at));
+        recent.relocate(KEY, at, true);
+        assert!(matches!(recent.find(KEY), Some(Found::Apart(Some(found))) if found == at));
     }
 
     #[test]

@@ -48,13 +48,17 @@ impl Place for Directory {
 
 conformance!(suite, Directory);
 
-/// An engine that reads every record from the log.
-fn uncached(place: &Directory) -> AppendEngine {
+fn with_cache(place: &Directory, cache_bytes: u64) -> AppendEngine {
     let options = AppendOptions {
-        cache_bytes: 0,
+        cache_bytes,
         ..place.options()
     };
     AppendEngine::open(&place.engine(), options).unwrap()
+}
+
+/// An engine that reads every record from the log.
+fn uncached(place: &Directory) -> AppendEngine {
+    with_cache(place, 0)
 }
 
 fn put(engine: &mut AppendEngine, key: &[u8], value: &[u8]) {
@@ -376,11 +380,7 @@ const IN_VALUE: u64 = 500;
 
 /// An engine with one key, whose record is whole in the cache, and damaged on the disk.
 fn with_endangered(place: &Directory, key: &[u8], offset: u64) -> AppendEngine {
-    let options = AppendOptions {
-        cache_bytes: 1 << 20,
-        ..place.options()
-    };
-    let mut engine = AppendEngine::open(&place.engine(), options).unwrap();
+    let mut engine = with_cache(place, 1 << 20);
     put(&mut engine, key, &[1; 1000]);
     engine.syncer().sync().unwrap();
     overwrite_first_segment(place, offset, b"xxxx");
@@ -411,6 +411,50 @@ fn cleaning_moves_the_cached_copy_of_a_damaged_record() {
         assert_ne!(engine.index.find(key).location(), before, "{offset}");
         drop(engine);
         assert_eq!(value(&place.open(), key), Some(vec![1; 1000]), "{offset}");
+    }
+}
+
+#[test]
+fn a_record_stays_in_the_cache_when_cleaning_moves_it() {
+    let (place, key) = (Directory::empty(), b"the moved key");
+    let mut engine = with_cache(&place, 1 << 20);
+    put(&mut engine, key, &[1; 1000]);
+    let before = engine.index.find(key).location();
+    clean_first_segment(&mut engine);
+    let after = engine.index.find(key).location();
+    assert_ne!(after, before);
+    assert_eq!(engine.recent.find(key).and_then(|found| found.location()), after);
+}
+
+#[test]
+fn objects_get_the_cache_that_small_records_leave() {
+    const LIMIT: u64 = 8 << 20;
+    let numbers = || (0..12_000_u32).map(u32::to_be_bytes);
+    let look_up = |engine: &AppendEngine| numbers().for_each(|key| drop(engine.get(Space::Hint, &key).unwrap()));
+    let scan = |engine: &AppendEngine| {
+        let visit = &mut |_: &[u8], _: &[u8]| ControlFlow::Continue(());
+        engine.scan(Space::Hint, &[], None, visit).unwrap();
+    };
+    for read_small_records in [&look_up as &dyn Fn(&AppendEngine), &scan] {
+        let place = Directory::empty();
+        let mut engine = with_cache(&place, LIMIT);
+        let mut batch = Batch::new();
+        for key in numbers() {
+            batch.put(Space::Object, key.repeat(3), vec![1; 600]);
+            batch.put(Space::Hint, key.to_vec(), vec![2; 300]);
+        }
+        engine.apply(batch).unwrap();
+        assert!(engine.recent.bytes() > LIMIT / 20 * 19);
+
+        engine.small.move_all(engine.log.end()).unwrap();
+        engine.small.database().write_tables(Space::Hint);
+        read_small_records(&engine);
+        let (objects, small) = (engine.recent.bytes(), engine.small.database().cached_bytes());
+        assert!(small > LIMIT / 16, "{small}");
+        assert!(
+            (LIMIT / 100 * 97..LIMIT / 100 * 101).contains(&(objects + small)),
+            "{objects} + {small}"
+        );
     }
 }
 
