@@ -131,6 +131,7 @@ impl DataPath {
         self.handoff.on_connection_down(peer);
         self.catch_up.drop_co_owner(cx.store, peer);
         self.closing.interrupt(peer);
+        self.leftovers.on_unreachable(cx.store);
         self.feeds.forget_peer(peer);
         self.requests.groups.on_unreachable(cx.cluster, peer);
         for id in self

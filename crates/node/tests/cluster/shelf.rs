@@ -1,22 +1,49 @@
 //! A node that gets a partition back may use its old clock only if it knows that the cluster has lost nothing since.
 
 use annulus_coordinator::Options;
+use annulus_protocol::PROTOCOL_MAX;
 
 use crate::ring_changes::{add, await_state, begin, join, remove};
 use crate::testbed::{MINUTE, SECOND, World, address, id};
 
-/// Adds a node and removes it again. Returns whether n1 then uses the clocks of the partitions that it had handed over.
-fn clocks_return(while_adding: fn(&mut World), afterwards: fn(&mut World)) -> bool {
-    let mut world = World::with(3, |settings| settings.discard_pause = 60 * MINUTE);
-    let (node, keys) = (id("n1"), Vec::from_iter((0..40).map(|number| format!("k{number}"))));
-    // Without objects, a partition that is read again has an empty clock.
-    for key in &keys {
-        world.put(node, key, "v", None, Options::default()).unwrap();
-        world.delete(node, key, Options::default()).unwrap();
+fn keys() -> impl Iterator<Item = String> {
+    (0..40).map(|number| format!("k{number}"))
+}
+
+/// Fills the clocks, but leaves no objects. A partition that is read again then has an empty clock.
+fn write_and_delete(world: &mut World, node: &str) {
+    for key in keys() {
+        world.put(id(node), &key, "v", None, Options::default()).unwrap();
+        world.delete(id(node), &key, Options::default()).unwrap();
     }
+}
+
+/// Three nodes that delete leftovers slowly. The third speaks this protocol.
+fn world_with(protocol: u16) -> World {
+    World::with(3, |settings| {
+        settings.discard_pause = 60 * MINUTE;
+        if settings.name.as_str() == "n3" {
+            settings.newest_protocol = protocol;
+        }
+    })
+}
+
+fn restart(world: &mut World, node: &str) {
+    world.kill(id(node));
+    world.start(id(node));
+}
+
+fn clocks_return(while_adding: fn(&mut World), afterwards: fn(&mut World)) -> bool {
+    clocks_return_in(world_with(PROTOCOL_MAX), while_adding, afterwards)
+}
+
+/// Adds a node and removes it again. Returns whether n1 then uses the clocks of the partitions that it had handed over.
+fn clocks_return_in(mut world: World, while_adding: fn(&mut World), afterwards: fn(&mut World)) -> bool {
+    let node = id("n1");
+    write_and_delete(&mut world, "n1");
     let has_all_clocks = |world: &World| {
         let replica = world.node(node).replica();
-        keys.iter().all(|key| !replica.clock(address(key).partition).is_empty())
+        keys().all(|key| !replica.clock(address(&key).partition).is_empty())
     };
     join(&mut world, &["n4"]);
 
@@ -61,9 +88,43 @@ fn no_clock_returns_after_a_loss_during_the_change() {
 
 #[test]
 fn no_clock_returns_after_a_restart_during_the_change() {
-    let restart = |world: &mut World| {
-        world.kill(id("n1"));
-        world.start(id("n1"));
+    assert!(!clocks_return(|world| restart(world, "n1"), |_| {}));
+}
+
+#[test]
+fn no_clock_returns_after_a_peer_was_out_of_reach() {
+    let interrupt = |world: &mut World| {
+        world.cut(id("n1"), id("n3"));
+        world.advance(SECOND);
+        world.heal();
     };
-    assert!(!clocks_return(restart, |_| {}));
+    assert!(!clocks_return(interrupt, |_| {}));
+    assert!(!clocks_return(|_| {}, interrupt));
+}
+
+#[test]
+fn no_clock_returns_after_one_of_its_incarnations_was_closed() {
+    let with_open_incarnation = || {
+        let mut world = world_with(PROTOCOL_MAX);
+        write_and_delete(&mut world, "n3");
+        world.watch.deaf.push((id("n1"), "Closing"));
+        restart(&mut world, "n3");
+        world.advance(10 * SECOND);
+        world
+    };
+    let close = |world: &mut World| {
+        world.watch.deaf.clear();
+        world.advance(MINUTE);
+    };
+    assert!(clocks_return_in(
+        with_open_incarnation(),
+        |_| {},
+        |world| world.advance(MINUTE)
+    ));
+    assert!(!clocks_return_in(with_open_incarnation(), |_| {}, close));
+}
+
+#[test]
+fn no_clock_returns_beside_a_node_that_reports_no_losses() {
+    assert!(!clocks_return_in(world_with(10), |_| {}, |_| {}));
 }

@@ -35,6 +35,15 @@ impl<E: Engine> Replica<E> {
         self.shelf = Default::default();
     }
 
+    /// Drops the shelved clocks in which an incarnation of `node` before `below` is open.
+    ///
+    /// Call this before the owners close those incarnations. If they have lost one of the writes, each side would then take the other's value for deleted.
+    pub fn drop_open_from_shelf(&mut self, node: u64, below: u64) {
+        let is_closed = |clock: &CausalContext| clock.before(node, below).spans().all(|span| span.is_closed());
+        let kept = self.shelf.take_all().filter(|(_, shelved)| is_closed(&shelved.clock));
+        self.shelf.extend(kept);
+    }
+
     /// Call this when an object's record changes. The shelved clock and fingerprints then no longer match the objects.
     pub(super) fn drop_from_shelf(&mut self, object_key: &[u8]) {
         if !self.shelf.is_empty()

@@ -214,6 +214,8 @@ impl Closing {
                     && cluster.is_incarnation_safe()
                     && cx.store.try_allow_closing(cluster, cx.catalog)
                 {
+                    // A shelved clock may have a write that the owners have lost, and this node may not know that yet.
+                    cx.store.replica.drop_open_from_shelf(from.0, below);
                     cx.store.assume_ring_is_complete(cluster);
                     let dots = dots_before(cluster, cx.store, from, below);
                     self.reports.insert(from, Report { ballot, dots });

@@ -34,7 +34,7 @@ pub(crate) struct Leftovers {
 /// What this node has seen of the ring since it started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SeenRing {
-    /// Nothing, or a change that had begun earlier.
+    /// Nothing, or a change of which it may have missed something.
     Unknown,
     Settled,
     /// A change, and the cluster's losses when this node first saw it.
@@ -62,7 +62,8 @@ impl Leftovers {
         store.has_leftovers = self.next_key.is_some();
         let held_before = std::mem::replace(&mut self.held, BTreeSet::from_iter(cluster.held()));
         // After a loss, the owners may have given up a write that only this node has. Its clock would delete the value before that write.
-        let may_shelve = self.ring == SeenRing::Changing(store.losses());
+        // Nodes of older versions do not report their losses.
+        let may_shelve = self.ring == SeenRing::Changing(store.losses()) && cluster.all_nodes_support_checks();
         self.ring = match self.ring {
             _ if !cluster.is_ring_changing() => SeenRing::Settled,
             SeenRing::Settled => SeenRing::Changing(store.losses()),
@@ -78,6 +79,14 @@ impl Leftovers {
                     store.replica.forget(partition);
                 }
             }
+        }
+    }
+
+    /// A peer may come back with an older disk, or hold a ballot without this node. The news of its loss could come too late for the shelf.
+    pub(crate) fn on_unreachable(&mut self, store: &mut Store) {
+        store.replica.clear_shelf();
+        if let SeenRing::Changing(_) = self.ring {
+            self.ring = SeenRing::Unknown;
         }
     }
 
