@@ -105,7 +105,7 @@ impl Load {
                 return Err(reason_of(&problem));
             }
         }
-        Ok(Kind::Scan)
+        Ok(if gets.is_empty() { Kind::EmptyScan } else { Kind::Scan })
     }
 }
 

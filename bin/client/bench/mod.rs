@@ -76,7 +76,7 @@ pub(crate) struct Bench {
     /// Number of operations
     #[arg(long, value_name = "N")]
     ops: Option<u64>,
-    /// Do not write every key once before the measurement; GETs of missing keys then count as misses
+    /// Do not write every key once before the measurement; GETs and scans that find nothing then count as misses
     #[arg(long)]
     no_load: bool,
     /// Retry failed requests, as an application would, instead of counting them as failed

@@ -14,6 +14,7 @@ pub(super) enum Kind {
     /// A GET of a missing key.
     Miss,
     Scan,
+    EmptyScan,
     ReadAndWrite,
 }
 
@@ -51,6 +52,10 @@ impl Tally {
             Ok(Kind::Miss) => {
                 self.misses += 1;
                 &mut self.get
+            }
+            Ok(Kind::EmptyScan) => {
+                self.misses += 1;
+                &mut self.scan
             }
             Err(reason) => {
                 *self.reasons.entry(reason).or_default() += 1;
@@ -176,7 +181,13 @@ impl Summary {
         }
         table.print()?;
         if self.misses > 0 {
-            output::line(format!("\n{} GETs of missing keys", self.misses))?;
+            // No workload has both scans and GETs.
+            let reads = if self.scan.count > 0 {
+                "scans found no keys"
+            } else {
+                "GETs of missing keys"
+            };
+            output::line(format!("\n{} {reads}", self.misses))?;
         }
         for (reason, count) in &self.failures {
             output::line(format!("\n{count} failed: {reason}"))?;
@@ -218,6 +229,15 @@ mod tests {
         );
         assert!((summary.put.mean_ms - 2.0).abs() < 0.01);
         assert_eq!((one.failures(), summary.kind), (0, "closed"));
+    }
+
+    #[test]
+    fn a_scan_that_finds_nothing_is_a_miss() {
+        let mut tally = Tally::new();
+        tally.record(Duration::ZERO, Ok(Kind::Scan));
+        tally.record(Duration::ZERO, Ok(Kind::EmptyScan));
+        let summary = Summary::new(&tally, Duration::from_secs(1), 1, None);
+        assert_eq!((summary.scan.count, summary.misses), (2, 1));
     }
 
     #[test]
