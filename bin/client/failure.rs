@@ -103,7 +103,7 @@ fn advice(error: &Error) -> Option<&'static str> {
         return Some("Use another --idempotency-key for another write.");
     }
     if is("ring-conflict") {
-        return Some("`annulus ring changes` shows the change in progress.");
+        return Some("`annulus ring changes` shows whether a change is in progress.");
     }
     if is("invalid-feed-token") {
         return Some(
