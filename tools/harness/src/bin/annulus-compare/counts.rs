@@ -32,8 +32,8 @@ const BUDGETS: [(Operation, &str, Counts); 2] = [
 /// compare more clocks meanwhile. That has added up to 15 % to the allocations of a `PUT`.
 #[cfg(debug_assertions)]
 const BUDGETS: [(Operation, &str, Counts); 2] = [
-    (Operation::Write, "PUT", [490_000.0, 35_000.0, 108.0, 50.0]),
-    (Operation::Read, "GET", [147_000.0, 12_000.0, 17.5, 10.0]),
+    (Operation::Write, "PUT", [490_000.0, 35_000.0, 103.0, 50.0]),
+    (Operation::Read, "GET", [147_000.0, 12_000.0, 16.5, 10.0]),
 ];
 
 /// A count must not be below this share of its budget. A larger budget would hide the next change.
