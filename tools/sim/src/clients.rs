@@ -64,6 +64,8 @@ pub(crate) struct Clients {
     pub(crate) may_get_regions: bool,
     /// Whether buckets may get another number of copies.
     pub(crate) buckets_move: bool,
+    /// The buckets whose writes now need the owners of two rings, each with its most copies in a ring that gives it regions.
+    pub(crate) copies_while_moving: BTreeMap<&'static str, u8>,
 }
 
 impl Clients {
@@ -317,6 +319,13 @@ impl Clients {
                 {
                     // Of the new owners, only those in some region may have answered.
                     operation.counted = Counted::Region(String::new());
+                }
+                if let (Counted::All, Some(&n)) = (&operation.counted, self.copies_while_moving.get(bucket)) {
+                    let required = options.w.unwrap_or(Level::Quorum).required(n).unwrap_or(n);
+                    if n.saturating_sub(required.max(written.answered)) > written.n.saturating_sub(written.answered) {
+                        // More owners may lack the write than the answer says, and they may be a whole region.
+                        operation.counted = Counted::Region(String::new());
+                    }
                 }
                 let (anywhere, in_region) = self.fewest_copies;
                 let fewest = if written.region.is_some() { in_region } else { anywhere };

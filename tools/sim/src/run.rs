@@ -544,6 +544,9 @@ impl Run<'_> {
     /// Processes the replies that have arrived.
     fn collect(&mut self) {
         self.clients.fewest_copies = (self.world.fewest_copies, self.world.fewest_in_region);
+        if !self.world.answers.is_empty() {
+            self.clients.copies_while_moving = self.copies_while_moving();
+        }
         for answered in std::mem::take(&mut self.world.answers) {
             if answered.client >= crate::strong::NUMBERS {
                 self.with_strong(|strong, world| strong.on_reply(world, answered.client, answered.at, answered.reply));
@@ -644,9 +647,13 @@ impl Run<'_> {
         owned
     }
 
-    fn address(&self, bucket: &str, key: String) -> Address {
+    fn placement(&self, bucket: &str) -> Placement {
         let placement = self.placements.get(bucket).copied();
-        let placement = placement.unwrap_or(Placement::anywhere(self.plan.replicas));
+        placement.unwrap_or(Placement::anywhere(self.plan.replicas))
+    }
+
+    fn address(&self, bucket: &str, key: String) -> Address {
+        let placement = self.placement(bucket);
         let bucket = Bucket::parse(bucket).expect("a workload's name is a bucket's");
         let key = Key::parse(key.into_bytes()).expect("a workload's key is short");
         let layout = self.world.layout.with_partitions(self.world.partitions());

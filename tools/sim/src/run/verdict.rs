@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use annulus_causality::{ConflictPolicy, TokenKey};
 use annulus_checker::{Conflicts, History, Operation, Outcome, Promise, Promises, Record, Violation};
 use annulus_coordinator::Session;
+use annulus_ring::{Bucket, Regions, Ring};
 
 use super::Run;
 use crate::excused::{forget, forget_contexts, forget_regional_reads, forget_sessions, forget_shortened_sessions};
@@ -72,6 +73,24 @@ impl Run<'_> {
             let detail = format!("{}: {}", violation.key, violation.detail);
             self.world.violated(violation.promise.name(), detail);
         }
+    }
+
+    /// The buckets whose writes some node sends to two rings, each with its most copies in a ring that gives it regions.
+    pub(super) fn copies_while_moving(&self) -> BTreeMap<&'static str, u8> {
+        let nodes = self.world.processes.iter().filter_map(|process| process.node.as_ref());
+        let topologies = nodes.filter_map(|node| node.topology());
+        let pairs = topologies.filter_map(|topology| Some([topology.ring(), topology.other_ring()?]));
+        let rings: Vec<&Ring> = pairs.flatten().collect();
+        let copies = |name: &str, ring: &Ring| {
+            let bucket = Bucket::parse(name).expect("a workload's name is a bucket's");
+            let placement = ring.layout().placement_of(&bucket, self.placement(name));
+            ring.regions_of(placement).map(Regions::copies)
+        };
+        let most = |name| Some((name, rings.iter().filter_map(|ring| copies(name, ring)).max()?));
+        workloads::ALL
+            .iter()
+            .filter_map(|workload| most(workload.name()))
+            .collect()
     }
 
     /// Where each acknowledged write has survived the loss of disks.
