@@ -41,6 +41,8 @@ pub const MAX_SIBLINGS_BYTES: usize = 32 << 20;
 pub(crate) struct WriteWork {
     round: WriteRound,
     write: PreparedWrite,
+    /// The epoch whose owners the round counts.
+    epoch: u64,
     durability: Durability,
     n: u8,
     /// Whether more than half of `n` are a majority of all owners, also after the change of the ring in progress.
@@ -189,6 +191,7 @@ impl Requests {
                 || !(cx.cluster.is_regional(placement) || cx.cluster.is_ring_changing()),
             round,
             write,
+            epoch: cx.cluster.epoch(),
             durability: options.durability,
             n: who.n(),
         };
@@ -537,7 +540,7 @@ fn peer_write(
     PeerWrite {
         request: id,
         deadline: cluster.deadline_for_peer(to, deadline),
-        epoch: cluster.epoch(),
+        epoch: work.epoch,
         durability: work.durability,
         hint_for,
         delta: Arc::clone(&work.write.delta),
