@@ -213,6 +213,7 @@ fn advertised(control: &Control<'_>) -> Advertised {
 }
 
 pub(crate) fn advertise(control: &mut Control<'_>) {
+    control.store.watch_stragglers(control.cluster);
     let advertised = advertised(control);
     control.cluster.membership_mut().advertise(advertised);
     control.cluster.note_silent_members();

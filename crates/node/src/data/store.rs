@@ -23,6 +23,7 @@ mod records;
 mod region_lag;
 mod staleness;
 mod stamps;
+mod stragglers;
 mod witness;
 
 use self::frontiers::Frontiers;
@@ -46,6 +47,7 @@ use self::old_ring::AssumedRing;
 use self::records::Memory;
 use self::region_lag::RegionLags;
 use self::staleness::Gaps;
+use self::stragglers::Stragglers;
 use self::witness::Witness;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
@@ -73,6 +75,7 @@ pub(crate) struct Store {
     pub(super) recovery: Recovery,
     doubt: Doubt,
     last_writes: LastWrites,
+    stragglers: Stragglers,
     pub(super) witness: Witness,
     assumed_ring: Option<AssumedRing>,
     pub(super) losses: KnownLosses,
@@ -139,6 +142,7 @@ impl Store {
             recovery: Recovery::default(),
             doubt: Doubt::default(),
             last_writes: LastWrites::default(),
+            stragglers: Stragglers::Unknown,
             witness,
             assumed_ring,
             losses,

@@ -25,7 +25,7 @@ pub(crate) fn on_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite
     }
     cx.outbox.counters.peer_writes += 1;
     let is_repair = is_repair(&write);
-    match store_peer_write(cx, write) {
+    match store_peer_write(cx, from, write) {
         Ok(()) if is_repair => {}
         Ok(()) if durability == Durability::Disk => {
             cx.store
@@ -58,7 +58,7 @@ pub(crate) fn pass_on(cluster: &Cluster, outbox: &mut Outbox, coordinator: NodeI
     }
 }
 
-fn store_peer_write(cx: &mut Context<'_>, write: PeerWrite) -> Result<(), Refusal> {
+fn store_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite) -> Result<(), Refusal> {
     let cluster = cx.cluster;
     let is_repair = is_repair(&write);
     let PeerWrite {
@@ -87,6 +87,10 @@ fn store_peer_write(cx: &mut Context<'_>, write: PeerWrite) -> Result<(), Refusa
     observe_stamps(cx, &delta);
     cx.store
         .check_not_frozen(address.partition, &delta.dots, is_repair && hint_for.is_none())?;
+    if !is_repair && hint_for.is_none() {
+        cx.store
+            .admit_straggler(cluster, (from, epoch), address.partition, &delta.dots)?;
+    }
     let delta = Arc::unwrap_or_clone(delta);
     match hint_for {
         Some(owner) => cx

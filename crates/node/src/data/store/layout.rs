@@ -135,8 +135,8 @@ impl Store {
                 // Owners that leave may have acknowledged writes without this one until they knew this epoch.
                 self.take_back(cluster, partition);
             } else if inherits(partition) {
-                // Until now, owners that leave have also taken writes from coordinators that were still in the stage `Copying`. If such a
-                // coordinator has crashed, it had no copy for this node to catch up with.
+                // Until now, owners that leave have also taken hints from nodes that were still in the stage `Copying`. Those of the last
+                // release have taken their writes too, without waiting until this node has them.
                 self.take_back(cluster, partition);
             }
         }
@@ -165,6 +165,7 @@ impl Store {
         };
         let mut unfinished = cluster.partitions_where(is_open).len() as u64 + self.unmoved_groups(cluster);
         unfinished += self.replica.unprepared_partitions() as u64 + self.not_handed_over(cluster);
+        unfinished += self.left_by_stragglers(cluster, topology);
         unfinished += topology
             .members()
             .into_iter()
