@@ -7,7 +7,7 @@ use annulus_membership::MACHINES_SINCE;
 use annulus_protocol::{
     BACKUPS_SINCE, CHECKS_SINCE, CLUSTER_LINKS_SINCE, GROUPS_SINCE, LINKS_SINCE, MOVES_SINCE, PINS_SINCE, RANKS_SINCE,
 };
-use annulus_ring::{Member, NodeId, PartitionId, Topology};
+use annulus_ring::{Member, NodeId, PartitionId, Stage, Topology};
 
 use crate::cluster::Cluster;
 
@@ -185,20 +185,30 @@ impl Cluster {
         new.filter(|owner| *owner != self.me && !self.speaks(*owner, INHERITING_SINCE))
     }
 
-    /// Whether a peer must [take over](Topology::takes_over) from owners that leave, and runs a version that does not. The change then waits
-    /// for its upgrade, because a node that restarts catches up with all other owners.
+    /// Whether a peer runs a version that can let the change end without the last writes of owners that leave. The change then waits for its
+    /// upgrade. That is enough, because a node that restarts compares all its writes with the other owners.
+    ///
+    /// It concerns a peer that must [take over](Topology::takes_over), and one that a bucket moves away from.
     pub(crate) fn would_lose_writes(&self, peer: NodeId) -> bool {
         let protocol = self.membership.protocol_of(peer);
-        let Some(topology) = self
-            .topology()
-            .filter(|_| protocol.is_some_and(|spoken| spoken < PINS_SINCE))
-        else {
+        let is_outdated = protocol.is_some_and(|spoken| spoken < INHERITING_SINCE);
+        let Some(topology) = self.topology().filter(|_| is_outdated) else {
             return false;
         };
-        let loses = |partition| {
+        let writes_both = topology
+            .change()
+            .is_some_and(|change| change.stage == Stage::WritingBoth);
+        let moves_away = |partition: PartitionId| {
+            let [old, new] = [topology.ring(), topology.final_ring()].map(|ring| ring.regions_of(partition.placement));
+            old != new && topology.leaving_owners(partition).contains(&peer)
+        };
+        let takes_over = |partition| {
             let has_data = |owner: &NodeId| !topology.is_lost(*owner);
             topology.takes_over(peer, partition) && topology.leaving_owners(partition).iter().any(has_data)
         };
-        !self.partitions_where(loses).is_empty()
+        writes_both
+            && !self
+                .partitions_where(|partition| takes_over(partition) || moves_away(partition))
+                .is_empty()
     }
 }

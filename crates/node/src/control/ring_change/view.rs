@@ -73,7 +73,7 @@ fn why_waiting(cluster: &Cluster, store: &Store, member: NodeId) -> String {
         );
     }
     if cluster.would_lose_writes(member) {
-        return "it runs an earlier version, which does not copy the writes of owners that leave; upgrade it, or cancel the change".to_owned();
+        return "it runs an earlier version, which can lose the last writes of owners that leave; upgrade it, or cancel the change".to_owned();
     }
     match unfinished_at(cluster, store, member) {
         None => "it has not stored the current stage yet".to_owned(),
