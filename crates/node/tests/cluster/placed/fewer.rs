@@ -125,9 +125,9 @@ fn a_request_that_has_waited_does_not_show_what_its_sender_has() {
     assert_kept(&mut world, staying, "k");
 }
 
-/// The last node that knows only the stage `Copying` coordinates a write, and loses its own copy.
-#[test]
-fn a_write_of_the_stage_before_is_not_left_behind() {
+/// Of three owners of the key `k`, only n3 will stay. n2 is the last that knows only the stage `Copying`. It coordinates the writes that it
+/// gets, and n3 misses them.
+fn with_straggler() -> World {
     let mut world = World::formed(3);
     let [first, late, staying] = ["n1", "n2", "n3"].map(id);
     declare(&mut world, "b", regions(&[("default", 3)], None)).unwrap();
@@ -145,19 +145,49 @@ fn a_write_of_the_stage_before_is_not_left_behind() {
     assert_eq!(stages, [Stage::Copying, Stage::WritingBoth].map(Some));
     world.watch.lose = vec!["Forward", "HintsWait", "Hint", "CaughtUp"];
     world.watch.deaf.push((staying, "Write"));
-    let in_memory = Options {
-        durability: Some(Durability::Memory),
-        ..strict()
-    };
-    let sync_time = std::mem::replace(&mut world.sync_time, 5 * SECOND);
-    world.put(late, "k", "v", None, in_memory).unwrap();
-    world.kill(late);
-    (world.sync_time, world.watch.deaf) = (sync_time, vec![(staying, "CaughtUp")]);
-    world.start(late);
-    world.advance(15 * SECOND);
-    world.watch.lose.clear();
-    world.advance(45 * SECOND);
-    assert_kept(&mut world, staying, "k");
+    world
+}
+
+/// The coordinator loses its own copy, so only n1 has the write.
+#[test]
+fn reads_move_only_after_a_write_of_the_stage_before() {
+    for restarts in [false, true] {
+        let mut world = with_straggler();
+        let [leaving, late, staying] = ["n1", "n2", "n3"].map(id);
+        let in_memory = Options {
+            durability: Some(Durability::Memory),
+            ..strict()
+        };
+        let sync_time = std::mem::replace(&mut world.sync_time, 5 * SECOND);
+        world.put(late, "k", "v", None, in_memory).unwrap();
+        world.kill(late);
+        (world.sync_time, world.watch.deaf) = (sync_time, vec![(staying, "CaughtUp")]);
+        world.start(late);
+        world.advance(15 * SECOND);
+        if restarts {
+            world.kill(leaving);
+            world.start(leaving);
+        }
+        world.watch.lose.clear();
+        world.advance(45 * SECOND);
+        world.watch.lose = vec!["Write"];
+        assert_eq!(values(&world.get(staying, "k", strict()).unwrap()), ["v"]);
+        world.watch.lose.clear();
+        assert_kept(&mut world, staying, "k");
+    }
+}
+
+#[test]
+fn an_owner_that_has_stopped_waiting_for_a_node_refuses_its_writes_of_the_stage_before() {
+    let mut world = with_straggler();
+    let [leaving, late] = ["n1", "n2"].map(id);
+    world.put(late, "k", "v", None, strict()).unwrap();
+    world.cut(leaving, late);
+    world.advance(5 * SECOND);
+    world.heal();
+    world.advance(10 * SECOND);
+    assert_eq!(stage(&world, "n2"), Some(Stage::Copying));
+    world.put(late, "k", "w", None, strict()).unwrap_err();
 }
 
 #[test]
@@ -200,6 +230,15 @@ fn more_copies_elsewhere_do_not_make_up_for_fewer_in_a_region() {
     assert_all_keys(&mut world, "n5");
 }
 
+fn upgrade_as_asked(world: &mut World, node: &str) {
+    let waiting = latest(world).waiting_for;
+    let why = &waiting.iter().find(|waiting| waiting.node == node).unwrap().why;
+    assert!(why.contains("upgrade it"), "{why}");
+    world.kill(id(node));
+    world.settings(id(node)).newest_protocol = 11;
+    world.start(id(node));
+}
+
 #[test]
 fn the_change_waits_for_the_upgrade_of_an_owner_that_would_not_catch_up() {
     let mut world = World::with(3, |settings| {
@@ -210,14 +249,22 @@ fn the_change_waits_for_the_upgrade_of_an_owner_that_would_not_catch_up() {
     let carts = Request::DeclareBucket(Bucket::parse("carts").unwrap(), regions(&[("default", 3)], None));
     world.ask(id("n3"), carts).unwrap();
     world.advance(5 * SECOND);
-    change_to(&mut world, &[("default", 1)], |world| {
-        let waiting = latest(world).waiting_for;
-        let why = &waiting.iter().find(|waiting| waiting.node == "n3").unwrap().why;
-        assert!(why.contains("upgrade it"), "{why}");
-        world.kill(id("n3"));
-        world.settings(id("n3")).newest_protocol = 11;
-        world.start(id("n3"));
+    change_to(&mut world, &[("default", 1)], |world| upgrade_as_asked(world, "n3"));
+}
+
+#[test]
+fn a_move_waits_for_the_upgrade_of_an_owner_that_leaves() {
+    let mut world = World::with(3, |settings| {
+        settings.region = format!("of-{}", settings.name.as_str());
+        if settings.name.as_str() != "n1" {
+            settings.newest_protocol = 10;
+        }
     });
+    let carts = Request::DeclareBucket(Bucket::parse("carts").unwrap(), regions(&[("of-n2", 1)], None));
+    world.ask(id("n2"), carts).unwrap();
+    write_without(&mut world, &[], "n2");
+    change_to(&mut world, &[("of-n3", 1)], |world| upgrade_as_asked(world, "n2"));
+    assert_all_keys(&mut world, "n3");
 }
 
 #[test]
