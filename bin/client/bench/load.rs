@@ -71,10 +71,10 @@ impl Load {
                 result.map(|()| Kind::Put)
             }
             Operation::ReadAndWrite => match client.get(bucket, &key, options).await {
-                Ok(_) => self
-                    .put(key, self.values.next(random))
-                    .await
-                    .map(|()| Kind::ReadAndWrite),
+                Ok(read) => self.put(key, self.values.next(random)).await.map(|()| match read {
+                    Read::None { .. } => Kind::MissAndWrite,
+                    Read::One(_) | Read::Siblings(_) => Kind::ReadAndWrite,
+                }),
                 Err(error) => Err(error),
             },
         };
@@ -91,6 +91,7 @@ impl Load {
         let page = Page {
             start: Some(start),
             limit: Some(limit),
+            sloppy: self.options.sloppy,
             ..Page::default()
         };
         let keys = self.client.list(&self.bucket, &page).await.map_err(reason)?.keys;

@@ -16,6 +16,7 @@ pub(super) enum Kind {
     Scan,
     EmptyScan,
     ReadAndWrite,
+    MissAndWrite,
 }
 
 pub(super) struct Tally {
@@ -44,19 +45,12 @@ impl Tally {
 
     /// An error is the reason why the operation has failed.
     pub(super) fn record(&mut self, latency: Duration, result: Result<Kind, String>) {
+        self.misses += u64::from(matches!(result, Ok(Kind::Miss | Kind::EmptyScan | Kind::MissAndWrite)));
         let histogram = match result {
             Ok(Kind::Put) => &mut self.put,
-            Ok(Kind::Get) => &mut self.get,
-            Ok(Kind::Scan) => &mut self.scan,
-            Ok(Kind::ReadAndWrite) => &mut self.read_and_write,
-            Ok(Kind::Miss) => {
-                self.misses += 1;
-                &mut self.get
-            }
-            Ok(Kind::EmptyScan) => {
-                self.misses += 1;
-                &mut self.scan
-            }
+            Ok(Kind::Get | Kind::Miss) => &mut self.get,
+            Ok(Kind::Scan | Kind::EmptyScan) => &mut self.scan,
+            Ok(Kind::ReadAndWrite | Kind::MissAndWrite) => &mut self.read_and_write,
             Err(reason) => {
                 *self.reasons.entry(reason).or_default() += 1;
                 &mut self.failed
@@ -232,12 +226,13 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_that_finds_nothing_is_a_miss() {
+    fn each_read_that_finds_nothing_is_a_miss() {
         let mut tally = Tally::new();
         tally.record(Duration::ZERO, Ok(Kind::Scan));
         tally.record(Duration::ZERO, Ok(Kind::EmptyScan));
+        tally.record(Duration::ZERO, Ok(Kind::MissAndWrite));
         let summary = Summary::new(&tally, Duration::from_secs(1), 1, None);
-        assert_eq!((summary.scan.count, summary.misses), (2, 1));
+        assert_eq!((summary.scan.count, summary.misses), (2, 2));
     }
 
     #[test]
