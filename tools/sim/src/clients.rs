@@ -64,7 +64,7 @@ pub(crate) struct Clients {
     pub(crate) may_get_regions: bool,
     /// Whether buckets may get another number of copies.
     pub(crate) buckets_move: bool,
-    /// The buckets whose writes now need the owners of two rings, each with its most copies in a ring that gives it regions.
+    /// For each bucket that is written in two shapes, the larger number of copies. A shape without regions does not count.
     pub(crate) copies_while_moving: BTreeMap<&'static str, u8>,
 }
 

@@ -75,18 +75,22 @@ impl Run<'_> {
         }
     }
 
-    /// The buckets whose writes some node sends to two rings, each with its most copies in a ring that gives it regions.
+    /// For each bucket that is written in two shapes, the larger number of copies. A shape without regions does not count.
     pub(super) fn copies_while_moving(&self) -> BTreeMap<&'static str, u8> {
         let nodes = self.world.processes.iter().filter_map(|process| process.node.as_ref());
         let topologies = nodes.filter_map(|node| node.topology());
-        let pairs = topologies.filter_map(|topology| Some([topology.ring(), topology.other_ring()?]));
-        let rings: Vec<&Ring> = pairs.flatten().collect();
-        let copies = |name: &str, ring: &Ring| {
+        let pairs = Vec::from_iter(topologies.filter_map(|topology| Some([topology.ring(), topology.other_ring()?])));
+        let copies = |name: &str, rings: &[&Ring; 2]| {
             let bucket = Bucket::parse(name).expect("a workload's name is a bucket's");
-            let placement = ring.layout().placement_of(&bucket, self.placement(name));
-            ring.regions_of(placement).map(Regions::copies)
+            let declared = self.placement(name);
+            let [one, other] = rings.map(|ring| ring.regions_of(ring.layout().placement_of(&bucket, declared)));
+            one.into_iter()
+                .chain(other)
+                .map(Regions::copies)
+                .max()
+                .filter(|_| one != other)
         };
-        let most = |name| Some((name, rings.iter().filter_map(|ring| copies(name, ring)).max()?));
+        let most = |name| Some((name, pairs.iter().filter_map(|rings| copies(name, rings)).max()?));
         workloads::ALL
             .iter()
             .filter_map(|workload| most(workload.name()))
