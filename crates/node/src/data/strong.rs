@@ -25,7 +25,7 @@ use annulus_ring::{Group, NodeId, Placement};
 
 use self::claims::Claims;
 use self::expiry::Sweep;
-pub(crate) use self::serving::{Asker, unknown};
+pub(crate) use self::serving::{Asker, group_index_of, unknown};
 use self::serving::{Lead, Survey, Waiter};
 use crate::cluster::Cluster;
 
@@ -56,8 +56,8 @@ pub(crate) struct Groups {
     /// Questions about several groups, by their numbers.
     surveys: BTreeMap<u64, Survey>,
     last_survey: u64,
-    /// The last [attempt](annulus_protocol::Ask::attempt) of each peer.
-    attempts: BTreeMap<NodeId, (u64, u64)>,
+    /// The last [attempt](annulus_protocol::Ask::attempt) of each peer, for each [`group_index_of`].
+    attempts: BTreeMap<(NodeId, Option<u8>), (u64, u64)>,
     /// Answers that have not been passed on yet.
     answers: VecDeque<(Asker, Told)>,
     /// This node is about to stop, and hands over all groups.

@@ -20,8 +20,8 @@ pub(super) enum Lane {
     CatchUp(NodeId),
     /// A peer's hints.
     Hints(NodeId),
-    /// A peer's questions to leaders. One that arrives after a later one is ignored.
-    Asks(NodeId),
+    /// A peer's questions about the group with this index, or about several. One that arrives after a later one is ignored.
+    Asks(NodeId, Option<u8>),
     /// The listings that a peer, or a client of this node, has asked for.
     Listings(NodeId),
     /// A client's atomic batch, or the page of a link, by its number.

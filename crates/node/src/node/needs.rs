@@ -13,6 +13,7 @@ use super::lanes::Lane;
 use crate::control::inspect::sizes::fetch_own_sample;
 use crate::data::request::read::is_surely_same;
 use crate::data::request::traffic::written_bytes;
+use crate::data::strong::group_index_of;
 use crate::io::{Input, Priority};
 
 /// No more is fetched for one list of keys.
@@ -66,7 +67,7 @@ impl<'a> Need<'a> {
 
     pub(super) fn priority(&self) -> Priority {
         match self.lane {
-            Lane::Key(_) | Lane::Asks(_) | Lane::Listings(_) | Lane::Batch(_) => Priority::Client,
+            Lane::Key(_) | Lane::Asks(..) | Lane::Listings(_) | Lane::Batch(_) => Priority::Client,
             Lane::CatchUp(_) | Lane::Hints(_) | Lane::Page(_) => Priority::Background,
         }
     }
@@ -137,7 +138,7 @@ impl Node {
                 Need::new(Lane::Listings(from), reads).until(list.deadline)
             }
             Message::Ask(ask) => {
-                let lane = Lane::Asks(from);
+                let lane = Lane::Asks(from, group_index_of(ask));
                 let need = match &ask.wish {
                     Wish::Transaction(transaction) => self.need_of_transaction(lane, transaction),
                     Wish::Stale { bucket, key } => Need::new(lane, self.reads_of(bucket, [key])),

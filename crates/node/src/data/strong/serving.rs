@@ -333,10 +333,20 @@ impl Serving<'_> {
     }
 }
 
+/// The index of the group that a question is about. `None` if it is about several. A peer's questions keep their order only within one index.
+pub(crate) fn group_index_of(ask: &Ask) -> Option<u8> {
+    let key = match &ask.wish {
+        Wish::Transaction(transaction) => &transaction.lines.first()?.key,
+        Wish::Stale { key, .. } => key,
+        Wish::List { .. } | Wish::Dots { .. } => return None,
+    };
+    Some(Group::of(ask.placement, ask.wish.bucket(), key).index)
+}
+
 impl Groups {
     /// Takes a question of a peer or of this node. The answer comes from [`Groups::next_answer`].
     pub(crate) fn on_ask(&mut self, cx: &mut Context<'_>, node: NodeId, ask: Ask) {
-        let last = self.attempts.entry(node).or_default();
+        let last = self.attempts.entry((node, group_index_of(&ask))).or_default();
         if last.0 == ask.attempt.0 && last.1 >= ask.attempt.1 {
             return;
         }
