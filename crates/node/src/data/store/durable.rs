@@ -53,7 +53,7 @@ const LARGE_BATCH: usize = 32;
 const SMALL_BATCH: usize = 3;
 /// Writes that were acknowledged from memory cause at most one sync in this time.
 const UNAWAITED_EVERY: Duration = Duration::from_millis(5);
-/// A sync that takes longer than this is stuck.
+/// A disk is stuck if a sync takes longer than this, or if its fetches stall for so long.
 const STUCK: Duration = Duration::from_secs(2);
 
 /// Completions that wait for a sync, in the order of their batches.
@@ -204,8 +204,10 @@ impl Store {
     }
 
     /// Whether the disk hangs.
-    pub(crate) fn is_sync_stuck(&self, now: Instant) -> bool {
-        self.durable.syncing && self.durable.sync_began + STUCK < now
+    pub(crate) fn is_disk_stuck(&self, now: Instant) -> bool {
+        let sync = self.durable.syncing.then_some(self.durable.sync_began);
+        let mut waits = sync.into_iter().chain(self.fetches.stalled_since());
+        waits.any(|since| since + STUCK < now)
     }
 
     /// Lets a task wait until what is staged is on this node's disk.

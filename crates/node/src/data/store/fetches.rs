@@ -27,6 +27,7 @@ const BUSY_WAIT: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Fetches {
     last_ticket: u64,
+    last_ended: Option<Instant>,
     clients: Running,
     background: Running,
 }
@@ -46,6 +47,12 @@ struct Progress {
 }
 
 impl Fetches {
+    /// Since when no fetch has ended, if any with [`Priority::Client`] is running. Others do not count once the oldest has taken [`LONGEST_FETCH`].
+    pub(super) fn stalled_since(&self) -> Option<Instant> {
+        let oldest = self.clients.tickets.values().next()?.advanced;
+        Some(self.last_ended.unwrap_or(oldest).clamp(oldest, oldest + LONGEST_FETCH))
+    }
+
     fn of(&self, priority: Priority) -> &Running {
         match priority {
             Priority::Client => &self.clients,
@@ -103,6 +110,7 @@ impl Store {
     /// Returns whether this was the last fetch of its ticket.
     pub(crate) fn on_fetched(&mut self, now: Instant, ticket: Ticket, fetched: Fetched) -> bool {
         self.replica.keep(fetched);
+        self.fetches.last_ended = Some(now);
         for running in [&mut self.fetches.clients, &mut self.fetches.background] {
             if let Some(Progress { advanced, left, .. }) = running.tickets.get_mut(&ticket) {
                 *advanced = now;

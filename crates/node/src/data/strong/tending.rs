@@ -64,7 +64,7 @@ impl Held {
         cluster.holds_group(self.group)
             && !cluster.is_lost(cluster.me())
             && self.replica.config().votes(self.replica.id())
-            && (is_needed || !store.is_sync_stuck(cluster.now()))
+            && (is_needed || !store.is_disk_stuck(cluster.now()))
             && self.has_majority(cluster, Stores::Nothing)
     }
 

@@ -300,6 +300,48 @@ fn leaders_and_followers_fetch_the_keys_that_are_not_in_memory() {
     world.assert_all(id("n4"), "new");
 }
 
+/// Three nodes with a key in each group. The leader of the first group has no key in memory. Returns it, and another node.
+fn with_cold_leader() -> (World, NodeId, NodeId) {
+    let mut world = World::on_slow_disks(3, |settings| settings.strong_groups = GROUPS);
+    world.ask(id("n1"), Request::DeclareBucket(bucket(), spec())).unwrap();
+    world.advance(4 * SECOND);
+    world.write_all(id("n1"), "v");
+    world.advance(SECOND);
+    let (leader, others) = world.roles();
+    world.evict(leader);
+    (world, leader, others[0])
+}
+
+#[test]
+fn a_read_that_waits_for_the_disk_delays_no_other_group() {
+    let (mut world, leader, node) = with_cold_leader();
+    let tags = tags();
+    let (cold, warm) = tags.split_first().unwrap();
+    warm.iter().for_each(|tag| _ = world.read(node, tag).unwrap());
+    let leads = |tag: &String| id(&world.location(node, tag).group.unwrap().leader.unwrap()) == leader;
+    assert!(warm.iter().any(leads));
+    world.stuck_reads.insert(leader);
+    let mut send = |tag: &String| world.send(node, request(vec![line(tag, Action::Get)]));
+    let (cold, warm) = (send(cold), Vec::from_iter(warm.iter().map(send)));
+    world.advance(SECOND / 10);
+    assert!(world.reply(cold).is_none());
+    assert!(
+        warm.into_iter()
+            .all(|client| matches!(world.reply(client), Some(Ok(_))))
+    );
+}
+
+#[test]
+fn a_leader_whose_reads_hang_gives_way_until_they_end() {
+    let (mut world, leader, node) = with_cold_leader();
+    world.stuck_reads.insert(leader);
+    world.assert_all(node, "v");
+    assert_ne!(world.roles().0, leader);
+    world.stuck_reads.clear();
+    world.advance(10 * SECOND);
+    assert_eq!(world.roles().0, leader);
+}
+
 #[test]
 fn leaders_fetch_the_keys_that_expire() {
     let mut world = World::on_slow_disks(1, |settings| settings.strong_groups = GROUPS);
