@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 /// The first protocol whose nodes say that a cancelled change would lose nothing.
 const GIVING_BACK_SINCE: u16 = 11;
 
-/// The first protocol whose new owners fetch the last writes of those that leave before they let a change end.
+/// The first protocol whose nodes let no change end before the last writes of the owners that leave are safe.
 const INHERITING_SINCE: u16 = 11;
 
 impl Cluster {
@@ -188,7 +188,7 @@ impl Cluster {
     /// Whether a peer runs a version that can let the change end without the last writes of owners that leave. The change then waits for its
     /// upgrade. That is enough, because a node that restarts compares all its writes with the other owners.
     ///
-    /// It concerns a peer that must [take over](Topology::takes_over), and one that a bucket moves away from.
+    /// This applies to a peer that must [take over](Topology::takes_over), or that a bucket moves away from.
     pub(crate) fn would_lose_writes(&self, peer: NodeId) -> bool {
         let protocol = self.membership.protocol_of(peer);
         let is_outdated = protocol.is_some_and(|spoken| spoken < INHERITING_SINCE);

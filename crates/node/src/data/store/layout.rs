@@ -135,8 +135,7 @@ impl Store {
                 // Owners that leave may have acknowledged writes without this one until they knew this epoch.
                 self.take_back(cluster, partition);
             } else if inherits(partition) {
-                // Until now, owners that leave have also taken hints from nodes that were still in the stage `Copying`. Those of the last
-                // release have taken their writes too, without waiting until this node has them.
+                // Owners of the last release do not hand over the writes of stragglers before they leave.
                 self.take_back(cluster, partition);
             }
         }
