@@ -56,7 +56,7 @@ pub(crate) struct Groups {
     /// Questions about several groups, by their numbers.
     surveys: BTreeMap<u64, Survey>,
     last_survey: u64,
-    /// The last [attempt](annulus_protocol::Ask::attempt) of each peer, for each [`group_index_of`].
+    /// The last [attempt](annulus_protocol::Ask::attempt) of each peer, for each [group index](group_index_of).
     attempts: BTreeMap<(NodeId, Option<u8>), (u64, u64)>,
     /// Answers that have not been passed on yet.
     answers: VecDeque<(Asker, Told)>,

@@ -47,7 +47,9 @@ struct Progress {
 }
 
 impl Fetches {
-    /// Since when no fetch has ended, if any with [`Priority::Client`] is running. Others do not count once the oldest has taken [`LONGEST_FETCH`].
+    /// When the disk last made progress. `None` unless a fetch with [`Priority::Client`] is running.
+    ///
+    /// Once the oldest of these has hung for [`LONGEST_FETCH`], the end of other fetches is no progress.
     pub(super) fn stalled_since(&self) -> Option<Instant> {
         let oldest = self.clients.tickets.values().next()?.advanced;
         Some(self.last_ended.unwrap_or(oldest).clamp(oldest, oldest + LONGEST_FETCH))

@@ -17,7 +17,7 @@ use crate::data::store::Store;
 /// What an old owner knows of the writes of stragglers.
 #[derive(Debug)]
 pub(super) enum Stragglers {
-    /// The process has just started, so any write on its disk may be one.
+    /// The process has just started, so any write on its disk may be a straggler's.
     Unknown,
     /// No change is in the stage [`Stage::WritingBoth`].
     None,
