@@ -230,7 +230,7 @@ impl Source {
             .map(|(key, object)| {
                 let mut export = object.export(origin, receiver);
                 if request.follower.is_none() && conflicts == ConflictPolicy::Counter {
-                    export.drop_superseded_resets();
+                    export.drop_superseded_totals();
                 }
                 (key, export)
             });

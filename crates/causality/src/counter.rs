@@ -2,7 +2,8 @@
 //!
 //! **Each increment counts once.** An actor adds an increment to its own previous total and replaces that total, but only if it is certain to
 //! know the latest one ([`Standing`]). Otherwise it starts a new one. No actor adds to another node's total: if two actors did so
-//! concurrently, that total would count twice.
+//! concurrently, that total would count twice. A total also does not count beside one that has grown out of it. Both can be live, because a
+//! node with a damaged disk forgets what its totals have replaced.
 //!
 //! **A counter can have a window.** The first increment with a `ttl` begins it, and all totals in it expire at its end ([`Lifetime`]).
 //!
@@ -143,17 +144,9 @@ impl Object {
 
     /// The totals that deductions name, except those that another one of them includes. Concurrent deletes may have seen the same increments.
     fn deleted_totals(&self) -> Vec<Total> {
-        let mut all: Vec<Total> = self.deductions().map(|(_, deleted)| deleted).collect();
-        all.sort_by_key(|total| (total.origin, total.first, Reverse(total.last)));
-        let (mut widest, mut overlapping) = (Vec::new(), Vec::<Total>::new());
-        for total in all {
-            overlapping.retain(|other| other.origin == total.origin && other.last >= total.first);
-            if !overlapping.iter().any(|other| other.includes(&total)) {
-                overlapping.push(total);
-                widest.push(total);
-            }
-        }
-        widest
+        let mut all: Vec<(Dot, Total)> = self.deductions().collect();
+        take_included(&mut all);
+        all.into_iter().map(|(_, deleted)| deleted).collect()
     }
 
     fn deductions(&self) -> impl Iterator<Item = (Dot, Total)> {
@@ -169,15 +162,38 @@ impl Object {
         })
     }
 
-    /// The totals without the resets that later ones supersede. A total from another cluster is there once, even if two coordinators have
-    /// stored it.
+    /// The totals except resets, to which nobody adds.
+    fn growing_totals(&self) -> impl Iterator<Item = (Dot, Total)> {
+        let growing = self.totals().filter(|held| !held.total.is_reset());
+        growing.map(|held| (held.dot, held.total))
+    }
+
+    /// The totals that are not superseded. A total from another cluster is there once, even if two coordinators have stored it.
     fn current_totals(&self) -> Vec<Held<'_>> {
-        let (mut seen, superseded) = (BTreeSet::new(), self.superseded_resets());
+        let (mut seen, superseded) = (BTreeSet::new(), self.superseded_totals());
         let mut is_first = move |birth| seen.insert(birth) || planted(Mutant::TotalCountsTwice);
         let current = self.totals().filter(|held| !superseded.contains(held.dot));
         current
             .filter(|held| held.version.birth().is_none_or(&mut is_first))
             .collect()
+    }
+
+    /// The dots of the totals that do not count because of later ones.
+    pub(crate) fn superseded_totals(&self) -> CausalContext {
+        let mut superseded = self.superseded_resets();
+        superseded.union(&self.outgrown_totals());
+        superseded
+    }
+
+    /// The dots of the totals out of which another one has grown.
+    fn outgrown_totals(&self) -> CausalContext {
+        let mut all: Vec<(Dot, Total)> = self.growing_totals().collect();
+        let included = take_included(&mut all);
+        // The second copy of a total from another cluster has not grown out of the first.
+        let birth = |(_, total): &(Dot, Total)| (total.origin, total.last);
+        let widest = LazyCell::new(|| all.iter().map(birth).collect::<BTreeSet<_>>());
+        let outgrown = included.iter().filter(|total| !widest.contains(&birth(total)));
+        outgrown.map(|(dot, _)| *dot).collect()
     }
 
     /// The dots of the resets that do not count, because a later one competes with them.
@@ -206,6 +222,18 @@ impl Object {
             .any(|held| held.total.is_reset() && dots.contains(held.dot))
         {
             dots.union(&self.superseded_resets());
+        }
+        dots
+    }
+
+    /// Adds to the dots that are about to be removed the totals that their totals and deductions include. Otherwise these would count again.
+    pub fn with_included_totals(&self, mut dots: CausalContext) -> CausalContext {
+        let removed = self.growing_totals().chain(self.deductions());
+        let removed: Vec<_> = removed.filter(|(dot, _)| dots.contains(*dot)).collect();
+        for (dot, total) in self.growing_totals() {
+            if !dots.contains(dot) && removed.iter().any(|(_, wider)| wider.includes(&total)) {
+                dots.insert(dot);
+            }
         }
         dots
     }
@@ -251,7 +279,10 @@ impl Object {
         let inherited = self.inherited(coordinator);
         let mut replaced = self.own_totals(coordinator, &inherited);
         replaced.retain(|held| held.total.end.is_some() == end.is_some());
-        let is_counted = |held: &&Held<'_>| !held.version.is_expired(now) || planted(Mutant::ExpiredTotalAddedTo);
+        let outgrown = self.outgrown_totals();
+        let is_counted = |held: &&Held<'_>| {
+            !outgrown.contains(held.dot) && (!held.version.is_expired(now) || planted(Mutant::ExpiredTotalAddedTo))
+        };
         let counted = || replaced.iter().filter(is_counted).map(|held| held.total);
         let total = NewTotal {
             first: counted().map(|total| total.first).min(),
@@ -337,12 +368,13 @@ impl Object {
 
     /// Removes the versions with these dots. A deduction stays, unless it is outdated or a removed total includes it.
     fn remove_totals(&self, dots: &CausalContext, coordinator: Coordinator<'_>) -> Contribution {
-        let removed: Vec<Held<'_>> = self.totals().filter(|held| dots.contains(held.dot)).collect();
-        let outdated = self.outdated_deductions();
-        let goes = |(dot, version): &&(Dot, Version)| match version.deducted() {
-            Some(deleted) => outdated.contains(*dot) || removed.iter().any(|held| held.total.includes(&deleted)),
-            None => dots.contains(*dot),
-        };
+        let mut going = dots.difference(&self.deductions().map(|(dot, _)| dot).collect());
+        going.union(&self.outdated_deductions());
+        let going = self.with_included_totals(going);
+        let removed: Vec<Held<'_>> = self.totals().filter(|held| going.contains(held.dot)).collect();
+        let is_included = |deleted: Total| removed.iter().any(|held| held.total.includes(&deleted));
+        let goes =
+            |(dot, version): &&(Dot, Version)| going.contains(*dot) || version.deducted().is_some_and(is_included);
         // A fallback may deliver the hint of this removal before that of its total, and then add to the total again.
         let own = match coordinator.standing {
             Standing::Owner { .. } => self.own_totals(coordinator, &self.inherited(coordinator)),
@@ -428,6 +460,21 @@ impl Object {
             .filter(|held| !held.total.is_reset() && is_own(held))
             .collect()
     }
+}
+
+/// Takes out the totals that another one includes. Of equal ones, the first stays.
+fn take_included(totals: &mut Vec<(Dot, Total)>) -> Vec<(Dot, Total)> {
+    totals.sort_by_key(|(_, total)| (total.origin, total.first, Reverse(total.last)));
+    let mut overlapping = Vec::<Total>::new();
+    let is_included = |(_, total): &mut (Dot, Total)| {
+        overlapping.retain(|other| other.origin == total.origin && other.last >= total.first);
+        let is_included = overlapping.iter().any(|other| other.includes(total));
+        if !is_included {
+            overlapping.push(*total);
+        }
+        is_included
+    };
+    totals.extract_if(.., is_included).collect()
 }
 
 fn checked(amount: i128) -> Result<i128, ChangeError> {

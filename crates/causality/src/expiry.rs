@@ -23,7 +23,7 @@ impl Object {
     /// after such a delete, at any later time too.
     ///
     /// Under [`ConflictPolicy::LastWriteWins`], an expired winner is deleted together with all versions that it hides.
-    /// If they stayed, one with a later expiry would become visible. So is a reset of a counter with those that it supersedes.
+    /// If they stayed, one with a later expiry would become visible. So is a total of a counter with those that it supersedes.
     ///
     /// ```
     /// use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Timestamp, Version};
@@ -44,7 +44,7 @@ impl Object {
         let expired = self.versions().iter().filter(|(_, version)| is_over(version));
         let expired = expired.map(|(dot, _)| *dot).collect();
         match policy {
-            ConflictPolicy::Counter => self.with_superseded_resets(expired),
+            ConflictPolicy::Counter => self.with_included_totals(self.with_superseded_resets(expired)),
             _ => expired,
         }
     }
@@ -54,6 +54,7 @@ impl Object {
         let mut dots = self.expired(wall_ms, policy);
         dots.extend(self.unapplied_deductions().map(|(dot, _)| dot));
         if policy == ConflictPolicy::Counter {
+            // Not the outgrown totals. They would count again if a repair removed only the later one.
             dots.union(&self.superseded_resets());
         }
         dots

@@ -329,9 +329,9 @@ impl Export {
         self
     }
 
-    /// Marks the superseded resets of a counter as dead. A receiver of `4bfe135` would add them up.
-    pub fn drop_superseded_resets(&mut self) {
-        let superseded = self.as_object().superseded_resets();
+    /// Marks the superseded totals of a counter as dead. A receiver of `4bfe135` would add them up.
+    pub fn drop_superseded_totals(&mut self) {
+        let superseded = self.as_object().superseded_totals();
         let mut places = (1..).map(place);
         let is_superseded = |_: &mut _| places.next().is_some_and(|dot| superseded.contains(dot));
         for (birth, _) in self.versions.extract_if(.., is_superseded) {

@@ -5,7 +5,7 @@ use std::num::NonZeroI64;
 
 use annulus_causality::{
     Actor, CausalContext, Caution, Change, ConflictPolicy, Contents, Contribution, Coordinator, Demand, Difference,
-    Dot, Doubt, Element, Field, Keep, Lifetime, Object, Origin, Receiver, Replacement, Timestamp,
+    Dot, Doubt, Element, Field, Keep, Lifetime, Object, Origin, Receiver, Replacement, Standing, Timestamp,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -17,6 +17,8 @@ struct Node {
     last: Dot,
     object: Object,
     sharers: Vec<Origin>,
+    /// The counter of its last dot when its disk was damaged.
+    damaged_at: u64,
 }
 
 impl Node {
@@ -26,6 +28,7 @@ impl Node {
             last: crate::dot(node, 0),
             object: Object::default(),
             sharers: vec![Origin(cluster)],
+            damaged_at: 0,
         }
     }
 
@@ -45,6 +48,7 @@ impl Node {
     fn coordinator(&self, millis: u64) -> Coordinator<'_> {
         Coordinator {
             sharers: &self.sharers,
+            standing: Standing::Owner { after: self.damaged_at },
             ..crate::owner(self.last.actor, Timestamp { millis, logical: 0 })
         }
     }
@@ -66,6 +70,25 @@ impl Node {
     fn delete(&mut self) {
         let contribution = self.object.delete_counter(self.object.context(), self.coordinator(0));
         self.store(contribution.unwrap());
+    }
+
+    /// After a damaged record, a node keeps its versions, but does not know any more what they have replaced.
+    fn forget_clock(&mut self) {
+        self.object = Object::new(self.object.versions().to_vec(), self.object.dots().collect());
+        self.damaged_at = self.last.counter;
+    }
+
+    fn restart(&mut self) {
+        let Actor { node, incarnation } = self.last.actor;
+        let incarnation = incarnation + 1;
+        self.last = Dot::new(Actor { node, incarnation }, 0);
+        self.damaged_at = 0;
+    }
+
+    fn remove_deductions(&mut self) {
+        let spare = (self.object).with_included_totals(self.object.removable_deductions().collect());
+        let dot = self.next_dot();
+        self.object = self.object.clone().expire(dot, &spare, 0);
     }
 
     /// Returns false if a link refuses the key, because the other node is behind.
@@ -148,9 +171,8 @@ impl World {
                 self.twins[at].deleted = self.twins[at].added;
             }
             10 => {
+                self.nodes[at].restart();
                 let Actor { node, incarnation } = self.nodes[at].last.actor;
-                let incarnation = incarnation + 1;
-                self.nodes[at].last = Dot::new(Actor { node, incarnation }, 0);
                 if other > 0 {
                     self.level(at);
                     let closed = CausalContext::closed_below(node, incarnation);
@@ -161,9 +183,7 @@ impl World {
             }
             _ => {
                 self.level(at);
-                let node = &mut self.nodes[at];
-                let (spare, dot) = (node.object.removable_deductions().collect(), node.next_dot());
-                node.object = node.object.clone().expire(dot, &spare, 0);
+                self.nodes[at].remove_deductions();
             }
         }
     }
@@ -193,6 +213,102 @@ proptest! {
         (0..8).for_each(|step| world.hear((step + 1) % 4, step % 4));
         prop_assert!(world.nodes.iter().all(|node| node.object.versions().is_empty()));
     }
+
+    #[test]
+    fn increments_count_once_although_nodes_forget_their_clocks(steps in vec((0..10u8, 0..2usize), 0..60)) {
+        let nodes = [(1, 1), (1, 2), (2, 1), (2, 2)].map(|(cluster, node)| Node::new(cluster, node));
+        let mut world = World { nodes, twins: [Twin::default(); 4] };
+        for (number, (kind, at)) in (0..).zip(steps) {
+            match kind {
+                0..4 => world.step(number, (0, at, 0)),
+                4 | 5 => world.hear(at, at ^ 1),
+                6 | 7 => world.nodes[at].forget_clock(),
+                _ => world.step(number, (10, at, usize::from(kind) - 8)),
+            }
+            for (node, twin) in world.nodes.iter().zip(world.twins) {
+                prop_assert_eq!(node.value(), twin.added);
+            }
+        }
+    }
+}
+
+/// Two nodes. The first has added 1 and then 2, and has forgotten its clock. The second knows only the first increment.
+fn after_damage() -> [Node; 2] {
+    let [mut damaged, mut behind] = [1, 2].map(|node| Node::new(1, node));
+    damaged.add(1);
+    behind.hear(&damaged);
+    damaged.add(2);
+    damaged.forget_clock();
+    [damaged, behind]
+}
+
+#[test]
+fn a_follower_counts_an_outgrown_total_once() {
+    let [damaged, mut behind] = after_damage();
+    let mut follower = Node::new(2, 1);
+    follower.hear(&behind);
+    behind.hear(&damaged);
+    follower.hear(&behind);
+    assert_eq!((behind.value(), follower.value()), (3, 3));
+}
+
+#[test]
+fn a_repair_treats_an_outgrown_total_like_the_later_one() {
+    for (keep, expected) in [(Keep::Source, 0), (Keep::Both, 3)] {
+        let [damaged, mut restored] = after_damage();
+        let mut follower = Node::new(2, 1);
+        restored.hear(&damaged);
+        follower.hear(&restored);
+        restored.object = Object::default();
+        let repair = wary(&restored, Demand::Equal, Some(keep));
+        follower.follow(&restored, &repair).unwrap();
+        assert_eq!(follower.value(), expected);
+    }
+}
+
+#[test]
+fn a_delete_removes_an_outgrown_total_that_its_token_does_not_name() {
+    let [damaged, mut behind] = after_damage();
+    behind.hear(&damaged);
+    let contribution = (behind.object).delete_counter(damaged.object.context(), behind.coordinator(0));
+    behind.store(contribution.unwrap());
+    assert!(
+        behind
+            .object
+            .versions()
+            .iter()
+            .all(|(_, version)| version.is_deduction())
+    );
+}
+
+#[test]
+fn an_outgrown_total_goes_with_the_deduction_that_hides_it() {
+    let [mut damaged, mut behind] = after_damage();
+    damaged.delete();
+    behind.hear(&damaged);
+    assert!(behind.is_absent());
+    behind.remove_deductions();
+    assert_eq!(behind.object.versions(), []);
+}
+
+#[test]
+fn an_outgrown_total_expires_with_the_one_that_has_moved_to_an_earlier_window() {
+    let [mut damaged, mut behind] = [1, 2].map(|node| Node::new(1, node));
+    let add = |node: &mut Node, end| {
+        let one = Change::Increment(NonZeroI64::new(1).unwrap());
+        let contribution = (node.object).change(&one, node.coordinator(0), Lifetime::Window(end), None);
+        node.store(contribution.unwrap());
+    };
+    add(&mut damaged, 20);
+    add(&mut behind, 10);
+    behind.hear(&damaged);
+    damaged.hear(&behind);
+    add(&mut damaged, 20);
+    damaged.forget_clock();
+    behind.hear(&damaged);
+    assert_eq!([9, 10].map(|at| behind.object.count(at).value), [3, 0]);
+    let (expired, dot) = (behind.object.expired(10, ConflictPolicy::Counter), behind.next_dot());
+    assert_eq!(behind.object.expire(dot, &expired, 10).versions(), []);
 }
 
 #[test]
@@ -287,7 +403,7 @@ fn a_follower_that_knows_no_resets_gets_only_the_latest() {
     other.change(&Change::Reset(4), 2);
     one.hear(&other);
     let mut export = one.object.clone().export(one.cluster, follower.cluster);
-    export.drop_superseded_resets();
+    export.drop_superseded_totals();
     let merged = follower.object.merge(follower.cluster, export, || crate::dot(1, 9));
     assert_eq!((merged.object.versions().len(), merged.object.count(0).value), (1, 4));
     follower.object = merged.object;

@@ -78,7 +78,7 @@ pub(super) fn changes_reply(
     let bucket = &request.bucket;
     let conflicts = cx.catalog.bucket_config(cluster, bucket).conflicts;
     if let (Ok(page), None, ConflictPolicy::Counter) = (&mut page, follower, conflicts) {
-        (page.keys.iter_mut()).for_each(|(_, export)| export.drop_superseded_resets());
+        (page.keys.iter_mut()).for_each(|(_, export)| export.drop_superseded_totals());
     }
     Ok(Answer::Followed(Box::new(Followed {
         cluster: cluster.formed()?.id.to_string(),

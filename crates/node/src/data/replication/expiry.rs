@@ -179,7 +179,7 @@ fn delete_expired(cx: &mut Context<'_>, expiring: &Expiring, at: u64, who: &Requ
         cx.store
             .has_all_concurrent_with(cluster, address.partition, *dot, cluster.settings().expiry_margin)
     };
-    expired.extend(known.removable_deductions().filter(is_settled));
+    expired.union(&known.with_included_totals(known.removable_deductions().filter(is_settled).collect()));
     if expired.is_empty() {
         // After damage or an upgrade, the index may not match the object.
         if let Err(error) = cx.store.replica.check_expiry(expiring) {
