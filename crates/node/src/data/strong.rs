@@ -25,6 +25,7 @@ use annulus_ring::{Group, NodeId, Placement};
 
 use self::claims::Claims;
 use self::expiry::Sweep;
+pub(crate) use self::judge::answer_key;
 pub(crate) use self::serving::{Asker, group_index_of, unknown};
 use self::serving::{Lead, Survey, Waiter};
 use crate::cluster::Cluster;

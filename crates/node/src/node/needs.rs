@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::{Action, KeyRequest, MAX_PAGE, Request, SourceAnswer, Transaction};
+use annulus_coordinator::{Action, Idempotency, KeyRequest, ListRequest, MAX_PAGE, Request, SourceAnswer, Transaction};
 use annulus_protocol::{Caught, CaughtPart, Message, Question, WireKey, Wish};
-use annulus_ring::{Address, Bucket, Key, NodeId, Placement};
+use annulus_ring::{Address, Bucket, Group, Key, NodeId, Placement};
 use annulus_storage::Fetch;
 
 use super::Node;
@@ -13,7 +13,7 @@ use super::lanes::Lane;
 use crate::control::inspect::sizes::fetch_own_sample;
 use crate::data::request::read::is_surely_same;
 use crate::data::request::traffic::written_bytes;
-use crate::data::strong::group_index_of;
+use crate::data::strong::{answer_key, group_index_of};
 use crate::io::{Input, Priority};
 
 /// No more is fetched for one list of keys.
@@ -42,6 +42,12 @@ enum Reads<'a> {
     Page(Vec<&'a Caught>),
 }
 
+impl<'a> Reads<'a> {
+    fn listing(list: &'a ListRequest) -> Reads<'a> {
+        Reads::Listing(&list.bucket, (&list.start).max(&list.prefix), list.limit)
+    }
+}
+
 impl<'a> Need<'a> {
     fn new(lane: Lane, reads: Reads<'a>) -> Need<'a> {
         Need {
@@ -65,6 +71,11 @@ impl<'a> Need<'a> {
         Need { bytes, ..self }
     }
 
+    /// Whether it reads nothing that the others in its lane do not read.
+    pub(super) fn is_like_its_lane(&self) -> bool {
+        matches!((self.lane, &self.reads), (Lane::Key(_), Reads::Key(_) | Reads::Nothing))
+    }
+
     pub(super) fn priority(&self) -> Priority {
         match self.lane {
             Lane::Key(_) | Lane::Asks(..) | Lane::Listings(_) | Lane::Batch(_) => Priority::Client,
@@ -85,7 +96,10 @@ impl Node {
             } => {
                 let (bucket, page) = (self.plane.links.bucket_of_call(*number)?, followed.page.as_ref().ok()?);
                 let keys = page.keys.iter().map(|(key, _)| key);
-                Some(Need::new(Lane::Page(*number), self.reads_of(bucket, keys)))
+                Some(Need::new(
+                    Lane::Page(*number),
+                    Reads::Keys(self.addresses_of(bucket, keys)),
+                ))
             }
             _ => None,
         }
@@ -95,10 +109,7 @@ impl Node {
         match request {
             Request::Key(request) | Request::InSession { request, .. } => self.need_of_key(request),
             Request::Transaction(transaction) => Some(self.need_of_transaction(Lane::Batch(number), transaction)),
-            Request::List(list) => {
-                let reads = Reads::Listing(&list.bucket, (&list.start).max(&list.prefix), list.limit);
-                Some(Need::new(Lane::Listings(self.cluster.me()), reads))
-            }
+            Request::List(list) => Some(Need::new(Lane::Listings(self.cluster.me()), Reads::listing(list))),
             Request::ExplainKey(bucket, key) => self.address_of(bucket, key).map(Need::of_key),
             Request::WithRights(both) => self.need_of_request(number, &both.1),
             Request::Explained(request) => self.need_of_request(number, request),
@@ -141,8 +152,9 @@ impl Node {
                 let lane = Lane::Asks(from, group_index_of(ask));
                 let need = match &ask.wish {
                     Wish::Transaction(transaction) => self.need_of_transaction(lane, transaction),
-                    Wish::Stale { bucket, key } => Need::new(lane, self.reads_of(bucket, [key])),
-                    Wish::List { .. } | Wish::Dots { .. } => Need::new(lane, Reads::Nothing),
+                    Wish::Stale { bucket, key } => Need::new(lane, Reads::Keys(self.addresses_of(bucket, [key]))),
+                    Wish::List { page, .. } => Need::new(lane, Reads::listing(page)),
+                    Wish::Dots { .. } => Need::new(lane, Reads::Nothing),
                 };
                 need.until(ask.deadline)
             }
@@ -174,7 +186,20 @@ impl Node {
 
     fn need_of_key<'a>(&self, request: &KeyRequest) -> Option<Need<'a>> {
         let address = self.address_of(&request.bucket, &request.key)?;
-        Some(Need::of_key(address).holding(written_bytes(&request.operation)))
+        let need = match self.address_of_answer(&address, request.idempotency.as_deref()) {
+            Some(answer) => Need::new(Lane::Key(address.position), Reads::Keys(vec![answer, address])),
+            None => Need::of_key(address),
+        };
+        Some(need.holding(written_bytes(&request.operation)))
+    }
+
+    /// Where a strong bucket remembers the answer to a write of this key.
+    fn address_of_answer(&self, written: &Address, idempotency: Option<&Idempotency>) -> Option<Address> {
+        let placement = written.partition.placement;
+        let idempotency = idempotency.filter(|_| placement.is_strong())?;
+        let group = Group::at(placement, written.position);
+        let key = answer_key(group, &written.bucket, &written.key, *idempotency);
+        self.cluster.address(&Bucket::internal(), &key, placement).ok()
     }
 
     fn need_of_transaction<'a>(&self, lane: Lane, transaction: &Transaction) -> Need<'a> {
@@ -183,14 +208,19 @@ impl Node {
             Action::Put(new) => new.value.len(),
             _ => 0,
         });
-        let reads = self.reads_of(&transaction.bucket, lines.iter().map(|line| &line.key));
-        Need::new(lane, reads).holding(bytes.sum())
+        let mut addresses = self.addresses_of(&transaction.bucket, lines.iter().map(|line| &line.key));
+        let idempotency = transaction.idempotency.as_ref();
+        let answer = addresses
+            .first()
+            .and_then(|first| self.address_of_answer(first, idempotency));
+        addresses.extend(answer);
+        Need::new(lane, Reads::Keys(addresses)).holding(bytes.sum())
     }
 
-    fn reads_of<'a, 'k>(&self, bucket: &Bucket, keys: impl IntoIterator<Item = &'k Key>) -> Reads<'a> {
+    fn addresses_of<'k>(&self, bucket: &Bucket, keys: impl IntoIterator<Item = &'k Key>) -> Vec<Address> {
         let placement = self.catalog.bucket_config(&self.cluster, bucket).placement;
         let address = |key| self.cluster.address(bucket, key, placement).ok();
-        Reads::Keys(keys.into_iter().filter_map(address).collect())
+        keys.into_iter().filter_map(address).collect()
     }
 
     /// The records of a need that are not in memory.

@@ -217,10 +217,9 @@ pub(super) fn check_actions(transaction: &Transaction, policy: ConflictPolicy) -
     }
 }
 
-/// The key in [`Bucket::internal`] under which the answer to a transaction is remembered. It belongs to the account, the bucket and the tag.
-pub(super) fn answer_key(group: Group, transaction: &Transaction, idempotency: Idempotency) -> Key {
-    let tag = transaction.lines.first().map_or(&[][..], |line| line.key.tag());
-    let scope = xxh3_64_with_seed(tag, xxh3_64_with_seed(transaction.bucket.as_str().as_bytes(), 0));
+/// The key in [`Bucket::internal`] under which the answer to a write of this key is remembered. It belongs to the account, the bucket and the tag.
+pub(crate) fn answer_key(group: Group, bucket: &Bucket, key: &Key, idempotency: Idempotency) -> Key {
+    let scope = xxh3_64_with_seed(key.tag(), xxh3_64_with_seed(bucket.as_str().as_bytes(), 0));
     let key = [&[group.index][..], &idempotency.key.to_le_bytes(), &scope.to_le_bytes()].concat();
     Key::parse(key).expect("25 bytes are a valid key")
 }

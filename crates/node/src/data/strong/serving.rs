@@ -260,8 +260,9 @@ impl Serving<'_> {
         transaction: Transaction,
     ) -> Result<(Verdict, u64), Failure> {
         let idempotency = transaction.idempotency.filter(|_| transaction.writes());
+        let (bucket, first) = (&transaction.bucket, &transaction.lines[0].key);
         let once =
-            idempotency.map(|idempotency| (judge::answer_key(self.group, &transaction, idempotency), idempotency));
+            idempotency.map(|idempotency| (judge::answer_key(self.group, bucket, first, idempotency), idempotency));
         if let Some((key, idempotency)) = &once
             && !planted(Mutant::RetryDoneAgain)
             && let Some(remembered) = self.read(cx, &Bucket::internal(), key)?

@@ -3,10 +3,11 @@
 use std::num::NonZeroI64;
 
 use annulus_causality::ConflictPolicy;
-use annulus_coordinator::{BucketPatch, Level, Options, Patch};
+use annulus_coordinator::{BucketPatch, Level, Operation, Options, Patch};
+use annulus_storage::engine::Space;
 
 use super::*;
-use crate::testbed::values;
+use crate::testbed::{on_key, values};
 
 #[test]
 fn every_node_serves_all_256_groups() {
@@ -310,6 +311,47 @@ fn with_cold_leader() -> (World, NodeId, NodeId) {
     let (leader, others) = world.roles();
     world.evict(leader);
     (world, leader, others[0])
+}
+
+#[test]
+fn a_leader_fetches_the_answer_that_it_remembers() {
+    let (mut world, leader, other) = with_cold_leader();
+    let write = || once(1, 1, vec![put(&key("a"), "1")]);
+    let first = world.run_request(other, write());
+    assert!(first.is_ok());
+    for node in [other, leader] {
+        world.evict(leader);
+        assert_eq!(world.run_request(node, write()), first);
+    }
+}
+
+#[test]
+fn a_retry_that_waits_behind_a_read_of_its_key_fetches_its_answer() {
+    let (mut world, leader, _) = with_cold_leader();
+    let Request::Key(mut write) = crate::testbed::put("b", &key("a"), "1", None, Options::default()) else {
+        panic!()
+    };
+    write.idempotency = Some(Box::new(Idempotency {
+        key: 1,
+        request: 1,
+        lifetime: 60 * SECOND,
+    }));
+    let first = world.ask(leader, Request::Key(write.clone()));
+    world.advance(SECOND);
+    world.evict(leader);
+    world.stuck_reads.insert(leader);
+    world.send(leader, on_key("b", &key("a"), Operation::Get, Options::default()));
+    let retry = world.send(leader, Request::Key(write));
+    world.stuck_reads.clear();
+    world.advance(SECOND);
+    assert_eq!(world.reply(retry), Some(first));
+}
+
+#[test]
+fn leaders_fetch_the_names_of_a_listing() {
+    let (mut world, leader, other) = with_cold_leader();
+    world.evict_from(leader, Space::Index);
+    assert_eq!(world.list(other, "", 100).unwrap().keys.len(), tags().len());
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! An engine whose objects can be taken out of memory. The test fails if the node then reads one without a fetch.
+//! An engine whose records can be taken out of memory. The test fails if the node then reads one without a fetch.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -7,8 +7,8 @@ use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, EngineSize, Space, Stored, Visit};
 use annulus_storage::{Engine, EngineError, Fetch, Fetched, Syncer};
 
-/// The keys of the objects that are only on the disk.
-pub(super) type Cold = Arc<Mutex<BTreeSet<Vec<u8>>>>;
+/// The records that are only on the disk.
+pub(super) type Cold = Arc<Mutex<BTreeSet<(Space, Vec<u8>)>>>;
 
 pub(super) struct ColdEngine {
     pub(super) records: MemoryEngine,
@@ -17,7 +17,7 @@ pub(super) struct ColdEngine {
 
 impl ColdEngine {
     fn is_cold(&self, space: Space, key: &[u8]) -> bool {
-        space == Space::Object && self.cold.lock().unwrap().contains(key)
+        self.cold.lock().unwrap().contains(&(space, key.to_vec()))
     }
 }
 
@@ -42,7 +42,7 @@ impl Engine for ColdEngine {
         self.is_cold(space, key).then(|| {
             let (cold, key) = (self.cold.clone(), key.to_vec());
             Fetch::new(key.len(), move || {
-                cold.lock().unwrap().remove(&key);
+                cold.lock().unwrap().remove(&(space, key));
                 Fetched::default()
             })
         })
@@ -52,6 +52,7 @@ impl Engine for ColdEngine {
         let keys = self.cold.lock().unwrap().clone();
         let inside = keys
             .iter()
+            .filter_map(|(of, key)| (*of == space).then_some(key))
             .filter(|key| *from <= key[..] && until.is_none_or(|until| key[..] < *until));
         inside.filter_map(|key| self.fetch(space, key)).collect()
     }

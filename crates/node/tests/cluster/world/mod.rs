@@ -14,6 +14,7 @@ use annulus_coordinator::{Reply, Request};
 use annulus_membership::Contact;
 use annulus_node::{ClientId, Effect, Input, Node, Now, Settings, Severity};
 use annulus_ring::{NodeId, NodeName, Partitions};
+use annulus_storage::engine::Space;
 use annulus_storage::engine::memory::MemoryEngine;
 
 pub(crate) use connections::{Connection, Flight};
@@ -171,8 +172,12 @@ impl<W: Watch> World<W> {
 
     /// Takes all objects of a node out of memory. It must fetch each before it reads it.
     pub(crate) fn evict(&mut self, node: NodeId) {
+        self.evict_from(node, Space::Object);
+    }
+
+    pub(crate) fn evict_from(&mut self, node: NodeId, space: Space) {
         assert!(self.has_slow_disks);
-        self.process(node).evict();
+        self.process(node).evict(space);
     }
 
     /// Stops a process like SIGSTOP. Its connections stay up, and messages to it wait.

@@ -75,12 +75,12 @@ impl Process {
         incarnation
     }
 
-    pub(super) fn evict(&self) {
+    pub(super) fn evict(&self, space: Space) {
         let visit = &mut |key: &[u8], _: &[u8]| {
-            self.cold.lock().unwrap().insert(key.to_vec());
+            self.cold.lock().unwrap().insert((space, key.to_vec()));
             ControlFlow::Continue(())
         };
-        self.engine.scan(Space::Object, b"", None, visit).unwrap();
+        self.engine.scan(space, b"", None, visit).unwrap();
     }
 
     pub(super) fn wipe(&mut self) {
