@@ -313,14 +313,14 @@ fn a_recording_has_neither_keys_nor_values() {
     );
 }
 
-fn overview(world: &mut World, node: &str) -> Arc<api::Overview> {
+pub(crate) fn overview(world: &mut World, node: &str) -> Arc<api::Overview> {
     match world.ask(id(node), Request::Overview) {
         Ok(Answer::Overview(overview)) => overview,
         other => panic!("{other:?}"),
     }
 }
 
-fn kinds(overview: &api::Overview) -> Vec<String> {
+pub(crate) fn kinds(overview: &api::Overview) -> Vec<String> {
     let kinds = overview
         .attention
         .iter()

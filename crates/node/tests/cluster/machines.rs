@@ -5,6 +5,7 @@ use annulus_coordinator::{Failure, Options};
 use annulus_node::Settings;
 use annulus_ring::{MachineName, NodeId, Ring};
 
+use crate::explanations::{kinds, overview};
 use crate::lost_nodes::lose;
 use crate::ring_changes::{add, begin, change, read_all, remove, write_all};
 use crate::testbed::{SECOND, World, id};

@@ -10,6 +10,7 @@ use annulus_ring::{Bucket, Key};
 use annulus_storage::Engine;
 use annulus_storage::engine::{Batch, Space};
 
+use crate::explanations::{kinds, overview};
 use crate::testbed::{MINUTE, SECOND, World, address, bucket, id, keys_beside, on_key, put, values, within};
 use crate::{feeds, ring_changes};
 
@@ -171,8 +172,10 @@ fn an_owner_whose_reads_hang_delays_nobody_and_catches_up_later() {
         world.metric(id("n1"), "members_alive")
     );
     assert!(world.metric(slow, "peer_requests_expired_total") > 0);
+    assert_eq!(kinds(&overview(&mut world, "n1")), ["node-warning n3"]);
     world.stuck_reads.clear();
     world.advance(MINUTE);
+    assert_eq!(overview(&mut world, "n1").attention, []);
     world.kill(id("n1"));
     world.kill(id("n2"));
     let alone = Options {

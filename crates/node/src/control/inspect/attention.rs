@@ -78,7 +78,8 @@ impl Items {
 
 pub(super) fn attention(overview: &api::Overview, facts: &Facts) -> Vec<api::Attention> {
     let mut items = Items::default();
-    let away = regions(facts, &mut items);
+    let mut away = regions(facts, &mut items);
+    away.extend(machines(overview, &away, &mut items));
     for node in overview.nodes.iter().filter(|node| !away.contains(&node.member.name)) {
         match &node.report {
             Some(report) => reporting_node(node, report, &mut items),
@@ -113,6 +114,32 @@ fn regions<'a>(facts: &'a Facts, items: &mut Items) -> BTreeSet<&'a String> {
         }
     }
     away
+}
+
+/// Returns the nodes of machines that are down, except in regions that are `away`. A machine with one node is reported as that node.
+fn machines<'a>(overview: &'a api::Overview, away: &BTreeSet<&String>, items: &mut Items) -> Vec<&'a String> {
+    let mut machines: BTreeMap<&String, Vec<&api::Member>> = BTreeMap::new();
+    for api::NodeOverview { member, in_ring, .. } in &overview.nodes {
+        if let Some(machine) = member
+            .machine
+            .as_ref()
+            .filter(|_| *in_ring && !away.contains(&member.name))
+        {
+            machines.entry(machine).or_default().push(member);
+        }
+    }
+    machines.retain(|_, members| members.len() > 1 && members.iter().all(|member| member.state == api::Liveness::Down));
+    for (machine, members) in &machines {
+        let nodes: Vec<String> = members.iter().map(|member| member.name.clone()).collect();
+        let what = format!("Machine {machine} is down: {} are silent.", and(&nodes));
+        let advice = format!(
+            "Check the machine and its network. Its nodes catch up by themselves when they are back. If it is lost for good, use \
+             `annulus ring replace machine:{machine} machine:NEW` or `annulus ring remove machine:{machine} --lost`. \
+             Both lose the writes that only {machine} has."
+        );
+        items.add(Critical, "machine-down", &nodes, what, advice);
+    }
+    machines.into_values().flatten().map(|member| &member.name).collect()
 }
 
 fn silent_node(node: &api::NodeOverview, facts: &Facts, items: &mut Items) {

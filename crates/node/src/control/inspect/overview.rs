@@ -164,6 +164,7 @@ impl Overviews {
             hints: hints.collect(),
             warnings: (measures.warnings.iter().cloned())
                 .chain(clock_warning(cluster))
+                .chain(disk_warning(control))
                 .chain(cluster.kept_out_warnings())
                 .collect(),
             copies: Some(own_copies(control)),
@@ -264,6 +265,12 @@ fn count_without_quorum(cluster: &Cluster) -> usize {
     let lacks_quorum =
         |owners: &&[NodeId]| 2 * owners.iter().filter(|owner| away.contains(owner)).count() >= owners.len();
     owners.filter(lacks_quorum).count()
+}
+
+fn disk_warning(control: &Control<'_>) -> Option<String> {
+    let warning = "its disk has not answered for seconds, so requests that need it wait or fail; check the disk and the kernel's log";
+    let is_stuck = control.store.is_disk_stuck(control.cluster.now());
+    is_stuck.then(|| warning.to_owned())
 }
 
 fn clock_warning(cluster: &Cluster) -> Option<String> {
