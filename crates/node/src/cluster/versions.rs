@@ -7,7 +7,7 @@ use annulus_membership::MACHINES_SINCE;
 use annulus_protocol::{
     BACKUPS_SINCE, CHECKS_SINCE, CLUSTER_LINKS_SINCE, GROUPS_SINCE, LINKS_SINCE, MOVES_SINCE, PINS_SINCE, RANKS_SINCE,
 };
-use annulus_ring::{Member, NodeId, PartitionId, Stage, Topology};
+use annulus_ring::{Member, NodeId, PartitionId, Topology};
 
 use crate::cluster::Cluster;
 
@@ -185,30 +185,9 @@ impl Cluster {
         new.filter(|owner| *owner != self.me && !self.speaks(*owner, INHERITING_SINCE))
     }
 
-    /// Whether a peer runs a version that can let the change end without the last writes of owners that leave. The change then waits for its
-    /// upgrade. That is enough, because a node that restarts compares all its writes with the other owners.
-    ///
-    /// This applies to a peer that must [take over](Topology::takes_over), or that a bucket moves away from.
-    pub(crate) fn would_lose_writes(&self, peer: NodeId) -> bool {
+    /// Whether a peer is known to run a version that neither hands over the last writes of a change, nor catches up with them.
+    pub(crate) fn misses_last_writes(&self, peer: NodeId) -> bool {
         let protocol = self.membership.protocol_of(peer);
-        let is_outdated = protocol.is_some_and(|spoken| spoken < INHERITING_SINCE);
-        let Some(topology) = self.topology().filter(|_| is_outdated) else {
-            return false;
-        };
-        let writes_both = topology
-            .change()
-            .is_some_and(|change| change.stage == Stage::WritingBoth);
-        let moves_away = |partition: PartitionId| {
-            let [old, new] = [topology.ring(), topology.final_ring()].map(|ring| ring.regions_of(partition.placement));
-            old != new && topology.leaving_owners(partition).contains(&peer)
-        };
-        let takes_over = |partition| {
-            let has_data = |owner: &NodeId| !topology.is_lost(*owner);
-            topology.takes_over(peer, partition) && topology.leaving_owners(partition).iter().any(has_data)
-        };
-        writes_both
-            && !self
-                .partitions_where(|partition| takes_over(partition) || moves_away(partition))
-                .is_empty()
+        protocol.is_some_and(|spoken| spoken < INHERITING_SINCE)
     }
 }

@@ -3,7 +3,7 @@
 //! A client's request begins a change. From then on, the voters propose the next stage as soon as all members have stored the
 //! present one and finished their work in it.
 
-mod awaited;
+pub(crate) mod awaited;
 mod founding;
 mod machines;
 mod moving;
@@ -175,7 +175,7 @@ impl RingChanges {
             );
             return control.reply(requester, Err(Failure::RingConflict { detail }));
         }
-        match (next, change_view(control.cluster, control.store, id)) {
+        match (next, change_view(control.cluster, control.catalog, control.store, id)) {
             (Some(topology), Some(_)) => {
                 if let Err(failure) = check_voters(control.cluster) {
                     return control.reply(requester, Err(failure));
@@ -397,7 +397,7 @@ impl RingChanges {
         let is_due = |waiting: &mut Cancelling| awaited != Some(waiting.id) || waiting.deadline <= now;
         for Cancelling { requester, id, .. } in self.cancelling.extract_if(.., is_due) {
             let id = id.to_string();
-            let view = change_view(control.cluster, control.store, &id);
+            let view = change_view(control.cluster, control.catalog, control.store, &id);
             control.reply(
                 requester,
                 view.map(Answer::RingChange).ok_or(Failure::NoSuchRingChange { id }),
@@ -423,7 +423,7 @@ impl RingChanges {
                     let change = control.cluster.topology().and_then(Topology::change);
                     let id = change.map_or(attempt.epoch, |change| change.id).to_string();
                     // Accepting a loss moves nothing, so it has no progress to ask for.
-                    view.id = change_view(control.cluster, control.store, &id).map(|status| status.id);
+                    view.id = change_view(control.cluster, control.catalog, control.store, &id).map(|status| status.id);
                     Ok(Answer::RingPlan(*view))
                 } else {
                     Err(busy(
@@ -489,7 +489,8 @@ impl RingChanges {
     /// Proposes the next stage of a change if all members have finished their work, and it is this node's turn.
     pub(super) fn advance_if_done(&mut self, control: &mut Control<'_>) {
         let now = control.cluster.now();
-        let is_done = || awaited(control.cluster, control.store).is_empty() || planted(Mutant::StageTooEarly);
+        let is_done =
+            || awaited(control.cluster, control.catalog, control.store).is_empty() || planted(Mutant::StageTooEarly);
         if self.attempt.is_some() || !control.cluster.is_ring_changing() || !is_done() {
             return;
         }

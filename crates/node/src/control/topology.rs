@@ -8,6 +8,7 @@ use crate::cluster::epoch::ConfirmedBy;
 use crate::cluster::{Cluster, records};
 use crate::control::Control;
 use crate::control::ceiling::ceiling;
+use crate::control::ring_change::awaited::to_upgrade;
 use crate::data::store::Store;
 use crate::data::store::durable::Completion;
 use crate::data::store::losses::Loss;
@@ -207,7 +208,7 @@ fn advertised(control: &Control<'_>) -> Advertised {
     Advertised {
         epoch: cluster.durable_topology().epoch,
         topology_fingerprint: cluster.durable_topology().fingerprint,
-        unfinished: control.store.unfinished(cluster),
+        unfinished: control.store.unfinished(cluster) + to_upgrade(cluster, control.catalog).len() as u64,
         buckets_fingerprint: control.catalog.buckets().fingerprint(),
     }
 }

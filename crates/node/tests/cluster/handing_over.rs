@@ -1,8 +1,9 @@
 //! A change does not end before the last writes of an owner that leaves are safe, even if the new owner is of the last release.
 
+use annulus_coordinator::Request;
 use annulus_ring::Stage;
 
-use crate::ring_changes::{await_state, begin, latest, remove};
+use crate::ring_changes::{await_state, begin, latest, read_all, remove, write_all};
 use crate::testbed::{SECOND, World, address, id, strict, values};
 
 fn stage(world: &World, node: &str) -> Option<Stage> {
@@ -80,4 +81,47 @@ fn owners_that_stay_stand_in_for_an_outdated_new_owner() {
         await_state(&mut world, "settled");
         assert_eq!(values(&world.get(id("n3"), &key, strict()).unwrap()), ["v"]);
     }
+}
+
+/// n4 is being removed, and only n1 is upgraded.
+fn removing_an_outdated_node(replicas: u8) -> World {
+    let mut world = World::with(4, |settings| {
+        settings.replicas = replicas;
+        if settings.name.as_str() != "n1" {
+            settings.newest_protocol = 10;
+        }
+    });
+    write_all(&mut world, id("n1"), "v");
+    begin(&mut world, &remove(&["n4"])).unwrap();
+    world.advance(30 * SECOND);
+    world
+}
+
+#[test]
+fn a_partition_does_not_go_from_an_outdated_owner_to_only_outdated_ones() {
+    let mut world = removing_an_outdated_node(1);
+    assert_eq!(stage(&world, "n1"), Some(Stage::WritingBoth));
+    let waiting = latest(&mut world).waiting_for;
+    let why = &waiting.iter().find(|waiting| waiting.node == "n4").unwrap().why;
+    assert!(why.contains("upgrade it"), "{why}");
+    world.kill(id("n4"));
+    world.settings(id("n4")).newest_protocol = 11;
+    world.start(id("n4"));
+    await_state(&mut world, "settled");
+    read_all(&mut world, "v");
+}
+
+#[test]
+fn a_change_that_waits_for_an_upgrade_can_be_cancelled() {
+    let mut world = removing_an_outdated_node(1);
+    let change = latest(&mut world).id;
+    world.ask(id("n1"), Request::CancelRingChange(change)).unwrap();
+    world.advance(30 * SECOND);
+    assert_eq!(stage(&world, "n1"), None);
+    read_all(&mut world, "v");
+}
+
+#[test]
+fn one_upgraded_owner_of_each_partition_is_enough() {
+    assert_eq!(latest(&mut removing_an_outdated_node(3)).state, "settled");
 }

@@ -225,7 +225,7 @@ fn overview(
             .unwrap_or_default(),
         partitions: control.store.replica().layout().partitions().count(),
         regions: control.store.region_views(cluster),
-        change: is_changing.then(|| change_views(cluster, control.store).swap_remove(0)),
+        change: is_changing.then(|| change_views(cluster, control.catalog, control.store).swap_remove(0)),
         consumers: consumer_views(cluster, control.catalog, control.store),
         links: link_views(cluster, control.catalog, control.store),
         lacking_keys: (control.catalog.buckets().declared())

@@ -3,18 +3,19 @@
 use std::collections::BTreeSet;
 
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::NodeId;
+use annulus_ring::{NodeId, PartitionId, Stage, Topology};
 
+use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::data::store::Store;
 
 /// The members that have not stored this epoch or finished their work in it, and without which the change cannot go on.
-pub(super) fn awaited(cluster: &Cluster, store: &Store) -> BTreeSet<NodeId> {
+pub(super) fn awaited(cluster: &Cluster, catalog: &Catalog, store: &Store) -> BTreeSet<NodeId> {
     let Some(topology) = cluster.topology() else {
         return BTreeSet::new();
     };
-    let is_done =
-        |member: &NodeId| unfinished_at(cluster, store, *member) == Some(0) && !cluster.would_lose_writes(*member);
+    let outdated = to_upgrade(cluster, catalog);
+    let is_done = |member: &NodeId| unfinished_at(cluster, store, *member) == Some(0) && !outdated.contains(member);
     let (done, others): (BTreeSet<NodeId>, BTreeSet<NodeId>) = topology.members().into_iter().partition(is_done);
     if topology.gives_back() && planted(Mutant::CopiesNotGivenBack) {
         BTreeSet::new()
@@ -32,4 +33,43 @@ pub(super) fn unfinished_at(cluster: &Cluster, store: &Store, member: NodeId) ->
     } else {
         cluster.advertised_now(member).map(|advertised| advertised.unfinished)
     }
+}
+
+/// The members whose version could let the change end without the last writes of owners that leave. The change waits for their upgrade. That is
+/// enough, because a node that restarts compares all its writes with the other owners.
+///
+/// These are the owners that must [take over](annulus_ring::Topology::takes_over). So are those that leave, if a bucket moves away from them or
+/// no upgraded owner is left to catch up with them.
+pub(crate) fn to_upgrade(cluster: &Cluster, catalog: &Catalog) -> BTreeSet<NodeId> {
+    let writes_both = |topology: &&Topology| {
+        let change = topology.change();
+        change.is_some_and(|change| change.stage == Stage::WritingBoth && !change.is_cancelled)
+    };
+    let Some(topology) = cluster.topology().filter(writes_both) else {
+        return BTreeSet::new();
+    };
+    let mut outdated = topology.members();
+    outdated.retain(|member| cluster.misses_last_writes(*member));
+    if outdated.is_empty() {
+        return outdated;
+    }
+    let declared = catalog.placements(cluster).map(|(_, placement)| placement);
+    let used: BTreeSet<_> = declared.chain([cluster.usual_placement()]).collect();
+    let is_watched = |partition: PartitionId| {
+        let [old, new] = [topology.ring(), topology.final_ring()].map(|ring| ring.regions_of(partition.placement));
+        let mut owners = topology.lasting_owners(partition).iter();
+        old == new && (!used.contains(&partition.placement) || owners.any(|owner| !outdated.contains(owner)))
+    };
+    let is_at_risk = |member: NodeId, partition: PartitionId| {
+        let leaving = topology.leaving_owners(partition);
+        let takes_over =
+            topology.takes_over(member, partition) && leaving.iter().any(|owner| !topology.is_lost(*owner));
+        takes_over || (leaving.contains(&member) && !is_watched(partition))
+    };
+    let must_upgrade = |member: &NodeId| {
+        !cluster
+            .partitions_where(|partition| is_at_risk(*member, partition))
+            .is_empty()
+    };
+    outdated.iter().copied().filter(must_upgrade).collect()
 }

@@ -1,22 +1,23 @@
 //! Describes the changes of the ring for clients: what moves, how much has moved, and what a change waits for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_api as api;
 use annulus_ring::{Moves, NodeId, RingChange, Stage, Topology};
 
-use super::awaited::{awaited, unfinished_at};
+use super::awaited::{awaited, to_upgrade, unfinished_at};
+use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::data::store::Store;
 
 /// All changes, latest first.
-pub(crate) fn change_views(cluster: &Cluster, store: &Store) -> Vec<api::RingChangeStatus> {
+pub(crate) fn change_views(cluster: &Cluster, catalog: &Catalog, store: &Store) -> Vec<api::RingChangeStatus> {
     let Some(topology) = cluster.topology() else {
         return Vec::new();
     };
     let current = topology
         .change()
-        .map(|change| current_view(cluster, store, topology, change));
+        .map(|change| current_view(cluster, catalog, store, topology, change));
     let past = topology.past().iter().rev().map(|past| {
         let state = if past.is_cancelled { "cancelled" } else { "settled" };
         view(past.id, state, past.moves, if past.is_cancelled { 0.0 } else { 1.0 })
@@ -24,11 +25,24 @@ pub(crate) fn change_views(cluster: &Cluster, store: &Store) -> Vec<api::RingCha
     current.into_iter().chain(past).collect()
 }
 
-pub(crate) fn change_view(cluster: &Cluster, store: &Store, id: &str) -> Option<api::RingChangeStatus> {
-    change_views(cluster, store).into_iter().find(|view| view.id == id)
+pub(crate) fn change_view(
+    cluster: &Cluster,
+    catalog: &Catalog,
+    store: &Store,
+    id: &str,
+) -> Option<api::RingChangeStatus> {
+    change_views(cluster, catalog, store)
+        .into_iter()
+        .find(|view| view.id == id)
 }
 
-fn current_view(cluster: &Cluster, store: &Store, topology: &Topology, change: &RingChange) -> api::RingChangeStatus {
+fn current_view(
+    cluster: &Cluster,
+    catalog: &Catalog,
+    store: &Store,
+    topology: &Topology,
+    change: &RingChange,
+) -> api::RingChangeStatus {
     let (state, moved) = match change.stage {
         _ if change.is_cancelled => ("cancelled", 0.0),
         Stage::Copying => {
@@ -49,9 +63,10 @@ fn current_view(cluster: &Cluster, store: &Store, topology: &Topology, change: &
         reachable: cluster.is_reachable(member),
         why,
     };
-    let awaited = awaited(cluster, store).into_iter();
+    let outdated = to_upgrade(cluster, catalog);
+    let awaited = awaited(cluster, catalog, store).into_iter();
     let mut waiting_for: Vec<_> = awaited
-        .map(|member| waiting(member, why_waiting(cluster, store, member)))
+        .map(|member| waiting(member, why_waiting(cluster, store, &outdated, member)))
         .collect();
     // An empty list would say that the cancellation has ended.
     if change.is_cancelled && waiting_for.is_empty() {
@@ -64,15 +79,27 @@ fn current_view(cluster: &Cluster, store: &Store, topology: &Topology, change: &
     }
 }
 
-fn why_waiting(cluster: &Cluster, store: &Store, member: NodeId) -> String {
+/// `machine:NAME` if a member shares its machine, and none of the nodes there can be reached.
+fn silent_machine(cluster: &Cluster, member: NodeId) -> Option<String> {
+    let ring = cluster.topology()?.ring();
+    let machine = ring.member(member)?.machine.as_ref()?;
+    let nodes = ring
+        .members()
+        .iter()
+        .filter(|other| other.machine.as_ref() == Some(machine));
+    let is_silent = nodes.clone().count() > 1 && nodes.clone().all(|node| !cluster.is_reachable(node.id()));
+    is_silent.then(|| format!("machine:{machine}"))
+}
+
+fn why_waiting(cluster: &Cluster, store: &Store, outdated: &BTreeSet<NodeId>, member: NodeId) -> String {
     if !cluster.is_reachable(member) {
         return format!(
             "it cannot be reached; start it; only if it will never return, use `annulus ring remove --lost {}`, which loses writes that \
              only it has",
-            cluster.name_of(member)
+            silent_machine(cluster, member).unwrap_or_else(|| cluster.name_of(member))
         );
     }
-    if cluster.would_lose_writes(member) {
+    if outdated.contains(&member) {
         return "it runs an earlier version, which can lose the last writes of owners that leave; upgrade it, or cancel the change".to_owned();
     }
     match unfinished_at(cluster, store, member) {

@@ -165,11 +165,6 @@ impl Store {
         let mut unfinished = cluster.partitions_where(is_open).len() as u64 + self.unmoved_groups(cluster);
         unfinished += self.replica.unprepared_partitions() as u64 + self.not_handed_over(cluster);
         unfinished += self.left_by_stragglers(cluster, topology);
-        unfinished += topology
-            .members()
-            .into_iter()
-            .filter(|node| cluster.would_lose_writes(*node))
-            .count() as u64;
         // The hints for a lost node go to the new owners. Before the stage `ReadingNew`, there may be none to take them.
         let has_taker = |owner| {
             !topology.is_lost(owner)
