@@ -69,7 +69,8 @@ impl RingChange {
             if leaving.len() != entering.len() {
                 let (leave, enter) = (leaving.len(), entering.len());
                 let detail = format!(
-                    "{old} and {new} have different numbers of nodes, {leave} and {enter}; add {new}, and then remove {old}"
+                    "{old} and {new} have different numbers of nodes, {leave} and {enter}; add {new}, and then remove {old}; \
+                     if {old} is lost for good, remove it as lost first"
                 );
                 let parameter = "replace";
                 return Err(MachineFlaw { parameter, detail });

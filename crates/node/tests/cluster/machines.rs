@@ -7,7 +7,7 @@ use annulus_ring::{MachineName, NodeId, Ring};
 
 use crate::explanations::{kinds, overview};
 use crate::lost_nodes::lose;
-use crate::ring_changes::{add, begin, change, read_all, remove, write_all};
+use crate::ring_changes::{add, begin, change, latest, read_all, remove, write_all};
 use crate::testbed::{SECOND, World, id};
 
 /// n1 and n2 are on m1, n3 and n4 on m2, and so on.
@@ -64,6 +64,30 @@ fn a_lost_machine_loses_no_write() {
     assert_eq!(ring(&world).members().len(), 6);
     assert_apart(&world);
     read_all(&mut world, "v");
+}
+
+#[test]
+fn the_overview_names_a_machine_whose_nodes_are_all_down() {
+    let mut world = World::with(8, in_pairs);
+    for (node, expected) in [("n7", "node-down n7"), ("n8", "machine-down n7,n8")] {
+        world.kill(id(node));
+        world.advance(60 * SECOND);
+        assert_eq!(kinds(&overview(&mut world, "n1")), [expected]);
+    }
+}
+
+#[test]
+fn advice_names_a_machine_as_commands_take_it() {
+    let mut world = World::with(8, in_pairs);
+    assert!(refusal(&mut world, &remove(&["m4"])).contains("machine:m4"));
+    world.kill(id("n7"));
+    world.kill(id("n8"));
+    world.advance(15 * SECOND);
+    begin(&mut world, &remove(&["machine:m4"])).unwrap();
+    world.advance(15 * SECOND);
+    let waiting = latest(&mut world).waiting_for;
+    let why = &waiting.iter().find(|waiting| waiting.node == "n7").unwrap().why;
+    assert!(why.contains("--lost machine:m4"), "{why}");
 }
 
 #[test]

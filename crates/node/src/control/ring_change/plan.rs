@@ -565,9 +565,16 @@ pub(super) fn moves(view: &api::RingPlan) -> Moves {
 }
 
 fn leave_ring(next: &mut NextMembers, parameter: &'static str, name: &str) -> Result<NodeId, Failure> {
-    let member = next.members.remove(name);
-    let member = member.ok_or_else(|| invalid(parameter, format!("{name} is not in the ring")))?;
-    Ok(member.id())
+    if let Some(member) = next.members.remove(name) {
+        return Ok(member.id());
+    }
+    let mut machines = next.members.values().filter_map(|member| member.machine.as_ref());
+    let detail = if machines.any(|machine| machine.as_str() == name) {
+        format!("{name} is a machine; write machine:{name} for its nodes")
+    } else {
+        format!("{name} is not in the ring")
+    };
+    Err(invalid(parameter, detail))
 }
 
 pub(super) fn apply(settings: &api::MemberSettings, member: &mut Member) -> Result<(), Failure> {
