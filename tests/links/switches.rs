@@ -89,9 +89,35 @@ fn emptying_the_unlinked_old_primary_deletes_nothing_at_the_new_one() {
     // Nor does it if the old primary begins again as an empty standby.
     old.follow("move", "b", &new, json!({"standby": true}));
     new.await_error("move", "has removed that link");
-    assert_eq!(new.get(0, "/v1/kv/b/k").text(), "v");
+    old.await_error("move", "differs from its source");
     new.follow("move", "b", &old, json!({}));
+    new.await_error("move", "is not known to equal it");
+    assert_eq!(new.get(0, "/v1/kv/b/k").text(), "v");
+    old.command("link repair move --keep both");
     new.await_value("b/k", None);
+}
+
+#[test]
+fn a_new_link_takes_no_deletes_from_an_emptied_standby() {
+    for bucket in ["b", "*"] {
+        let (old, new) = (Cluster::start(1), Cluster::start(1));
+        old.write("b/k", "v");
+        new.follow("move", bucket, &old, json!({"standby": true}));
+        new.await_following("move");
+        new.command("link switch move");
+        old.command("link remove move");
+        new.command("link remove move");
+        old.remove("/v1/kv/b/k");
+        old.follow("move", bucket, &new, json!({"standby": true}));
+        old.await_error("move", "differs from its source");
+        new.follow("move", bucket, &old, json!({}));
+        new.await_error("move", "is not known to equal it");
+        old.command("link repair move --keep source");
+        new.await_following("move");
+        for cluster in [&old, &new] {
+            assert_eq!(cluster.get(0, "/v1/kv/b/k").text(), "v");
+        }
+    }
 }
 
 #[test]

@@ -151,6 +151,10 @@ pub struct SourceLink {
     pub is_standby: bool,
     /// Whether it follows the bucket that has asked.
     pub leads_back: bool,
+    /// For a standby: whether its bucket may have writes or deletes of its own that no operator has told it to keep.
+    pub may_differ: bool,
+    /// For other links: the standby link of their source, by its `created`. They bring nothing while that link is gone.
+    pub paired_with: Option<u64>,
 }
 
 /// When nodes of a cluster have lost data. Each loss gets a greater number than those before it, and 0 means none.
@@ -390,7 +394,18 @@ impl SourceFacts {
 impl SourceLink {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.created);
-        out.extend([self.is_standby, self.leads_back].map(u8::from));
+        out.extend(
+            [
+                self.is_standby,
+                self.leads_back,
+                self.may_differ,
+                self.paired_with.is_some(),
+            ]
+            .map(u8::from),
+        );
+        self.paired_with
+            .into_iter()
+            .for_each(|created| put_varint(out, created));
     }
 
     pub(crate) fn decode(reader: &mut Reader) -> Result<SourceLink, DecodeError> {
@@ -398,6 +413,8 @@ impl SourceLink {
             created: reader.varint("link")?,
             is_standby: flag(reader)?,
             leads_back: flag(reader)?,
+            may_differ: flag(reader)?,
+            paired_with: flag(reader)?.then(|| reader.varint("link")).transpose()?,
         })
     }
 }

@@ -199,6 +199,8 @@ mutants! {
     DrainedEarly,
     /// A bucket goes on following its former standby, although that has removed its link.
     UnlinkedStandbyFollowed,
+    /// A new link follows a standby of its own bucket, although that was emptied.
+    DifferingStandbyFollowed,
     /// A node serves without its peers, although it was told that its disk is an old copy.
     RestoredServesAlone,
     /// The leader of a group answers a read without asking whether it still leads.

@@ -227,6 +227,7 @@ fn scope(mutant: Mutant) -> Scope {
         | Mutant::DeleteMissesLostValue
         | Mutant::DrainedEarly
         | Mutant::PartsNotAwaited
+        | Mutant::DifferingStandbyFollowed
         | Mutant::UnlinkedStandbyFollowed => Some(Shape::Standby),
         _ => None,
     };

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use annulus_causality::Origin;
-use annulus_coordinator::{Link, LinkRole, LinkState, SourceLink};
+use annulus_causality::{Keep, Origin};
+use annulus_coordinator::{Link, LinkRole, LinkState, LinkTask, SourceLink};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::LinkProgress;
 use annulus_ring::Bucket;
@@ -57,14 +57,39 @@ impl Catalog {
     pub(crate) fn shown_cluster_links(&self, leads_back: impl Fn(&str) -> bool) -> impl Iterator<Item = SourceLink> {
         self.links().for_all().iter().map(move |link| {
             let report = self.links().reports().of_cluster(&link.name, link.created);
+            let current = report.filter(|report| report.declared == link.declared);
+            let compared = current.map(|report| Compared {
+                differs: report.differs,
+                is_copying: report.is_copying,
+                order: report.order,
+            });
             SourceLink {
                 created: link.created,
                 is_standby: link.role == LinkRole::Standby,
                 leads_back: report
                     .and_then(|report| report.source_cluster.as_deref())
                     .is_some_and(&leads_back),
+                may_differ: may_differ(link, compared),
+                paired_with: paired_with(link, report.and_then(|report| report.standby_link)),
             }
         })
+    }
+
+    /// A link for one bucket, as the bucket of this origin sees it.
+    pub(crate) fn shown_link(&self, cluster: &Cluster, link: &BucketLink, asker: Origin) -> SourceLink {
+        let progress = self.links().progress_of(link);
+        let compared = progress.map(|progress| Compared {
+            differs: progress.checks.difference.is_some(),
+            is_copying: self.is_copying(cluster, link, progress),
+            order: progress.checks.order,
+        });
+        SourceLink {
+            created: link.created,
+            is_standby: link.role == LinkRole::Standby,
+            leads_back: progress.is_some_and(|progress| source_origins(progress).any(|origin| origin == asker)),
+            may_differ: may_differ(link, compared),
+            paired_with: paired_with(link, progress.and_then(|progress| progress.source.standby_link)),
+        }
     }
 
     /// [`Link::declared`], if the bucket must equal the link's source: nothing else writes to it, and the source does not follow it.
@@ -84,6 +109,32 @@ impl Catalog {
         let progress = self.links().positions_so_far(bucket).find(is_of_origin)?;
         progress.checks.lost_token.as_deref().or(progress.position.token())
     }
+}
+
+/// What a link has reported about the comparison with its source.
+struct Compared {
+    differs: bool,
+    is_copying: bool,
+    /// The version of the last order that is finished.
+    order: u64,
+}
+
+/// See [`SourceLink::may_differ`].
+fn may_differ(link: &Link, compared: Option<Compared>) -> bool {
+    let order = link.order.filter(|order| order.version > link.declared);
+    let keeps_both = order.is_some_and(|order| order.task == LinkTask::Repair(Keep::Both));
+    // Each new bucket makes a link for all buckets copy again.
+    let is_equal = |compared: Compared| {
+        let is_verified = order.is_some_and(|order| order.version <= compared.order);
+        !compared.differs && (is_verified || !compared.is_copying)
+    };
+    link.role == LinkRole::Standby && !keeps_both && !compared.is_some_and(is_equal)
+}
+
+/// See [`SourceLink::paired_with`].
+fn paired_with(link: &Link, standby_link: Option<(u64, u64)>) -> Option<u64> {
+    let paired = standby_link.filter(|_| link.role != LinkRole::Standby);
+    paired.map(|(created, _)| created)
 }
 
 /// `reported` is the version of the last report or declaration.

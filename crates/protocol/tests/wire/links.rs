@@ -206,6 +206,8 @@ fn inventories_match_the_golden_files() {
             created: 4,
             is_standby: true,
             leads_back: false,
+            may_differ: true,
+            paired_with: None,
         }],
         lacks_consumers: true,
     };
@@ -400,8 +402,10 @@ fn the_second_version_of_these_bodies_matches_its_golden_files() {
             is_declared: true,
             links: vec![SourceLink {
                 created: 4,
-                is_standby: true,
-                leads_back: false,
+                is_standby: false,
+                leads_back: true,
+                may_differ: false,
+                paired_with: Some(7),
             }],
             reach: Reach(vec![(Origin(3), 1_600_000_000_000)]),
             knows_token: true,

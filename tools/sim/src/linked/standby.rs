@@ -271,6 +271,12 @@ impl Run<'_> {
         let keys: Vec<u32> = (0..KEYS).filter(|key| !before[&(values.0, *key)].is_empty()).collect();
         keys.iter().try_for_each(|key| self.delete((values, *key)))?;
         self.advance(5 * SECOND);
+        self.check_has(UNLINKED, &keys)?;
+        // The operator uses it as a standby again, and prepares the next switch.
+        self.change_links(0, |bucket| link(1, bucket, Some(true)))?;
+        self.await_links(0, "the emptied standby", |link| link.differs || is_following(link))?;
+        self.change_links(1, |bucket| link(0, bucket, None))?;
+        self.advance(5 * SECOND);
         self.check_has(UNLINKED, &keys)
     }
 }

@@ -49,10 +49,12 @@ pub(super) fn check_identity(cluster: &Cluster, known: Option<&str>, source: &st
     }
 }
 
-/// Notes which of the source's links makes it a standby of this side. A link that is no standby remembers that when it is gone.
+/// Notes which of the source's links makes it a standby of this side. A link that is no standby remembers that when it is gone, until
+/// an operator declares it again.
 pub(super) fn hear_standby_link(known: &mut StandbyLink, link: &Link, theirs: &[SourceLink]) {
     let back = theirs.iter().find(|back| back.is_standby && back.leads_back);
-    if back.is_some() || link.role == LinkRole::Standby {
+    let is_declared_again = known.is_some_and(|(_, declared)| declared != link.declared);
+    if back.is_some() || link.role == LinkRole::Standby || is_declared_again {
         *known = back.map(|back| (back.created, link.declared));
     }
 }
@@ -72,4 +74,23 @@ pub(super) fn check_still_linked(
         "the source was a standby of this bucket, and has removed that link; nothing is merged any more, so that emptying it deletes \
          nothing here; remove link {name} too, or add it again to take all that the source has written and deleted since"
     ))
+}
+
+/// Refuses to begin following a standby of this side that may differ from it, for example because it was emptied. A link also begins anew once the
+/// standby link that it knew is gone. A link that has gone on all the time brings the last writes of an old primary.
+pub(super) fn check_standby_is_equal(
+    known: StandbyLink,
+    has_begun: bool,
+    link: &Link,
+    theirs: &[SourceLink],
+) -> Result<(), String> {
+    let is_gone = |(created, _)| theirs.iter().all(|back| back.created != created);
+    let goes_on = has_begun && !known.is_some_and(is_gone);
+    let may_differ = theirs.iter().any(|back| back.leads_back && back.may_differ);
+    if goes_on || !may_differ || link.role == LinkRole::Standby || planted(Mutant::DifferingStandbyFollowed) {
+        return Ok(());
+    }
+    Err("the source is a standby of this side, and is not known to equal it; nothing is merged, because its deletes would delete keys here; \
+         see `annulus link list` there; if it differs, `annulus link repair` there resolves that"
+        .to_owned())
 }

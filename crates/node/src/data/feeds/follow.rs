@@ -6,7 +6,7 @@ use std::time::Duration;
 use annulus_causality::{ConflictPolicy, Origin};
 use annulus_coordinator::{
     Answer, Asked, ChangesPage, ChangesRequest, Event, Failure, FollowRequest, Followed, FollowedPage, Follower,
-    KeyEvent, KeyState, LinkRole, LinkState, NoPage, Part, Reply, Since, SourceFacts, SourceLink, Values,
+    KeyEvent, KeyState, LinkState, NoPage, Part, Reply, Since, SourceFacts, Values,
 };
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::Bucket;
@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::backup::backup_reply;
 use crate::catalog::Record;
-use crate::catalog::origins::{origin, origins_in, source_origins};
+use crate::catalog::origins::{origin, origins_in};
 use crate::cluster::Cluster;
 use crate::data::{Context, DataPath};
 use crate::requester::Requester;
@@ -119,12 +119,7 @@ fn source_facts(
         .catalog
         .shown_cluster_links(|source| origins_in(Some(source), bucket).any(|origin| origin == receiver));
     let single = cx.catalog.links().of_bucket(bucket).filter(|link| !link.is_part());
-    let links = single.map(|link| SourceLink {
-        created: link.created,
-        is_standby: link.role == LinkRole::Standby,
-        leads_back: (cx.catalog.links().progress_of(link))
-            .is_some_and(|progress| source_origins(progress).any(|origin| origin == receiver)),
-    });
+    let links = single.map(|link| cx.catalog.shown_link(cluster, link, receiver));
     Ok(SourceFacts {
         origin: origin(cluster, bucket, cx.catalog.bucket_config(cluster, bucket).placement)?,
         losses: cx.store.losses.of_cluster,

@@ -1,14 +1,14 @@
 //! Keeps what a source says about itself.
 
 use annulus_causality::Reach;
-use annulus_coordinator::{Followed, LinkRole, SourceFacts};
+use annulus_coordinator::{Followed, LinkRole, SourceFacts, SourceLink};
 use annulus_protocol::{LinkPosition, SourceRole};
 
 use crate::catalog::Catalog;
 use crate::catalog::origins::{consumer_prefix, origin, source_origins};
 use crate::cluster::Cluster;
 use crate::control::links::runner::Runner;
-use crate::control::links::source::{check_still_linked, hear_standby_link};
+use crate::control::links::source::{check_standby_is_equal, check_still_linked, hear_standby_link};
 
 /// A link remembers the reach of so many origins.
 const MAX_ORIGINS: usize = 128;
@@ -35,7 +35,8 @@ impl Runner {
             (Some(_), true) => SourceRole::OwnStandby,
             (Some(_), false) => SourceRole::OtherStandby,
         };
-        source.follows_back = facts.links.iter().any(|link| link.leads_back);
+        let goes_on = |back: &SourceLink| back.paired_with.is_none_or(|created| created == self.link.created);
+        source.follows_back = facts.links.iter().any(|back| back.leads_back && goes_on(back));
         (source.origin, source.loss) = (Some(facts.origin), facts.losses.last);
         hear_standby_link(&mut source.standby_link, &self.link, &facts.links);
         let basis = &mut self.progress.checks.basis;
@@ -63,7 +64,7 @@ impl Runner {
         }
     }
 
-    /// See [`check_still_linked`].
+    /// See [`check_still_linked`] and [`check_standby_is_equal`].
     pub(super) fn check_still_linked(&mut self, catalog: &Catalog, followed: &Followed) -> Result<(), String> {
         if followed.facts.is_none() && self.has_source_left(catalog, &followed.cluster) {
             self.progress.source.standby_link = Some((REMOVED, self.link.declared));
@@ -72,11 +73,12 @@ impl Runner {
             Some(facts) => facts.links.iter().any(|link| link.created == created),
             None => created != REMOVED,
         };
-        check_still_linked(
-            self.progress.source.standby_link,
-            (&self.link.name, &self.link),
-            is_there,
-        )
+        let known = self.progress.source.standby_link;
+        check_still_linked(known, (&self.link.name, &self.link), is_there)?;
+        // The link for all buckets has checked that for its parts.
+        let facts = followed.facts.as_ref().filter(|_| !self.progress.is_part);
+        let theirs = facts.map_or(&[][..], |facts| &facts.links);
+        check_standby_is_equal(known, self.progress.source_cluster.is_some(), &self.link, theirs)
     }
 
     /// A source of the first version does not name its links. But a link that is removed deletes its consumer here.
