@@ -149,7 +149,7 @@ async fn check_still_standby(source: &Source) -> Result<(), Failure> {
     match is_standby_of_follower(source).await {
         Ok(true) => Ok(()),
         Ok(false) => Err(overtaken()),
-        Err(failure) => Err(failure.and("this bucket stays a standby, and the source may refuse writes too")),
+        Err(failure) => Err(failure.and("this bucket stays a standby, and the source may refuse writes too; `annulus link promote` there, for each of its standby links, ends that")),
     }
 }
 
@@ -181,9 +181,10 @@ async fn make_standby(client: &Client, source: &Source, link: &Link) -> Result<S
         .map_err(|error| Failure::from(error).and(UNCHANGED))?;
     let back = match links.iter().find(|back| source.leads_back(back)) {
         Some(back) => working(watch(&source.client, back.clone(), PATIENCE, |_| false).await),
-        None if links.iter().any(|other| other.name == link.name) => {
-            Err(format!("it has a link named {} that does not lead here", link.name))
-        }
+        None if links.iter().any(|other| other.name == link.name) => Err(format!(
+            "it has a link named {} that does not lead to this cluster (remove that link there if this cluster was rebuilt)",
+            link.name
+        )),
         None if client.security().await.is_ok_and(|security| security.tls) => {
             Err("this cluster requires a token (--source-token-file and --source-authority)".to_owned())
         }
