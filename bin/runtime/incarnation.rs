@@ -177,7 +177,12 @@ impl Incarnation<'_> {
         // These tasks hold references to the node. The engine's files stay open until all of them have ended.
         acceptor.close().await;
         connections.close().await;
-        readers.close().await;
+        if matches!(ended, Ended::Stopped) {
+            // Everything is synced, so a read that hangs need not keep the process alive.
+            let _ = tokio::time::timeout(LEAVE_TIMEOUT, readers.close()).await;
+        } else {
+            readers.close().await;
+        }
         Ok(ended)
     }
 
