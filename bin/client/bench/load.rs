@@ -30,7 +30,8 @@ pub(super) struct Values {
     size: usize,
 }
 
-const WINDOWS: usize = 4096;
+/// So many that values rarely overlap. Otherwise a link or a disk could compress several of them together.
+const WINDOWS: usize = 4 << 20;
 
 impl Values {
     pub(super) fn new(size: usize, seed: u64) -> Self {

@@ -25,8 +25,10 @@ enum Choice {
     Zipf(Zipf),
     /// Frequent keys have random places among all others.
     Scattered(Zipf),
-    /// The newest key is the most frequent one.
-    Latest(Zipf),
+    /// The newest key is the most frequent one. The range grows with each insert.
+    Latest {
+        skew: f64,
+    },
 }
 
 /// The keys of a benchmark. All its clients share them.
@@ -56,7 +58,7 @@ impl Keys {
     /// Keys that are chosen as in this workload.
     pub fn of(workload: Workload, count: u64, skew: f64) -> Self {
         match workload {
-            Workload::D => Self::with(Choice::Latest(Zipf::new(count, skew)), count),
+            Workload::D => Self::with(Choice::Latest { skew }, count),
             _ => Self::with(Choice::Scattered(Zipf::new(RANKS, skew)), count),
         }
     }
@@ -72,10 +74,11 @@ impl Keys {
             Choice::Uniform => random.random_range(0..self.count),
             Choice::Zipf(zipf) => zipf.next(random) - 1,
             Choice::Scattered(zipf) => xxh3_64(&zipf.next(random).to_le_bytes()) % self.count,
-            Choice::Latest(zipf) => {
+            Choice::Latest { skew } => {
                 let inserts = self.inserts();
                 let written = inserts.open.first().copied().unwrap_or(self.count + inserts.begun);
-                written - zipf.next(random)
+                drop(inserts);
+                written - Zipf::new(written, *skew).next(random)
             }
         }
     }
@@ -219,6 +222,14 @@ mod tests {
         assert_eq!(newest(), Some(9));
         keys.end_insert(first);
         assert_eq!(newest(), Some(11));
+    }
+
+    #[test]
+    fn the_oldest_keys_are_still_read_after_inserts() {
+        let (keys, mut random) = (Keys::of(Workload::D, 10, 0.99), StdRng::seed_from_u64(7));
+        (0..10).for_each(|_| keys.end_insert(keys.begin_insert()));
+        let drawn: BTreeSet<u64> = (0..10_000).map(|_| keys.next(&mut random)).collect();
+        assert!(drawn.into_iter().eq(0..20));
     }
 
     #[test]
