@@ -16,6 +16,7 @@
 //! - A failed write poisons the engine. So free space is checked before each batch; see [`SledOptions`].
 //! - If a batch fails halfway because a page cannot be read, dropping the engine would flush half of the batch. So the engine is
 //!   leaked, and the process must be restarted.
+//! - A batch waits for all reads in progress, because these hold a lock while they wait for the disk. So a fetch delays the next write.
 //! - `Mode` has no effect in this version.
 
 use std::collections::HashSet;
