@@ -72,18 +72,20 @@ pub(crate) fn check(root: &Path) -> Result<(), String> {
     }
 }
 
-/// The same for whole processes, with HTTP, sockets and the disk.
+/// Builds the program that users run.
+pub(crate) fn release_build() -> Command {
+    let mut build = Command::new("cargo");
+    build.args(["build", "--quiet", "--release"]);
+    build
+}
+
+/// Counts whole processes of the release build, with HTTP, sockets and the disk. Other load on the machine adds to these counts.
 fn count_processes(root: &Path) -> Result<(), String> {
-    crate::run(
-        Command::new("cargo")
-            .args(programs::BUILD)
-            .env("CARGO_INCREMENTAL", "0"),
-    )?;
-    crate::run(
-        Command::new("scripts/bench")
-            .arg("count")
-            .envs(programs::environment(root)),
-    )
+    crate::run(&mut release_build())?;
+    programs::build(root)?;
+    let mut count = Command::new("scripts/bench");
+    count.arg("count").envs(programs::environment(root));
+    crate::run(count.env("ANNULUS_BIN", programs::target(root).join("release/annulus")))
 }
 
 fn test_program(root: &Path) -> Result<PathBuf, String> {

@@ -185,7 +185,6 @@ fn ci() -> Result<(), String> {
         ("backup-smoke", || s3::smoke(&root())),
         ("package-smoke", package),
         ("kubernetes-smoke", || kubernetes::smoke(&root())),
-        ("instructions", || instructions::check(&root())),
         ("soak", soak),
         ("bench-smoke", || real_processes("scripts/bench")),
         ("compare-smoke", compare),
@@ -196,11 +195,13 @@ fn ci() -> Result<(), String> {
         ("upgrade-smoke", || upgrade::smoke(&root())),
         ("fuzz-smoke", || fuzz::smoke(&root(), FUZZ_SECONDS)),
         ("sim-smoke", sim::smoke),
+        // Last, because it needs a quiet machine.
+        ("instructions", || instructions::check(&root())),
     ];
-    // Most checks wait for nodes, so the last two can be built meanwhile.
+    // Most checks wait for nodes, so the last three can be built meanwhile.
     let builds = fuzz::build(&root())
         .into_iter()
-        .chain([sim::for_smoke(&["--seeds", "1"])]);
+        .chain([sim::for_smoke(&["--seeds", "1"]), instructions::release_build()]);
     let _builds = ahead::Builds::start(&root(), builds);
     let mut times = String::new();
     for (name, check) in checks {

@@ -33,9 +33,13 @@ pub(crate) fn build(root: &Path) -> Result<PathBuf, String> {
     Ok(folder(root))
 }
 
+/// Where cargo builds.
+pub(crate) fn target(root: &Path) -> PathBuf {
+    root.join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
+}
+
 fn folder(root: &Path) -> PathBuf {
-    let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
-    root.join(target).join("debug")
+    target(root).join("debug")
 }
 
 /// The environment in which a command finds the programs.

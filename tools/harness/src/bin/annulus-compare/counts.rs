@@ -22,22 +22,13 @@ const COUNTED: [&str; 4] = ["instructions", "cache misses", "allocations", "syst
 type Counts = [f64; COUNTED.len()];
 
 /// For a release build. The program must have its symbols, or no allocations are counted.
-#[cfg(not(debug_assertions))]
 const BUDGETS: [(Operation, &str, Counts); 2] = [
     (Operation::Write, "PUT", [265_000.0, 21_500.0, 90.0, 45.0]),
     (Operation::Read, "GET", [82_000.0, 7900.0, 14.5, 9.3]),
 ];
 
-/// For the program that the tests have built, without incremental compilation. CI's machine is busy, so the writes take longer there, and nodes
-/// compare more clocks meanwhile. That has added up to 15 % to the allocations of a `PUT`.
-#[cfg(debug_assertions)]
-const BUDGETS: [(Operation, &str, Counts); 2] = [
-    (Operation::Write, "PUT", [490_000.0, 35_000.0, 103.0, 50.0]),
-    (Operation::Read, "GET", [147_000.0, 12_000.0, 16.5, 10.0]),
-];
-
 /// A count must not be below this share of its budget. A larger budget would hide the next change.
-const LEAST: f64 = if cfg!(debug_assertions) { 0.7 } else { 0.85 };
+const LEAST: f64 = 0.85;
 
 /// The caches have fixed sizes, because callgrind would take those of this machine.
 const CALLGRIND: [&str; 11] = [
