@@ -91,32 +91,48 @@ fn emptying_the_unlinked_old_primary_deletes_nothing_at_the_new_one() {
     new.await_error("move", "has removed that link");
     old.await_error("move", "differs from its source");
     new.follow("move", "b", &old, json!({}));
-    new.await_error("move", "is not known to equal it");
+    new.await_error("move", "may differ from it");
     assert_eq!(new.get(0, "/v1/kv/b/k").text(), "v");
     old.command("link repair move --keep both");
     new.await_value("b/k", None);
 }
 
+/// An old primary that was emptied and is a standby again, and the new one, whose new link waits. The arguments are the buckets of their links.
+fn emptied_standby(of_standby: &str, of_primary: &str) -> (Cluster, Cluster) {
+    let (old, new) = (Cluster::start(1), Cluster::start(1));
+    old.write("b/k", "v");
+    new.follow("move", of_primary, &old, json!({"standby": true}));
+    new.await_following("move");
+    new.command("link switch move");
+    old.command("link remove move");
+    new.command("link remove move");
+    old.remove("/v1/kv/b/k");
+    old.follow("move", of_standby, &new, json!({"standby": true}));
+    old.await_error("move", "differs from its source");
+    new.follow("move", of_primary, &old, json!({}));
+    new.await_error("move", "may differ from it");
+    (old, new)
+}
+
 #[test]
-fn a_new_link_takes_no_deletes_from_an_emptied_standby() {
-    for bucket in ["b", "*"] {
-        let (old, new) = (Cluster::start(1), Cluster::start(1));
-        old.write("b/k", "v");
-        new.follow("move", bucket, &old, json!({"standby": true}));
-        new.await_following("move");
-        new.command("link switch move");
-        old.command("link remove move");
-        new.command("link remove move");
-        old.remove("/v1/kv/b/k");
-        old.follow("move", bucket, &new, json!({"standby": true}));
-        old.await_error("move", "differs from its source");
-        new.follow("move", bucket, &old, json!({}));
-        new.await_error("move", "is not known to equal it");
+fn a_new_link_waits_for_the_repair_of_an_emptied_standby() {
+    for (of_standby, of_primary) in [("b", "b"), ("*", "*"), ("b", "*")] {
+        let (old, new) = emptied_standby(of_standby, of_primary);
         old.command("link repair move --keep source");
         new.await_following("move");
         for cluster in [&old, &new] {
             assert_eq!(cluster.get(0, "/v1/kv/b/k").text(), "v");
         }
+    }
+}
+
+#[test]
+fn a_link_that_waits_for_an_emptied_standby_stops_if_that_takes_writes_again() {
+    for (bucket, command) in [("b", "link remove move"), ("*", "link promote move")] {
+        let (old, new) = emptied_standby(bucket, bucket);
+        old.command(command);
+        new.await_error("move", "while it may have differed");
+        assert_eq!(new.get(0, "/v1/kv/b/k").text(), "v");
     }
 }
 

@@ -153,7 +153,7 @@ pub struct SourceLink {
     pub leads_back: bool,
     /// For a standby: whether its bucket may have writes or deletes of its own that no operator has told it to keep.
     pub may_differ: bool,
-    /// For other links: the standby link of their source, by its `created`. They bring nothing while that link is gone.
+    /// For a link that is no standby: `created` of the standby link at its source. It is stopped while the source has no such link.
     pub paired_with: Option<u64>,
 }
 

@@ -123,10 +123,10 @@ struct Compared {
 fn may_differ(link: &Link, compared: Option<Compared>) -> bool {
     let order = link.order.filter(|order| order.version > link.declared);
     let keeps_both = order.is_some_and(|order| order.task == LinkTask::Repair(Keep::Both));
-    // Each new bucket makes a link for all buckets copy again.
+    // Each new bucket makes a link for all buckets copy again. An order ends only after all buckets were copied.
     let is_equal = |compared: Compared| {
-        let is_verified = order.is_some_and(|order| order.version <= compared.order);
-        !compared.differs && (is_verified || !compared.is_copying)
+        let has_finished_order = order.is_some_and(|order| order.version <= compared.order);
+        !compared.differs && (has_finished_order || !compared.is_copying)
     };
     link.role == LinkRole::Standby && !keeps_both && !compared.is_some_and(is_equal)
 }

@@ -26,7 +26,7 @@ use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::links::runner::Runner;
 use crate::control::links::source::{
-    check_identity, check_standby_is_equal, check_still_linked, hear_standby_link, pause_after, takeover_pause, url_of,
+    check_identity, check_source_links, hear_standby_link, pause_after, takeover_pause, url_of,
 };
 use crate::control::links::{Runs, Tools};
 use crate::control::list_buckets::{Purpose, list_buckets};
@@ -229,12 +229,14 @@ impl ClusterRunner {
     }
 
     /// Whether anything of this source may be applied.
-    fn check(&self, cluster: &Cluster, inventory: &Inventory) -> Result<(), String> {
+    fn check(&mut self, cluster: &Cluster, inventory: &Inventory) -> Result<(), String> {
         check_identity(cluster, self.progress.source_cluster.as_deref(), &inventory.cluster)?;
-        let is_there = |created| inventory.links.iter().any(|link| link.created == created);
-        let (known, has_begun) = (self.progress.standby_link, self.progress.source_cluster.is_some());
-        check_still_linked(known, (&self.link.name, &self.link), is_there)?;
-        check_standby_is_equal(known, has_begun, &self.link, &inventory.links)
+        check_source_links(
+            &mut self.progress.standby_link,
+            self.progress.source_cluster.is_none(),
+            (&self.link.name, &self.link),
+            Some(&inventory.links),
+        )
     }
 
     fn on_inventory(&mut self, tools: &mut Tools<'_>, sent: Now, inventory: Inventory) -> Result<(), String> {

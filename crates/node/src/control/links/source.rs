@@ -16,6 +16,10 @@ const TAKEOVER: Duration = Duration::from_millis(500);
 
 /// See [`KnownSource::standby_link`](annulus_protocol::KnownSource::standby_link).
 pub(super) type StandbyLink = Option<(u64, u64)>;
+/// Stands for a standby link that is known to be removed. No link is created at this version, or at the next.
+pub(super) const REMOVED: u64 = 0;
+/// Stands for one that has not yet found its bucket equal to this side.
+const AWAITED: u64 = 1;
 
 pub(super) fn url_of(link: &Link, address: usize) -> &str {
     link.from.get(address).map_or("", String::as_str)
@@ -59,38 +63,54 @@ pub(super) fn hear_standby_link(known: &mut StandbyLink, link: &Link, theirs: &[
     }
 }
 
-/// Refuses a source that was a standby of this side, and has removed that link. Its operator may empty it now. `is_there` says whether it has
-/// the link that was created at some version.
-pub(super) fn check_still_linked(
-    known: StandbyLink,
+/// Keeps the deletes of an emptied standby from its own source. `theirs` are the links of the source, if it names them.
+///
+/// - A link stops if the source was a standby of this side, and has removed that link. Its operator may empty it now.
+/// - A new or restarted link waits while the source is such a standby, and may differ. It stops if the source ends that without a repair.
+///
+/// An uninterrupted link does not wait, because it must bring the last writes of an old primary.
+pub(super) fn check_source_links(
+    known: &mut StandbyLink,
+    is_new: bool,
     (name, link): (&LinkName, &Link),
-    is_there: impl Fn(u64) -> bool,
+    theirs: Option<&[SourceLink]>,
 ) -> Result<(), String> {
-    let has_left = known.is_some_and(|(created, declared)| declared == link.declared && !is_there(created));
-    if !has_left || link.role == LinkRole::Standby || planted(Mutant::UnlinkedStandbyFollowed) {
+    if link.role == LinkRole::Standby {
         return Ok(());
     }
-    Err(format!(
-        "the source was a standby of this bucket, and has removed that link; nothing is merged any more, so that emptying it deletes \
-         nothing here; remove link {name} too, or add it again to take all that the source has written and deleted since"
-    ))
-}
-
-/// Refuses to begin following a standby of this side that may differ from it, for example because it was emptied. A link also begins anew once the
-/// standby link that it knew is gone. A link that has gone on all the time brings the last writes of an old primary.
-pub(super) fn check_standby_is_equal(
-    known: StandbyLink,
-    has_begun: bool,
-    link: &Link,
-    theirs: &[SourceLink],
-) -> Result<(), String> {
-    let is_gone = |(created, _)| theirs.iter().all(|back| back.created != created);
-    let goes_on = has_begun && !known.is_some_and(is_gone);
-    let may_differ = theirs.iter().any(|back| back.leads_back && back.may_differ);
-    if goes_on || !may_differ || link.role == LinkRole::Standby || planted(Mutant::DifferingStandbyFollowed) {
-        return Ok(());
+    let paired = known.map(|(created, _)| created);
+    let is_gone = paired.is_some_and(|created| match theirs {
+        Some(theirs) => theirs.iter().all(|back| back.created != created),
+        None => created == REMOVED || created == AWAITED,
+    });
+    let stop = |what| {
+        Err(format!(
+            "the source was a standby of this bucket, and {what}; nothing is merged any more, so that emptying it deletes \
+             nothing here; remove link {name} too, or add it again to take all that the source has written and deleted since"
+        ))
+    };
+    let has_waited = *known == Some((AWAITED, link.declared));
+    let has_left = is_gone && known.is_some_and(|(_, declared)| declared == link.declared);
+    if has_left && !has_waited && !planted(Mutant::UnlinkedStandbyFollowed) {
+        return stop("has removed that link");
     }
-    Err("the source is a standby of this side, and is not known to equal it; nothing is merged, because its deletes would delete keys here; \
-         see `annulus link list` there; if it differs, `annulus link repair` there resolves that"
-        .to_owned())
+    let standbys = || {
+        theirs
+            .into_iter()
+            .flatten()
+            .filter(|back| back.is_standby && back.leads_back)
+    };
+    let may_differ = standbys().any(|back| back.may_differ && Some(back.created) != paired);
+    if (is_new || is_gone) && may_differ && !planted(Mutant::DifferingStandbyFollowed) {
+        *known = Some((AWAITED, link.declared));
+        return Err(
+            "the source is a standby of this cluster and may differ from it, so nothing is merged; if `annulus link list` at the source \
+             shows a difference, run `annulus link repair` there: `--keep source` drops its own writes and deletes, and `--keep both` brings them here"
+                .to_owned(),
+        );
+    }
+    if has_waited && standbys().next().is_none() {
+        return stop("has ended that while it may have differed");
+    }
+    Ok(())
 }

@@ -8,12 +8,10 @@ use crate::catalog::Catalog;
 use crate::catalog::origins::{consumer_prefix, origin, source_origins};
 use crate::cluster::Cluster;
 use crate::control::links::runner::Runner;
-use crate::control::links::source::{check_standby_is_equal, check_still_linked, hear_standby_link};
+use crate::control::links::source::{REMOVED, check_source_links, hear_standby_link};
 
 /// A link remembers the reach of so many origins.
 const MAX_ORIGINS: usize = 128;
-/// Stands for a link of the source that is known to be removed. No link is created at this version.
-const REMOVED: u64 = 0;
 
 impl Runner {
     /// Takes an answer that may be applied, before any of its keys is.
@@ -35,8 +33,8 @@ impl Runner {
             (Some(_), true) => SourceRole::OwnStandby,
             (Some(_), false) => SourceRole::OtherStandby,
         };
-        let goes_on = |back: &SourceLink| back.paired_with.is_none_or(|created| created == self.link.created);
-        source.follows_back = facts.links.iter().any(|back| back.leads_back && goes_on(back));
+        let is_running = |back: &SourceLink| back.paired_with.is_none_or(|created| created == self.link.created);
+        source.follows_back = facts.links.iter().any(|back| back.leads_back && is_running(back));
         (source.origin, source.loss) = (Some(facts.origin), facts.losses.last);
         hear_standby_link(&mut source.standby_link, &self.link, &facts.links);
         let basis = &mut self.progress.checks.basis;
@@ -64,21 +62,17 @@ impl Runner {
         }
     }
 
-    /// See [`check_still_linked`] and [`check_standby_is_equal`].
-    pub(super) fn check_still_linked(&mut self, catalog: &Catalog, followed: &Followed) -> Result<(), String> {
+    /// See [`check_source_links`].
+    pub(super) fn check_source_links(&mut self, catalog: &Catalog, followed: &Followed) -> Result<(), String> {
         if followed.facts.is_none() && self.has_source_left(catalog, &followed.cluster) {
             self.progress.source.standby_link = Some((REMOVED, self.link.declared));
         }
-        let is_there = |created| match &followed.facts {
-            Some(facts) => facts.links.iter().any(|link| link.created == created),
-            None => created != REMOVED,
-        };
-        let known = self.progress.source.standby_link;
-        check_still_linked(known, (&self.link.name, &self.link), is_there)?;
-        // The link for all buckets has checked that for its parts.
-        let facts = followed.facts.as_ref().filter(|_| !self.progress.is_part);
-        let theirs = facts.map_or(&[][..], |facts| &facts.links);
-        check_standby_is_equal(known, self.progress.source_cluster.is_some(), &self.link, theirs)
+        check_source_links(
+            &mut self.progress.source.standby_link,
+            self.progress.source_cluster.is_none(),
+            (&self.link.name, &self.link),
+            followed.facts.as_ref().map(|facts| &facts.links[..]),
+        )
     }
 
     /// A source of the first version does not name its links. But a link that is removed deletes its consumer here.
