@@ -182,10 +182,15 @@ impl Cluster {
     pub(crate) fn outdated_new_owners(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> + '_ {
         let new = self.topology().into_iter();
         let new = new.flat_map(move |topology| topology.gaining_owners(partition));
-        new.filter(|owner| *owner != self.me && !self.speaks(*owner, INHERITING_SINCE))
+        new.filter(|owner| !self.sees_to_last_writes(*owner))
     }
 
-    /// Whether a peer is known to run a version that neither hands over the last writes of a change, nor catches up with them.
+    /// Whether a node is known to run a version that hands over the last writes of a change, and catches up with them.
+    pub(crate) fn sees_to_last_writes(&self, node: NodeId) -> bool {
+        node == self.me || self.speaks(node, INHERITING_SINCE)
+    }
+
+    /// Whether a peer is known to run a version that does neither.
     pub(crate) fn misses_last_writes(&self, peer: NodeId) -> bool {
         let protocol = self.membership.protocol_of(peer);
         protocol.is_some_and(|spoken| spoken < INHERITING_SINCE)

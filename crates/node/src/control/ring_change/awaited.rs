@@ -38,8 +38,8 @@ pub(super) fn unfinished_at(cluster: &Cluster, store: &Store, member: NodeId) ->
 /// The members whose version could let the change end without the last writes of owners that leave. The change waits for their upgrade. That is
 /// enough, because a node that restarts compares all its writes with the other owners.
 ///
-/// These are the owners that must [take over](annulus_ring::Topology::takes_over). So are those that leave, if a bucket moves away from them or
-/// no upgraded owner is left to catch up with them.
+/// It returns old owners that must [take over](Topology::takes_over). It also returns old owners that leave, if the bucket moves or the partition
+/// keeps no upgraded owner.
 pub(crate) fn to_upgrade(cluster: &Cluster, catalog: &Catalog) -> BTreeSet<NodeId> {
     let writes_both = |topology: &&Topology| {
         let change = topology.change();
@@ -55,16 +55,16 @@ pub(crate) fn to_upgrade(cluster: &Cluster, catalog: &Catalog) -> BTreeSet<NodeI
     }
     let declared = catalog.placements(cluster).map(|(_, placement)| placement);
     let used: BTreeSet<_> = declared.chain([cluster.usual_placement()]).collect();
-    let is_watched = |partition: PartitionId| {
-        let [old, new] = [topology.ring(), topology.final_ring()].map(|ring| ring.regions_of(partition.placement));
-        let mut owners = topology.lasting_owners(partition).iter();
-        old == new && (!used.contains(&partition.placement) || owners.any(|owner| !outdated.contains(owner)))
+    let moves = |placement| topology.ring().regions_of(placement) != topology.final_ring().regions_of(placement);
+    let lacks_upgraded_heir = |partition: PartitionId| {
+        let is_upgraded = |owner: &NodeId| cluster.sees_to_last_writes(*owner) && !topology.is_lost(*owner);
+        used.contains(&partition.placement) && !topology.lasting_owners(partition).iter().any(is_upgraded)
     };
     let is_at_risk = |member: NodeId, partition: PartitionId| {
         let leaving = topology.leaving_owners(partition);
         let takes_over =
             topology.takes_over(member, partition) && leaving.iter().any(|owner| !topology.is_lost(*owner));
-        takes_over || (leaving.contains(&member) && !is_watched(partition))
+        takes_over || (leaving.contains(&member) && (moves(partition.placement) || lacks_upgraded_heir(partition)))
     };
     let must_upgrade = |member: &NodeId| {
         !cluster
