@@ -2,7 +2,7 @@
 //!
 //! **Each increment counts once.** An actor adds an increment to its own previous total and replaces that total, but only if it is certain to
 //! know the latest one ([`Standing`]). Otherwise it starts a new one. No actor adds to another node's total: if two actors did so
-//! concurrently, that total would count twice. A total also does not count beside one that has grown out of it. Both can be live, because a
+//! concurrently, that total would count twice. A total is *outgrown*, and ignored, if a later one includes it. Both can be live, because a
 //! node with a damaged disk forgets what its totals have replaced.
 //!
 //! **A counter can have a window.** The first increment with a `ttl` begins it, and all totals in it expire at its end ([`Lifetime`]).
@@ -145,7 +145,7 @@ impl Object {
     /// The totals that deductions name, except those that another one of them includes. Concurrent deletes may have seen the same increments.
     fn deleted_totals(&self) -> Vec<Total> {
         let mut all: Vec<(Dot, Total)> = self.deductions().collect();
-        take_included(&mut all);
+        extract_included(&mut all);
         all.into_iter().map(|(_, deleted)| deleted).collect()
     }
 
@@ -185,10 +185,13 @@ impl Object {
         superseded
     }
 
-    /// The dots of the totals out of which another one has grown.
+    /// The dots of the totals that a later one includes.
     fn outgrown_totals(&self) -> CausalContext {
+        if self.versions().len() < 2 {
+            return CausalContext::new();
+        }
         let mut all: Vec<(Dot, Total)> = self.growing_totals().collect();
-        let included = take_included(&mut all);
+        let included = extract_included(&mut all);
         // The second copy of a total from another cluster has not grown out of the first.
         let birth = |(_, total): &(Dot, Total)| (total.origin, total.last);
         let widest = LazyCell::new(|| all.iter().map(birth).collect::<BTreeSet<_>>());
@@ -226,7 +229,7 @@ impl Object {
         dots
     }
 
-    /// Adds to the dots that are about to be removed the totals that their totals and deductions include. Otherwise these would count again.
+    /// Extends the dots that are about to be removed by each total that a removed total or deduction includes. Otherwise it would count again.
     pub fn with_included_totals(&self, mut dots: CausalContext) -> CausalContext {
         let removed = self.growing_totals().chain(self.deductions());
         let removed: Vec<_> = removed.filter(|(dot, _)| dots.contains(*dot)).collect();
@@ -463,7 +466,7 @@ impl Object {
 }
 
 /// Takes out the totals that another one includes. Of equal ones, the first stays.
-fn take_included(totals: &mut Vec<(Dot, Total)>) -> Vec<(Dot, Total)> {
+fn extract_included(totals: &mut Vec<(Dot, Total)>) -> Vec<(Dot, Total)> {
     totals.sort_by_key(|(_, total)| (total.origin, total.first, Reverse(total.last)));
     let mut overlapping = Vec::<Total>::new();
     let is_included = |(_, total): &mut (Dot, Total)| {

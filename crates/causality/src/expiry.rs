@@ -23,7 +23,7 @@ impl Object {
     /// after such a delete, at any later time too.
     ///
     /// Under [`ConflictPolicy::LastWriteWins`], an expired winner is deleted together with all versions that it hides.
-    /// If they stayed, one with a later expiry would become visible. So is a total of a counter with those that it supersedes.
+    /// If they stayed, one with a later expiry would become visible. Likewise, an expired total of a counter goes with those that it supersedes.
     ///
     /// ```
     /// use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Timestamp, Version};

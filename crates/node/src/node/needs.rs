@@ -72,7 +72,7 @@ impl<'a> Need<'a> {
     }
 
     /// Whether it reads nothing that the others in its lane do not read.
-    pub(super) fn is_like_its_lane(&self) -> bool {
+    pub(super) fn can_share_fetch(&self) -> bool {
         matches!((self.lane, &self.reads), (Lane::Key(_), Reads::Key(_) | Reads::Nothing))
     }
 

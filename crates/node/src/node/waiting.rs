@@ -50,7 +50,7 @@ impl Node {
         let deadline = need.deadline.unwrap_or(Instant::FAR_FUTURE);
         let (shared, mut fetches) = match before.flatten() {
             _ if deadline < now => (None, Vec::new()),
-            Some(ticket) if need.is_like_its_lane() => (Some(ticket), Vec::new()),
+            Some(ticket) if need.can_share_fetch() => (Some(ticket), Vec::new()),
             _ => (None, self.fetches_for(&need)),
         };
         if fetches.is_empty() && before.is_none() {

@@ -268,7 +268,7 @@ fn count_without_quorum(cluster: &Cluster) -> usize {
 }
 
 fn disk_warning(control: &Control<'_>) -> Option<String> {
-    let warning = "its disk has not answered for seconds, so requests that need it wait or fail; check the disk and the kernel's log";
+    let warning = "its disk has not answered for two seconds or more, so requests that need it wait or fail; check the disk and the kernel's log";
     let is_stuck = control.store.is_disk_stuck(control.cluster.now());
     is_stuck.then(|| warning.to_owned())
 }
