@@ -3,6 +3,7 @@
 use annulus_coordinator::Request;
 use annulus_ring::Stage;
 
+use crate::explanations::overview;
 use crate::ring_changes::{await_state, begin, latest, read_all, remove, write_all};
 use crate::testbed::{SECOND, World, address, id, strict, values};
 
@@ -104,6 +105,8 @@ fn a_partition_does_not_go_from_an_outdated_owner_to_only_outdated_ones() {
     let waiting = latest(&mut world).waiting_for;
     let why = &waiting.iter().find(|waiting| waiting.node == "n4").unwrap().why;
     assert!(why.contains("upgrade it"), "{why}");
+    let attention = &overview(&mut world, "n1").attention;
+    assert!(attention.iter().any(|item| item.kind == "ring-change-waits"));
     world.kill(id("n4"));
     world.settings(id("n4")).newest_protocol = 11;
     world.start(id("n4"));

@@ -38,6 +38,8 @@ pub(super) struct Facts {
     pub(super) groups: api::Groups,
     pub(super) regions: Vec<RegionView>,
     pub(super) change: Option<api::RingChangeStatus>,
+    /// The nodes for whose upgrade the change waits.
+    pub(super) to_upgrade: Vec<String>,
     pub(super) consumers: Vec<ConsumerView>,
     pub(super) links: Vec<LinkView>,
     /// The strong buckets that refuse requests because a promotion has left them without their keys.
@@ -311,7 +313,14 @@ fn ring(overview: &api::Overview, facts: &Facts, items: &mut Items) {
     if let Some(change) = &facts.change {
         let blockers = change.waiting_for.iter().filter(|waiting| !waiting.reachable);
         let blockers: Vec<String> = blockers.map(|waiting| waiting.node.clone()).collect();
-        if blockers.is_empty() {
+        if !facts.to_upgrade.is_empty() {
+            let what = format!(
+                "The change of the ring waits for the upgrade of {}.",
+                and(&facts.to_upgrade)
+            );
+            let advice = "Their version could lose the last writes of owners that leave. Upgrade them, or run `annulus ring cancel`.";
+            items.add(Warning, "ring-change-waits", &facts.to_upgrade, what, advice);
+        } else if blockers.is_empty() {
             let what = format!(
                 "The ring is changing: {} of {} copies have moved.",
                 change.copies_moved, change.copies

@@ -21,6 +21,7 @@ use crate::control::inspect::events::Events;
 use crate::control::inspect::history::History;
 use crate::control::inspect::{About, roughly};
 use crate::control::links::view::link_views;
+use crate::control::ring_change::awaited::to_upgrade;
 use crate::control::ring_change::view::change_views;
 use crate::control::views::cluster_view;
 use crate::io::Measures;
@@ -226,6 +227,9 @@ fn overview(
         partitions: control.store.replica().layout().partitions().count(),
         regions: control.store.region_views(cluster),
         change: is_changing.then(|| change_views(cluster, control.catalog, control.store).swap_remove(0)),
+        to_upgrade: (to_upgrade(cluster, control.catalog).into_iter())
+            .map(|node| cluster.name_of(node))
+            .collect(),
         consumers: consumer_views(cluster, control.catalog, control.store),
         links: link_views(cluster, control.catalog, control.store),
         lacking_keys: (control.catalog.buckets().declared())
