@@ -119,6 +119,9 @@ fn a_new_link_waits_for_the_repair_of_an_emptied_standby() {
     for (of_standby, of_primary) in [("b", "b"), ("*", "*"), ("b", "*")] {
         let (old, new) = emptied_standby(of_standby, of_primary);
         old.command("link repair move --keep source");
+        if of_standby == of_primary {
+            old.command("link switch move");
+        }
         new.await_following("move");
         for cluster in [&old, &new] {
             assert_eq!(cluster.get(0, "/v1/kv/b/k").text(), "v");

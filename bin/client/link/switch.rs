@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use annulus_client::{ALL_BUCKETS, Client, Link, LinkSettings, LinkState, Page};
 
 use super::{
-    FIRST_ANSWER, PATIENCE, check_complete, finish, repair, say_who_takes_writes,
+    FIRST_ANSWER, PATIENCE, POLL, check_complete, finish, repair, say_who_takes_writes,
     source::{Credentials, Needs, Source, working},
     subject, watch,
 };
@@ -172,16 +172,30 @@ async fn is_standby_of_follower(source: &Source) -> Result<bool, Failure> {
     }
 }
 
+/// The source's links. Gives one that may lead back some time to work, because it may have waited for the repair of this standby.
+async fn answered_links(source: &Source) -> Result<Vec<Link>, Failure> {
+    let end = Instant::now() + PATIENCE;
+    let is_awaited = |link: &Link| match link.source_cluster {
+        None => link.bucket == source.back.bucket,
+        Some(_) => source.leads_back(link) && link.error.is_some(),
+    };
+    loop {
+        let links = source.client.links().await?;
+        if !links.iter().any(is_awaited) || Instant::now() >= end {
+            return Ok(links);
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
 /// Makes the source's link to this cluster a standby, and adds one if there is none. Returns its name.
 async fn make_standby(client: &Client, source: &Source, link: &Link) -> Result<String, Failure> {
-    let links = source
-        .client
-        .links()
-        .await
-        .map_err(|error| Failure::from(error).and(UNCHANGED))?;
+    let links = answered_links(source).await.map_err(|failure| failure.and(UNCHANGED))?;
+    let namesake = links.iter().find(|other| other.name == link.name);
     let back = match links.iter().find(|back| source.leads_back(back)) {
         Some(back) => working(watch(&source.client, back.clone(), PATIENCE, |_| false).await),
-        None if links.iter().any(|other| other.name == link.name) => Err(format!(
+        None if let Some(back) = namesake.filter(|back| back.source_cluster.is_none()) => working(back.clone()),
+        None if namesake.is_some() => Err(format!(
             "it has a link named {} that does not lead to this cluster (remove that link there if this cluster was rebuilt)",
             link.name
         )),
