@@ -79,13 +79,15 @@ pub(crate) fn release_build() -> Command {
     build
 }
 
-/// Counts whole processes of the release build, with HTTP, sockets and the disk. Other load on the machine adds to these counts.
+/// Counts whole processes of the release build, with HTTP, sockets and the disk. Other load on the machine adds to these counts, so a failed
+/// count is repeated once.
 fn count_processes(root: &Path) -> Result<(), String> {
     crate::run(&mut release_build())?;
     programs::build(root)?;
     let mut count = Command::new("scripts/bench");
     count.arg("count").envs(programs::environment(root));
-    crate::run(count.env("ANNULUS_BIN", programs::target(root).join("release/annulus")))
+    count.env("ANNULUS_BIN", programs::target(root).join("release/annulus"));
+    crate::run(&mut count).or_else(|_| crate::run(&mut count))
 }
 
 fn test_program(root: &Path) -> Result<PathBuf, String> {

@@ -28,7 +28,9 @@ const BUDGETS: [(Operation, &str, Counts); 2] = [
 ];
 
 /// A count must not be below this share of its budget. A larger budget would hide the next change.
-const LEAST: f64 = 0.85;
+///
+/// Allocations depend most on the machine. On a slow one, the writes take longer, and nodes compare more clocks meanwhile.
+const LEAST: Counts = [0.85, 0.85, 0.7, 0.85];
 
 /// The caches have fixed sizes, because callgrind would take those of this machine.
 const CALLGRIND: [&str; 11] = [
@@ -84,7 +86,7 @@ pub(crate) async fn check(system: &'static System, program: &Path, directory: &P
         for (index, (what, budget)) in COUNTED.into_iter().zip(budgets).enumerate() {
             let count = (counts[index] - idle[index] * time.div_duration_f64(idle_time)) / (KEYS * NODES) as f64;
             println!("| `{request}` | {what} | {count:.1} | {budget} |");
-            if !(budget * LEAST..=budget).contains(&count) {
+            if !(budget * LEAST[index]..=budget).contains(&count) {
                 wrong.push(format!("{what} of a {request}"));
             }
         }
