@@ -172,7 +172,7 @@ async fn is_standby_of_follower(source: &Source) -> Result<bool, Failure> {
     }
 }
 
-/// The source's links. Gives one that may lead back some time to work, because it may have waited for the repair of this standby.
+/// The source's links. Waits while its link back does not work yet, because that link needs some seconds after a repair of this standby.
 async fn answered_links(source: &Source) -> Result<Vec<Link>, Failure> {
     let end = Instant::now() + PATIENCE;
     let is_awaited = |link: &Link| match link.source_cluster {

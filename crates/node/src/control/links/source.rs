@@ -63,7 +63,7 @@ pub(super) fn hear_standby_link(known: &mut StandbyLink, link: &Link, theirs: &[
     }
 }
 
-/// Keeps the deletes of an emptied standby from its own source. `theirs` are the links of the source, if it names them.
+/// Protects a primary from the deletes of its emptied standby. `theirs` are the links of the source, if it names them.
 ///
 /// - A link stops if the source was a standby of this side, and has removed that link. Its operator may empty it now.
 /// - A new or restarted link waits while the source is such a standby, and may differ. It stops if the source ends that without a repair.
