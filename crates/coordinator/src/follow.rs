@@ -164,7 +164,7 @@ pub struct Losses {
     pub last: u64,
     /// The last loss that is certain.
     pub certain: u64,
-    /// The last certain loss after which incarnations were closed. Their closed spans cover what it has taken, as if that had been deleted.
+    /// The last loss after which incarnations were closed. Their closed spans cover what it has taken, as if that had been deleted.
     pub hidden: u64,
 }
 

@@ -66,8 +66,6 @@ pub(super) struct Runner {
     checked_in_token: u64,
     /// At [`LinkPosition::Checking`]: whether the source has judged the token since its last loss. Then the copy begins.
     is_token_judged: bool,
-    /// Whether a check may have fetched writes that the link's token does not cover yet.
-    is_ahead_of_token: bool,
     turns: Turns,
 }
 
@@ -142,7 +140,6 @@ impl Runner {
         };
         Runner {
             link,
-            is_ahead_of_token: progress.checks.is_due,
             progress,
             step: Step::Paused {
                 until: cluster.now() + pause,

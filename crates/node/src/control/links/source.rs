@@ -110,7 +110,7 @@ pub(super) fn check_source_links(
         );
     }
     if has_waited && standbys().next().is_none() {
-        return stop("has ended that while it may have differed");
+        return stop("has been promoted or unlinked while it may have differed");
     }
     Ok(())
 }

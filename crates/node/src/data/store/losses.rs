@@ -118,7 +118,7 @@ impl Store {
         if has_any_yet_to_check(cluster, catalog, losses) || self.losses.pending.is_some() {
             return false;
         }
-        let hidden = losses.certain;
+        let hidden = losses.last;
         self.join_losses(cluster, Losses { hidden, ..losses });
         true
     }
@@ -220,7 +220,7 @@ fn has_yet_to_check(cluster: &Cluster, record: &ConsumerRecord, losses: Losses) 
     let token = consumer.token.as_ref();
     let position = token.and_then(|token| cluster.open_feed_token(&consumer.bucket, token).ok());
     // A link of the first version cannot check. It would delete what was lost.
-    let is_unaware = is_link && losses.certain > losses.hidden;
+    let is_unaware = is_link && losses.last > losses.hidden;
     let checked = position.and_then(|position| position.checked_loss);
     checked.map_or(is_unaware, |checked| checked < losses.last) && age < cluster.settings().consumer_lifetime
 }

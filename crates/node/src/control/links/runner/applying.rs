@@ -94,9 +94,7 @@ impl Runner {
             Errand::Review => page.keys.retain(|(key, _)| question.held.binary_search(key).is_ok()),
             Errand::Compare => {}
         }
-        let has_values = page.keys.iter().any(|(_, export)| has_value(export));
-        self.progress.source.lacks_bucket &= !has_values;
-        self.is_ahead_of_token |= has_values && errand != Errand::Follow;
+        self.progress.source.lacks_bucket &= !page.keys.iter().any(|(_, export)| has_value(export));
         let conflicts = tools
             .control
             .catalog
@@ -267,7 +265,6 @@ impl Runner {
     fn move_position(&mut self, control: &mut Control<'_>, page: Applying) {
         let Question { since, sent, .. } = page.question;
         self.turns.present_at = page.current_at_ms.map(|_| sent.monotonic);
-        self.is_ahead_of_token &= page.current_at_ms.is_none();
         let was_copy = !matches!(self.progress.position, LinkPosition::Following(_));
         if !page.refused.is_empty() {
             // Whoever runs the link next must look for these keys.

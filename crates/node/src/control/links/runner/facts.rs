@@ -22,9 +22,8 @@ impl Runner {
         // The link can hear of a loss after its copy has begun, or need no new copy.
         self.progress.source.lacks_bucket |= self.progress.is_part && facts.losses.certain > self.progress.source.loss;
         self.progress.source.lacks_bucket &= self.may_lack_bucket(facts);
-        // The link can tell a restart of the source from a restore only if its token covers all writes that it has brought.
-        let lacks_token = self.progress.position == LinkPosition::Beginning || self.is_ahead_of_token;
-        if lacks_token && facts.losses.last != self.progress.source.loss {
+        // Without a token, the link cannot tell a restart of the source from a restore.
+        if self.progress.position == LinkPosition::Beginning && facts.losses.last != self.progress.source.loss {
             self.doubt();
         }
         let source = &mut self.progress.source;

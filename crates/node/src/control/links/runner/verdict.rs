@@ -31,7 +31,7 @@ impl Runner {
             return Verdict::Refuse(reason);
         }
         if self.progress.source_cluster.replace(followed.cluster.clone()).is_none()
-            && self.inherit(control.catalog, &followed.cluster)
+            && self.inherit(control.catalog, followed)
         {
             return Verdict::AskAgain;
         }
@@ -97,8 +97,8 @@ impl Runner {
 
     /// A new link takes over what an earlier one knew of the same source, and first asks whether the source still knows its token. Returns
     /// whether there was one. Without it, nobody knows what the source has lost since the bucket got its keys.
-    fn inherit(&mut self, catalog: &Catalog, source: &str) -> bool {
-        let earlier = readers_of(catalog, &self.progress, source).next().cloned();
+    fn inherit(&mut self, catalog: &Catalog, followed: &Followed) -> bool {
+        let earlier = readers_of(catalog, &self.progress, &followed.cluster).next().cloned();
         let Some((earlier, token)) = earlier
             .as_ref()
             .and_then(|earlier| Some((earlier, earlier.position.token()?)))
@@ -109,7 +109,7 @@ impl Runner {
         let (progress, checks) = (&mut self.progress, &earlier.checks);
         progress.position = LinkPosition::Checking(token.to_owned());
         progress.is_source_restored = earlier.is_source_restored;
-        progress.checks.basis.source_loss = checks.basis.source_loss;
+        progress.checks.basis.source_loss = loss_covered_by(earlier, followed);
         progress.checks.is_doubted = checks.is_doubted;
         progress.checks.lost_token.clone_from(&checks.lost_token);
         // The earlier link may have had another role, so this one may find no difference.
@@ -140,6 +140,18 @@ impl Runner {
             self.publish(control);
         }
         reason
+    }
+}
+
+/// The last loss of a source that can have hidden nothing of what an earlier link has brought.
+///
+/// The source may have restarted while it had no consumer. If the link had nothing left to do, its token tells that from a restore.
+fn loss_covered_by(earlier: &LinkProgress, followed: &Followed) -> u64 {
+    let checked = earlier.checks.basis.source_loss;
+    let was_settled = !earlier.checks.is_due && earlier.unconfirmed.is_none();
+    match &followed.facts {
+        Some(facts) if was_settled && facts.losses.certain <= checked => checked.max(facts.losses.hidden),
+        _ => checked,
     }
 }
 
