@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulus_causality::{Dot, Object};
+use annulus_causality::{CausalContext, Dot, Object};
 use annulus_checker::strong::Seen;
 use annulus_ring::{Address, NodeId, Topology};
 
@@ -57,6 +57,15 @@ struct Fate {
     losses_before: usize,
 }
 
+/// What a running owner has of a key.
+struct Held<'a> {
+    object: Object,
+    /// The writes that it has of the key's partition.
+    clock: &'a CausalContext,
+    /// Whether all that it has is on its disk.
+    is_durable: bool,
+}
+
 /// What the owners had at some moments.
 #[derive(Debug, Default)]
 pub(crate) struct Facts {
@@ -94,10 +103,10 @@ impl Facts {
             own.is_some_and(|own| Some(own.epoch()) >= topology.member_since(owner))
         };
         let copy = |owner: &NodeId| copy_of(world, *owner, &address).filter(|_| is_in_step(*owner));
-        let copies: Vec<Option<(Object, bool)>> = owners.iter().map(copy).collect();
+        let copies: Vec<Option<Held<'_>>> = owners.iter().map(copy).collect();
         let fates = self.versions.entry(name_of(&address)).or_default();
         // Each owner drops an expired version by itself, at its own time.
-        let versions = copies.iter().flatten().flat_map(|(object, _)| object.versions());
+        let versions = copies.iter().flatten().flat_map(|held| held.object.versions());
         for (dot, _) in versions.filter(|(_, version)| version.expires.is_none()) {
             fates.entry(*dot).or_insert_with(|| Fate {
                 losses_before: world.losses.count(),
@@ -105,32 +114,35 @@ impl Facts {
             });
         }
         let region_of = |at: usize| topology.member(owners[at]).map(|member| &member.region);
-        let is_majority = |has: &dyn Fn(&Object) -> bool| {
+        let is_majority = |has: &dyn Fn(&Held<'_>) -> bool| {
             let is_most_of = |counts: &dyn Fn(usize) -> bool| {
                 let counted = || (0..owners.len()).filter(|at| counts(*at));
-                let have = counted().filter(|at| {
-                    copies[*at]
-                        .as_ref()
-                        .is_some_and(|(object, is_durable)| *is_durable && has(object))
-                });
+                let have = counted().filter(|at| copies[*at].as_ref().is_some_and(|held| held.is_durable && has(held)));
                 have.count() > counted().count() / 2
             };
             let in_a_region = || (0..owners.len()).any(|one| is_most_of(&|other| region_of(one) == region_of(other)));
             is_most_of(&|_| true) || (topology.ring().is_regional(address.partition.placement) && in_a_region())
         };
+        // A read repair shows an owner what a delete has removed, but does not give it the delete. Only its coordinator may have that.
+        let knows_by_hearsay = |held: &Held<'_>| {
+            let heard_of = held.object.context().difference(held.clock);
+            !heard_of.is_empty() && !is_majority(&|other| heard_of.is_subset(other.clock))
+        };
         let now = (world.now, world.losses.count());
         for (dot, fate) in fates {
             fate.fewest_owners = fate.fewest_owners.into_iter().chain([owners.len().max(1)]).min();
             let is_news = |known: Option<(Nanos, usize)>| known.is_none_or(|(_, losses)| losses < now.1);
-            if is_news(fate.known) && is_majority(&|object| has_received(object, *dot)) {
+            if is_news(fate.known) && is_majority(&|held| has_received(&held.object, *dot)) {
                 fate.known = Some(now);
             }
-            if is_news(fate.replaced) && is_majority(&|object| has_replaced(object, *dot)) {
+            if is_news(fate.replaced)
+                && is_majority(&|held| has_replaced(&held.object, *dot) && !knows_by_hearsay(held))
+            {
                 fate.replaced = Some(now);
             }
             if copies
                 .iter()
-                .all(|copy| copy.as_ref().is_some_and(|(object, _)| is_alive(object, *dot)))
+                .all(|copy| copy.as_ref().is_some_and(|held| is_alive(&held.object, *dot)))
             {
                 fate.alive_until = world.now;
             }
@@ -240,7 +252,7 @@ pub(crate) fn check_equal(point: &Restored, world: &World, keys: &[(Address, Vec
             .collect()
     };
     for (address, owners) in keys {
-        let Some((stored, _)) = owners.iter().find_map(|owner| copy_of(world, *owner, address)) else {
+        let Some(Held { object: stored, .. }) = owners.iter().find_map(|owner| copy_of(world, *owner, address)) else {
             continue;
         };
         let stored = if address.partition.placement.is_strong() {
@@ -269,8 +281,7 @@ pub(crate) fn check_equal(point: &Restored, world: &World, keys: &[(Address, Vec
     Ok(())
 }
 
-/// What a running owner has of a key, and whether all that it has is on its disk.
-fn copy_of(world: &World, owner: NodeId, address: &Address) -> Option<(Object, bool)> {
+fn copy_of<'a>(world: &'a World, owner: NodeId, address: &Address) -> Option<Held<'a>> {
     let process = &world.processes[world.index(owner)?];
     let replica = process.node.as_ref().filter(|_| !process.is_declared_lost)?.replica();
     let mut address = address.clone();
@@ -280,7 +291,12 @@ fn copy_of(world: &World, owner: NodeId, address: &Address) -> Option<(Object, b
         .read(&address)
         .ok()
         .filter(|_| !replica.is_recovering(address.partition))?;
-    Some((object, is_durable))
+    let clock = replica.clock(address.partition);
+    Some(Held {
+        object,
+        clock,
+        is_durable,
+    })
 }
 
 fn is_alive(object: &Object, dot: Dot) -> bool {
