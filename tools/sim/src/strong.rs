@@ -27,7 +27,7 @@ pub(crate) use works::Work;
 pub(crate) const NUMBERS: u64 = 1_000_000_000_000_000_000;
 /// The names of the buckets.
 pub(crate) const VALUES: &str = "strong";
-const COUNTS: &str = "strong-counts";
+pub(crate) const COUNTS: &str = "strong-counts";
 /// Tags that each workload uses at a time.
 const TAGS: u8 = 2;
 /// Most operations on one tag at a time. Each one doubles the judge's work.

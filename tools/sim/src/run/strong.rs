@@ -5,7 +5,7 @@ use annulus_coordinator::{Answer, Request};
 use super::{CONVERGES_WITHIN, FORMS_WITHIN, Run, Stage};
 use crate::oracles::{Violation, owners};
 use crate::queue::{MILLISECOND, SECOND};
-use crate::strong::Strong;
+use crate::strong::{COUNTS, Strong, VALUES, wire};
 use crate::world::World;
 
 impl Run<'_> {
@@ -48,6 +48,20 @@ impl Run<'_> {
         })?;
         // Nodes report a group without a leader only after some seconds, and the last voters may not be committed yet.
         self.advance(5 * SECOND);
+        self.find_placements()
+    }
+
+    /// A bucket that has got another shape while it was empty has other groups since.
+    fn find_placements(&mut self) -> Stage {
+        for name in [VALUES, COUNTS] {
+            self.wait_until(CONVERGES_WITHIN, "strong buckets are shown", |run| {
+                let Some(Ok(Answer::Bucket(view))) = run.ask(0, Request::GetBucket(wire::bucket(name))) else {
+                    return false;
+                };
+                run.with_strong(|strong, _| strong.set_placement(name, view.config.placement));
+                true
+            })?;
+        }
         Ok(())
     }
 

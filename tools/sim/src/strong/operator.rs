@@ -3,6 +3,7 @@
 use annulus_api as api;
 use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{Answer, BucketSpec, Consistency, Reply, Request};
+use annulus_ring::Placement;
 use rand::RngExt;
 
 use super::{COUNTS, Due, Strong, VALUES, harm, wire};
@@ -12,6 +13,10 @@ use crate::world::World;
 impl Strong {
     pub(crate) fn is_declared(&self) -> bool {
         self.placements.len() == 2
+    }
+
+    pub(crate) fn set_placement(&mut self, name: &'static str, placement: Placement) {
+        self.placements.insert(name, placement);
     }
 
     pub(super) fn declare(&mut self, world: &mut World, name: &'static str) {
@@ -42,7 +47,7 @@ impl Strong {
         if !view.config.placement.is_strong() {
             return world.violated("answers", format!("{name} was declared strong, and is not: {view:?}"));
         }
-        self.placements.insert(name, view.config.placement);
+        self.set_placement(name, view.config.placement);
         if name == VALUES {
             self.plan_at(world, world.now, Due::Declare(COUNTS));
             for reader in 0..self.readers.len() {
