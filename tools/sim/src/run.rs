@@ -521,6 +521,8 @@ impl Run<'_> {
 
     fn send(&mut self, bucket: &'static str, client: u32, node: usize, call: (Call, Manner)) -> u64 {
         let (number, request) = self.clients.begin(bucket, client, node, self.world.now, call);
+        let asks = || format!("a client asks n{} #{number}: {request:?}", node + 1);
+        self.world.trace.line(self.world.now, asks);
         if !self.world.ask(number, node, request) {
             self.clients.forget(number);
         }
