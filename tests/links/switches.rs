@@ -97,16 +97,22 @@ fn emptying_the_unlinked_old_primary_deletes_nothing_at_the_new_one() {
     new.await_value("b/k", None);
 }
 
-/// An old primary that was emptied and is a standby again, and the new one, whose new link waits. The arguments are the buckets of their links.
-fn emptied_standby(of_standby: &str, of_primary: &str) -> (Cluster, Cluster) {
+/// An old primary that was unlinked and emptied after a switch by a link for this bucket, and the new one.
+fn emptied_primary(bucket: &str) -> (Cluster, Cluster) {
     let (old, new) = (Cluster::start(1), Cluster::start(1));
     old.write("b/k", "v");
-    new.follow("move", of_primary, &old, json!({"standby": true}));
+    new.follow("move", bucket, &old, json!({"standby": true}));
     new.await_following("move");
     new.command("link switch move");
     old.command("link remove move");
     new.command("link remove move");
     old.remove("/v1/kv/b/k");
+    (old, new)
+}
+
+/// The same, once the old one is a standby again, and the new link of the new one waits. The arguments are the buckets of their links.
+fn emptied_standby(of_standby: &str, of_primary: &str) -> (Cluster, Cluster) {
+    let (old, new) = emptied_primary(of_primary);
     old.follow("move", of_standby, &new, json!({"standby": true}));
     old.await_error("move", "differs from its source");
     new.follow("move", of_primary, &old, json!({}));
@@ -126,6 +132,20 @@ fn a_new_link_waits_for_the_repair_of_an_emptied_standby() {
         for cluster in [&old, &new] {
             assert_eq!(cluster.get(0, "/v1/kv/b/k").text(), "v");
         }
+    }
+}
+
+#[test]
+fn a_new_link_waits_for_a_standby_that_has_not_reached_its_source() {
+    for bucket in ["b", "*"] {
+        let (old, new) = emptied_primary(bucket);
+        let wrong_port = format!("{}:1", new.host());
+        old.follow("move", bucket, &new, json!({"from": [wrong_port], "standby": true}));
+        new.follow("move", bucket, &old, json!({}));
+        new.await_error("move", "has not yet reached");
+        old.follow("move", bucket, &new, json!({"standby": true}));
+        new.await_error("move", "is a standby of this cluster and may differ");
+        assert_eq!(new.get(0, "/v1/kv/b/k").text(), "v");
     }
 }
 

@@ -151,6 +151,8 @@ pub struct SourceLink {
     pub is_standby: bool,
     /// Whether it follows the bucket that has asked.
     pub leads_back: bool,
+    /// Whether it has ever reached its source. Until then, it cannot know whether it leads back.
+    pub knows_source: bool,
     /// For a standby: whether its bucket may have writes or deletes of its own that no operator has told it to keep.
     pub may_differ: bool,
     /// For a link that is no standby: `created` of the standby link at its source. It is stopped while the source has no such link.
@@ -398,6 +400,7 @@ impl SourceLink {
             [
                 self.is_standby,
                 self.leads_back,
+                self.knows_source,
                 self.may_differ,
                 self.paired_with.is_some(),
             ]
@@ -413,6 +416,7 @@ impl SourceLink {
             created: reader.varint("link")?,
             is_standby: flag(reader)?,
             leads_back: flag(reader)?,
+            knows_source: flag(reader)?,
             may_differ: flag(reader)?,
             paired_with: flag(reader)?.then(|| reader.varint("link")).transpose()?,
         })

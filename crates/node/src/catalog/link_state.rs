@@ -69,6 +69,7 @@ impl Catalog {
                 leads_back: report
                     .and_then(|report| report.source_cluster.as_deref())
                     .is_some_and(&leads_back),
+                knows_source: report.is_some_and(|report| report.source_cluster.is_some()),
                 may_differ: may_differ(link, compared),
                 paired_with: paired_with(link, report.and_then(|report| report.standby_link)),
             }
@@ -87,6 +88,7 @@ impl Catalog {
             created: link.created,
             is_standby: link.role == LinkRole::Standby,
             leads_back: progress.is_some_and(|progress| source_origins(progress).any(|origin| origin == asker)),
+            knows_source: progress.is_some_and(|progress| progress.source_cluster.is_some()),
             may_differ: may_differ(link, compared),
             paired_with: paired_with(link, progress.and_then(|progress| progress.source.standby_link)),
         }

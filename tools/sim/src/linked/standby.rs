@@ -273,9 +273,19 @@ impl Run<'_> {
         self.advance(5 * SECOND);
         self.check_has(UNLINKED, &keys)?;
         // The operator uses it as a standby again, and prepares the next switch.
+        let is_cut = (self.plan.seed / 16).is_multiple_of(2);
+        if is_cut {
+            self.clusters.set_cut((1, 0), true);
+        }
         self.change_links(0, |bucket| link(1, bucket, Some(true)))?;
-        self.await_links(0, "the emptied standby", |link| link.differs || is_following(link))?;
+        self.await_links(0, "the emptied standby", |link| {
+            is_cut || link.differs || is_following(link)
+        })?;
         self.change_links(1, |bucket| link(0, bucket, None))?;
+        if is_cut {
+            self.advance(5 * SECOND);
+            self.clusters.set_cut((1, 0), false);
+        }
         self.advance(5 * SECOND);
         self.check_has(UNLINKED, &keys)
     }

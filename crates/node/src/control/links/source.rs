@@ -66,7 +66,7 @@ pub(super) fn hear_standby_link(known: &mut StandbyLink, link: &Link, theirs: &[
 /// Protects a primary from the deletes of its emptied standby. `theirs` are the links of the source, if it names them.
 ///
 /// - A link stops if the source was a standby of this side, and has removed that link. Its operator may empty it now.
-/// - A new or restarted link waits while the source is such a standby, and may differ. It stops if the source ends that without a repair.
+/// - A new or restarted link waits while the source is or may be such a standby, and may differ. It stops if the source ends that without a repair.
 ///
 /// An uninterrupted link does not wait, because it must bring the last writes of an old primary.
 pub(super) fn check_source_links(
@@ -106,6 +106,17 @@ pub(super) fn check_source_links(
         return Err(
             "the source is a standby of this cluster and may differ from it, so nothing is merged; if `annulus link list` at the source \
              shows a difference, run `annulus link repair` there: `--keep source` drops its own writes and deletes, and `--keep both` brings them here"
+                .to_owned(),
+        );
+    }
+    let may_lead_back = |back: &SourceLink| back.is_standby && !back.knows_source;
+    if (is_new || is_gone)
+        && theirs.into_iter().flatten().any(may_lead_back)
+        && !planted(Mutant::DifferingStandbyFollowed)
+    {
+        return Err(
+            "the source is a standby that has not yet reached the cluster that it follows; that may be this one, and it may differ from it, so \
+             nothing is merged; `annulus link list` at the source says why its link is failing"
                 .to_owned(),
         );
     }
