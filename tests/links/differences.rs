@@ -1,7 +1,7 @@
 //! Buckets that differ from their sources: after a loss, a drill or an import. The link stops, and an operator resolves the difference.
 
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -275,6 +275,55 @@ fn a_standby_that_loses_all_copies_of_keys_is_filled_again() {
     assert_eq!(standby.link("dr")["differs"], false);
 }
 
+/// Restarts a source of one node, and deletes `b/k` once only a closed span can show that.
+fn restart_and_delete(source: &mut Cluster) {
+    source.kill(0);
+    source.restart(0);
+    eventually("the incarnation to be closed", || {
+        source.metric(0, "annulus_incarnations_closed_total") > 0.0
+    });
+    source.remove("/v1/kv/b/k");
+}
+
+#[test]
+fn a_link_without_a_consumer_cannot_tell_a_restart_from_a_restore() {
+    let (mut source, mut standby) = (Cluster::start(1), Cluster::start(1));
+    source.write("b/k", "v");
+    let proxy = proxy(&source, |bytes| !bytes.starts_with(b"PUT /v1/consumers/"));
+    standby.follow("dr", "b", &source, json!({"from": [proxy], "standby": true}));
+    standby.command("link verify dr");
+    standby.kill(0);
+    restart_and_delete(&mut source);
+    standby.restart(0);
+    standby.await_error("dr", "cannot prove which");
+    assert_eq!(standby.get(0, "/v1/kv/b/k").text(), "v");
+}
+
+#[test]
+fn a_link_that_is_added_again_gets_the_deletes_from_after_a_restart() {
+    let (mut source, standby) = (
+        Cluster::start_with(1, &["--link-delete-lifetime", "1s"]),
+        Cluster::start(1),
+    );
+    source.write("b/k", "v");
+    standby.follow("dr", "b", &source, json!({"standby": true}));
+    eventually("the consumer", || {
+        source.get(0, "/v1/consumers").text().contains("link-")
+    });
+    // Its token must be later than that.
+    for value in ["1", "2", "3"] {
+        source.write("b/other", value);
+        standby.await_value("b/other", Some(value));
+    }
+    standby.command("link remove dr");
+    eventually("the consumer to go", || {
+        !source.get(0, "/v1/consumers").text().contains("link-")
+    });
+    restart_and_delete(&mut source);
+    standby.follow("dr", "b", &source, json!({"standby": true}));
+    standby.await_value("b/k", None);
+}
+
 #[test]
 fn a_new_link_from_a_restored_source_deletes_nothing() {
     let (mut first, middle, last) = (Cluster::start(1), Cluster::start(1), Cluster::start(1));
@@ -363,22 +412,25 @@ fn a_repair_brings_keys_to_a_source_with_certificates() {
     assert_eq!(standby.get(0, "/v1/accounts").json()["accounts"], json!([]));
 }
 
-/// Passes connections on to an address, and counts the bytes of both directions. Returns its own address.
-fn counting_proxy(host: &str, to: String, bytes: Arc<AtomicUsize>) -> String {
-    let listener = TcpListener::bind((host, 0)).unwrap();
+/// Passes connections on to the first node, as long as `passes` allows the bytes of both directions. Returns its own address.
+fn proxy(cluster: &Cluster, passes: impl Fn(&[u8]) -> bool + Clone + Send + 'static) -> String {
+    let (listener, to) = (
+        TcpListener::bind((cluster.host(), 0)).unwrap(),
+        cluster.http(0).to_owned(),
+    );
     let address = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
         for near in listener.incoming().flatten() {
             let Ok(far) = TcpStream::connect(&to) else { continue };
             for (mut from, mut to) in [(near.try_clone().unwrap(), far.try_clone().unwrap()), (far, near)] {
-                let (bytes, mut buffer) = (Arc::clone(&bytes), vec![0; 1 << 16]);
+                let (passes, mut buffer) = (passes.clone(), vec![0; 1 << 16]);
                 to.set_nodelay(true).unwrap();
                 std::thread::spawn(move || {
                     while let Ok(count @ 1..) = from.read(&mut buffer)
+                        && passes(&buffer[..count])
                         && to.write_all(&buffer[..count]).is_ok()
-                    {
-                        bytes.fetch_add(count, Ordering::Relaxed);
-                    }
+                    {}
+                    let _ = to.shutdown(Shutdown::Both);
                 });
             }
         }
@@ -390,10 +442,14 @@ fn counting_proxy(host: &str, to: String, bytes: Arc<AtomicUsize>) -> String {
 #[test]
 fn verifying_equal_keys_sends_few_bytes_for_each() {
     let keys: usize = std::env::var("ANNULUS_KEYS").map_or(5000, |keys| keys.parse().unwrap());
-    let (source, standby, bytes) = (Cluster::start(1), Cluster::start(1), Arc::default());
+    let (source, standby, bytes) = (Cluster::start(1), Cluster::start(1), Arc::new(AtomicUsize::new(0)));
     // A source announces its start after a second, and its links then compare all keys unasked (ADR 37). Only the verification must count.
     std::thread::sleep(Duration::from_secs(1));
-    let proxy = counting_proxy(source.host(), source.http(0).to_owned(), Arc::clone(&bytes));
+    let counted = Arc::clone(&bytes);
+    let proxy = proxy(&source, move |passing| {
+        counted.fetch_add(passing.len(), Ordering::Relaxed);
+        true
+    });
     standby.follow("dr", "b", &source, json!({"from": [proxy], "standby": true}));
     let value = "v".repeat(100);
     for first in (0..keys).step_by(1000) {

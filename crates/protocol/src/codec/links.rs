@@ -128,7 +128,8 @@ wire_struct!(LinkChecks {
     verified,
     hindrance,
     lost_token,
-    lacks_values
+    lacks_values,
+    lacks_consumer
 });
 wire_struct!(KnownSource {
     origin,

@@ -62,6 +62,8 @@ pub(super) struct Runner {
     confirming: Option<u64>,
     /// When the position was confirmed last, and how many keys had been received then.
     confirmed: Option<(Instant, u64)>,
+    /// Whether the source is known to have the link's consumer. A part waits for that before it asks.
+    has_consumer: bool,
     /// The source's loss that the token of the position names as checked.
     checked_in_token: u64,
     /// At [`LinkPosition::Checking`]: whether the source has judged the token since its last loss. Then the copy begins.
@@ -139,6 +141,7 @@ impl Runner {
             Duration::ZERO
         };
         Runner {
+            has_consumer: link.is_part(),
             link,
             progress,
             step: Step::Paused {
@@ -333,6 +336,7 @@ impl Runs for Runner {
 
     fn on_called(&mut self, tools: &mut Tools<'_>, number: u64, result: Result<SourceAnswer, String>) {
         if self.confirming.take_if(|confirming| *confirming == number).is_some() {
+            self.has_consumer |= result.is_ok();
             self.progress.unconfirmed = result.err().filter(|_| self.is_answering);
         } else {
             self.on_answer(tools, result);

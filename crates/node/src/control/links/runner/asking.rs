@@ -37,6 +37,8 @@ pub(super) struct Question {
     /// Whether it has said that the bucket has no keys at all.
     pub(super) is_bucket_empty: bool,
     pub(super) checked_loss: u64,
+    /// Whether the source had the link's consumer by then.
+    pub(super) has_consumer: bool,
 }
 
 impl Runner {
@@ -200,6 +202,7 @@ impl Runner {
             since: since.clone(),
             held: held.keys.clone(),
             checked_loss: self.progress.checks.basis.source_loss,
+            has_consumer: self.has_consumer,
         };
         let barrier = self.barrier.clone().filter(|_| errand == Errand::Follow);
         let wait = self.wait_for(errand, tools.control.cluster.now());
@@ -231,6 +234,8 @@ impl Runner {
             // After a failure or a copy, learn at once that the link has caught up.
             None if self.progress.is_copying => Duration::ZERO,
             None if self.is_draining() => SHORT_WAIT,
+            // The next token is the first one that is later than the consumer.
+            None if self.progress.checks.lacks_consumer && self.progress.unconfirmed.is_none() => SHORT_WAIT,
             None => HEARTBEAT,
         }
     }

@@ -1,5 +1,7 @@
 //! Keeps what a source says about itself.
 
+use std::time::Duration;
+
 use annulus_causality::Reach;
 use annulus_coordinator::{Followed, LinkRole, SourceFacts, SourceLink};
 use annulus_protocol::{LinkPosition, SourceRole};
@@ -15,7 +17,7 @@ const MAX_ORIGINS: usize = 128;
 
 impl Runner {
     /// Takes an answer that may be applied, before any of its keys is.
-    pub(super) fn hear(&mut self, followed: &Followed) {
+    pub(super) fn hear(&mut self, cluster: &Cluster, followed: &Followed) {
         let Some(facts) = &followed.facts else {
             return self.hear_first_version(followed);
         };
@@ -37,11 +39,21 @@ impl Runner {
         source.follows_back = facts.links.iter().any(|back| back.leads_back && is_running(back));
         (source.origin, source.loss) = (Some(facts.origin), facts.losses.last);
         hear_standby_link(&mut source.standby_link, &self.link, &facts.links);
-        let basis = &mut self.progress.checks.basis;
-        if facts.losses.hidden > basis.source_loss {
-            basis.source_loss = facts.losses.hidden;
-            self.doubt();
+        let checked = self.progress.checks.basis.source_loss;
+        if facts.losses.hidden > checked {
+            (self.progress.checks.basis.source_loss, self.progress.checks.is_due) = (facts.losses.hidden, true);
+            if facts.losses.certain > checked || self.may_miss_restore(cluster, followed) {
+                self.doubt();
+            }
         }
+    }
+
+    /// Whether a restore may have hidden writes that the link has brought, although its token still fits.
+    ///
+    /// Otherwise each such backup has the link's consumer, which keeps the loss visible until it expires.
+    fn may_miss_restore(&self, cluster: &Cluster, followed: &Followed) -> bool {
+        let away = Duration::from_millis(followed.wall_ms.saturating_sub(self.progress.source_wall_ms));
+        self.progress.checks.lacks_consumer || away >= cluster.settings().consumer_lifetime
     }
 
     /// Whether the source lacks the bucket, unless it shows a key. A declaration outlives the loss of all keys. And an order for all buckets

@@ -31,7 +31,7 @@ impl Runner {
             return Verdict::Refuse(reason);
         }
         if self.progress.source_cluster.replace(followed.cluster.clone()).is_none()
-            && self.inherit(control.catalog, followed)
+            && self.inherit(control.catalog, &followed.cluster)
         {
             return Verdict::AskAgain;
         }
@@ -58,7 +58,7 @@ impl Runner {
         if has_lost_place && followed.facts.as_ref().is_none_or(|facts| !facts.knows_token) {
             self.doubt();
         }
-        self.hear(followed);
+        self.hear(control.cluster, followed);
         if errand != Errand::Review && followed.facts.is_none() {
             // A removed link has a token too.
             self.progress.source.follows_back =
@@ -97,8 +97,8 @@ impl Runner {
 
     /// A new link takes over what an earlier one knew of the same source, and first asks whether the source still knows its token. Returns
     /// whether there was one. Without it, nobody knows what the source has lost since the bucket got its keys.
-    fn inherit(&mut self, catalog: &Catalog, followed: &Followed) -> bool {
-        let earlier = readers_of(catalog, &self.progress, &followed.cluster).next().cloned();
+    fn inherit(&mut self, catalog: &Catalog, source: &str) -> bool {
+        let earlier = readers_of(catalog, &self.progress, source).next().cloned();
         let Some((earlier, token)) = earlier
             .as_ref()
             .and_then(|earlier| Some((earlier, earlier.position.token()?)))
@@ -140,18 +140,6 @@ impl Runner {
             self.publish(control);
         }
         reason
-    }
-}
-
-/// The last loss of a source that can have hidden nothing of what an earlier link has brought.
-///
-/// The source may have restarted while it had no consumer. If the link had nothing left to do, its token tells that from a restore.
-fn loss_covered_by(earlier: &LinkProgress, followed: &Followed) -> u64 {
-    let checked = earlier.checks.basis.source_loss;
-    let was_settled = !earlier.checks.is_due && earlier.unconfirmed.is_none();
-    match &followed.facts {
-        Some(facts) if was_settled && facts.losses.certain <= checked => checked.max(facts.losses.hidden),
-        _ => checked,
     }
 }
 
