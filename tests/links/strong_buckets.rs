@@ -112,6 +112,10 @@ fn a_standby_that_lacks_a_strong_bucket_says_so_and_does_not_switch() {
     let link = standby.link("dr");
     assert_eq!((&link["left_out"], &link["buckets"]), (&json!(["locks"]), &json!(1)));
     assert!(link["warning"].to_string().contains("incomplete"), "{link}");
+    assert_eq!(
+        standby.metric(0, r#"annulus_link_buckets_left_out{link="dr",bucket="*"}"#),
+        1.0
+    );
     for command in ["link verify dr", "link switch dr"] {
         assert!(
             standby.command_ending(1, command).contains("lacks the keys of locks"),

@@ -421,6 +421,13 @@ fn links(links: &[(LinkView, LinkCounts)], text: &mut Text) {
         .iter()
         .for_each(|(view, _)| samples.labelled(&labels(view), u8::from(view.differs)));
     let mut samples = text.gauge(
+        "link_buckets_left_out",
+        "Strong buckets of the source whose keys a link for all buckets does not copy.",
+    );
+    links
+        .iter()
+        .for_each(|(view, _)| samples.labelled(&labels(view), view.left_out.len() as u64));
+    let mut samples = text.gauge(
         "link_state",
         "1 for the state that the link is in: copying, following or failing.",
     );
