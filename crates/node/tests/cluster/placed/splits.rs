@@ -204,6 +204,31 @@ fn a_declaration_moves_keys_only_by_what_it_names() {
 }
 
 #[test]
+#[ignore = "long: `cargo xtask soak` runs it"]
+fn a_split_beyond_the_limit_is_refused_and_moved_buckets_still_move() {
+    let mut world = World::formed(3);
+    let mut move_with_key = |bucket: &str, n| {
+        world
+            .ask(id("n1"), put(bucket, "k", "v", None, Options::default()))
+            .unwrap();
+        let declared = declare(&mut world, bucket, copies(n));
+        while stage(&world, "n1").is_some() {
+            world.advance(SECOND);
+        }
+        declared.map(|view| view.n)
+    };
+    for number in 0..annulus_ring::MAX_SPLITS {
+        assert_eq!(move_with_key(&format!("b{number}"), 2), Ok(2));
+    }
+    let refused = move_with_key("one-more", 2);
+    assert!(
+        matches!(&refused, Err(Failure::LimitReached { detail }) if detail.contains("bucket copy")),
+        "{refused:?}"
+    );
+    assert_eq!(move_with_key("b0", 3), Ok(3));
+}
+
+#[test]
 fn a_second_move_is_refused_while_the_first_one_waits() {
     let mut world = with_keys(World::formed(4));
     world.kill(id("n4"));
