@@ -7,6 +7,7 @@ use annulus_storage::Replica;
 use bytes::Bytes;
 
 use crate::disk::Disk;
+use crate::oracles::moves;
 use crate::process::{Process, WITNESSED_WITHIN};
 use crate::world::{Death, World};
 
@@ -115,6 +116,7 @@ impl World {
             }
         }
         self.note_groups(&topology);
+        moves::check(self, &topology);
     }
 }
 

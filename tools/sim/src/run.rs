@@ -217,6 +217,7 @@ impl Run<'_> {
             let bucket = Bucket::parse(workload.name()).expect("a workload's name is a bucket's");
             let spec = spec.or_else(|| self.world.movable.contains(&bucket).then(Default::default));
             let Some(spec) = spec else { continue };
+            self.world.watch.moves.note_declaration(&bucket, &spec);
             let request = Request::DeclareBucket(bucket, spec);
             self.wait_until(FORMS_WITHIN, "a bucket is declared", |run| {
                 let reply = run.ask(0, request.clone());

@@ -1,4 +1,6 @@
 //! An operator gives a bucket that is in use another `n` or other regions. The operator may cancel that, or move the bucket again.
+//!
+//! Meanwhile, programs start and repeat their declarations.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +9,7 @@ use annulus_coordinator::{BucketPatch, Patch, Request};
 use annulus_ring::Topology;
 
 use super::{Dice, Fault};
+use crate::oracles::moves;
 use crate::queue::{Nanos, SECOND};
 use crate::world::World;
 
@@ -51,6 +54,11 @@ impl Fault for MovedBucket {
         if let Some(change) = change.filter(|_| cancels_at == u64::from(step)) {
             world.operate(asked, Request::CancelRingChange(change.id.to_string()));
         }
+        let bucket = world.movable.iter().cycle().nth(step as usize);
+        let declaration = bucket.and_then(|bucket| world.watch.moves.declaration_of(bucket));
+        if let Some(declaration) = declaration.filter(|_| dice.chance(50)) {
+            world.operate(asked, declaration);
+        }
     }
 
     fn end(&self, world: &mut World, mut dice: Dice) {
@@ -66,7 +74,12 @@ fn topology(world: &World, node: usize) -> Option<&Topology> {
 
 fn ask_to_move(world: &mut World, dice: &mut Dice) {
     let asked = dice.node(world);
+    // An earlier version does not refuse what it cannot do safely. And a node that goes back to it unnoticed is locked out.
+    if moves::earlier_nodes(world).any(|earlier| earlier == asked || !world.reach_each_other(asked, earlier)) {
+        return;
+    }
     if let Some(request) = topology(world, asked).and_then(|topology| request(world, topology, dice)) {
+        world.watch.moves.note_move(&request);
         world.operate(asked, request);
     }
 }

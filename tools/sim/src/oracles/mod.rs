@@ -10,6 +10,7 @@ pub(crate) mod expired;
 pub(crate) mod explanations;
 pub(crate) mod hints;
 pub(crate) mod machines;
+pub(crate) mod moves;
 pub(crate) mod owners;
 pub(crate) mod points;
 pub(crate) mod present;
@@ -38,6 +39,7 @@ pub(crate) struct Watch {
     pub(crate) epochs: epochs::Epochs,
     pub(crate) cross_region: regions::CrossRegionWrites,
     pub(crate) noted_hints: hints::Noted,
+    pub(crate) moves: moves::Moves,
     pub(crate) revocations: access::Revocations,
     pub(crate) explanations: explanations::Explanations,
     steps: u64,
@@ -63,6 +65,7 @@ impl Watch {
             epochs: epochs::Epochs::default(),
             cross_region: regions::CrossRegionWrites::default(),
             noted_hints: hints::Noted::default(),
+            moves: moves::Moves::default(),
             revocations: access::Revocations::default(),
             explanations: explanations::Explanations::default(),
             steps: 0,

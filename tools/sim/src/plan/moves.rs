@@ -14,9 +14,9 @@ const SHARE: f64 = 0.25;
 impl Plan {
     pub(super) fn draw_moves(&mut self, scope: &Scope) {
         let mut rng = StdRng::seed_from_u64(self.seed ^ 0x6d6f_7665);
-        // The previous version does not know moves, and quiet runs have promises of their own.
+        // Quiet runs have promises of their own.
         let is_free = scope.faults.is_empty() && scope.measure.is_none() && !self.only_regions_go_away();
-        if !is_free || self.has_fault("upgrade") || !rng.random_bool(SHARE) {
+        if !is_free || !rng.random_bool(SHARE) {
             return;
         }
         let fault = faults::ALL.iter().position(|fault| fault.name() == MOVED_BUCKET);
