@@ -5,6 +5,7 @@ mod clusters;
 mod mishaps;
 mod promises;
 mod standby;
+mod whole_cluster;
 
 use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{
@@ -116,7 +117,11 @@ impl Run<'_> {
         self.check_one_event_per_link()?;
         self.check_forgotten()?;
         // Forgetting must not have brought anything back.
-        self.check_eventually(promises::EQUAL, Self::compare)
+        self.check_eventually(promises::EQUAL, Self::compare)?;
+        if self.links.for_all && self.links.shape == Shape::Chain {
+            self.check_whole_cluster()?;
+        }
+        Ok(())
     }
 
     /// What the links between two clusters cover, one after the other.
@@ -387,7 +392,7 @@ fn link(source: usize, bucket: &str, is_standby: Option<bool>) -> Request {
                 source_bucket: named(one),
             },
         },
-        accounts: None,
+        accounts: (bucket == ALL).then_some(true),
         is_standby,
         credentials: SourceCredentials::default(),
     };
