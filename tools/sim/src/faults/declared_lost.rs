@@ -5,7 +5,7 @@
 //! Then they start together.
 
 use annulus_api as api;
-use annulus_coordinator::Request;
+use annulus_coordinator::{Failure, Request};
 use annulus_ring::Topology;
 
 use super::{Dice, Fault, Weakens, put_down, put_up};
@@ -69,8 +69,8 @@ impl Fault for DeclaredLost {
         };
         let left: Vec<usize> = lost.into_iter().filter(is_left).collect();
         if !left.is_empty() {
-            let request = request(world, topology, &left, is_most);
-            world.operate(asked, request);
+            let spec = next_change(world, topology, &left, is_most);
+            ask_for(world, asked, spec);
         }
     }
 
@@ -142,6 +142,20 @@ pub(crate) fn add_lost_regions(world: &mut World) -> bool {
     false
 }
 
+/// A recovery that can be planned must not wait for an earlier proposal of its node, because only the lost nodes could decide that.
+fn ask_for(world: &mut World, node: usize, spec: api::RingChange) {
+    let mut answer_at_once = |request| {
+        let number = world.operate(node, request);
+        let answer = world.answers.iter().rfind(|answer| answer.client == number)?;
+        answer.reply.clone()
+    };
+    let is_planned = spec.recover && matches!(answer_at_once(Request::PlanRing(spec.clone())), Some(Ok(_)));
+    if let (Some(Err(Failure::RingConflict { detail })), true) = (answer_at_once(Request::ChangeRing(spec)), is_planned)
+    {
+        world.violated("progress", format!("a recovery is put off: {detail}"));
+    }
+}
+
 /// Whether a node has the latest ring.
 fn knows_ring(world: &World, node: usize) -> bool {
     let topology = world.processes[node].node.as_ref().and_then(|node| node.topology());
@@ -149,7 +163,7 @@ fn knows_ring(world: &World, node: usize) -> bool {
 }
 
 /// What the operator asks for next.
-fn request(world: &World, topology: &Topology, lost: &[usize], is_most: bool) -> Request {
+fn next_change(world: &World, topology: &Topology, lost: &[usize], is_most: bool) -> api::RingChange {
     let mut spec = api::RingChange {
         recover: is_most,
         ..api::RingChange::default()
@@ -163,7 +177,7 @@ fn request(world: &World, topology: &Topology, lost: &[usize], is_most: bool) ->
         Some(new) => spec.replace = [(world.name_of(lost[0]), world.name_of(new))].into(),
         None => spec.lost = lost.iter().map(|&node| world.name_of(node)).collect(),
     }
-    Request::ChangeRing(spec)
+    spec
 }
 
 /// The lost nodes and the others.
