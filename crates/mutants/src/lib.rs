@@ -109,6 +109,18 @@ mutants! {
     SessionLostInSplit,
     /// While a bucket gets or gives up regions, a write counts the owners of both rings by the same level.
     OneLevelForBothRings,
+    /// The parts of a split count their dots alone, although some nodes have not split yet.
+    UnsplitPeerForgotten,
+    /// When a move is cancelled, the parts of its split go back to one clock.
+    SplitUndone,
+    /// The parts of a split do not inherit the recovery of the whole.
+    SplitEndsRecovery,
+    /// A declaration moves a bucket by what it leaves out.
+    DefaultsUndoMove,
+    /// A bucket is split off while a node runs a version that would misplace its keys.
+    SplitBesideOldNode,
+    /// A node refuses to recover the ring while an earlier proposal of its own is undecided.
+    RecoveryPutOff,
     /// A new owner of a partition serves it without having copied its data.
     GainedTrusted,
     /// A ring change enters its next stage although some nodes do not know the present one.
@@ -165,6 +177,8 @@ mutants! {
     ChangedBucketUnnamed,
     /// A link for all buckets finishes an order before all its buckets have.
     PartsNotAwaited,
+    /// A link for all buckets does not name the strong ones, whose keys it lacks.
+    LeftOutUnnamed,
     /// A version that returns from a linked cluster is stored again.
     EchoApplied,
     /// A cluster does not pass on to a key's origin what it has got from a third cluster.
@@ -187,6 +201,8 @@ mutants! {
     ClosedSpanBelieved,
     /// After a loss, a source closes incarnations at once, and does not tell its followers.
     LossNotAnnounced,
+    /// A link that is added again takes all losses of its source for checked.
+    LossForgottenWithLink,
     /// A bucket that becomes a standby is not compared with its source.
     StandbyNotCompared,
     /// A repair keeps a lost total of a counter beside one that includes a part of it.

@@ -81,9 +81,12 @@ fn can_show(mutant: Mutant, plan: &Plan) -> bool {
     match mutant {
         // The lag that reads report is checked only in some runs.
         Mutant::RestartForgetsLag => plan.only_regions_go_away() && !plan.is_quiet(),
-        Mutant::ClosedSpanBelieved => has(Mishap::LossWhileUnlinked) && plan.replicas == 1,
+        Mutant::ClosedSpanBelieved | Mutant::LossForgottenWithLink => {
+            has(Mishap::LossWhileUnlinked) && plan.replicas == 1
+        }
         Mutant::OldEpochAccepted => pauses_joiner_during_change(plan),
         Mutant::OldEpochTrusted => copies_disk_during_halving(plan),
+        Mutant::RecoveryPutOff => changes_ring_during_loss(plan),
         Mutant::UnboundedLanes => plan.has_cold_reads && plan.max_tasks < 100,
         Mutant::FallbackOnSameMachine => plan.has_machines && plan.nodes > 4,
         Mutant::AlarmIgnored => plan.has_quiet_nodes && plan.nodes > 6,
@@ -111,6 +114,12 @@ fn named<'a>(plan: &'a Plan, name: &'a str) -> impl Iterator<Item = &'a PlannedF
 fn copies_disk_during_halving(plan: &Plan) -> bool {
     named(plan, "old-copy-alone")
         .any(|copy| named(plan, "halving").any(|halving| (halving.at..halving.at + SECOND).contains(&copy.at)))
+}
+
+/// Whether an operator changes the ring before the nodes have noticed that others are lost.
+fn changes_ring_during_loss(plan: &Plan) -> bool {
+    named(plan, "declared-lost")
+        .any(|loss| named(plan, "halving").any(|change| (loss.at..loss.at + SECOND).contains(&change.at)))
 }
 
 /// Whether a node outside the ring sleeps through a change of it.
@@ -186,6 +195,24 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::BranchesMixed => (&["moved-bucket"], &["own-keys", "registers", "churn"], Some(4)),
         Mutant::SessionLostInSplit => (&["moved-bucket", "no-catch-up", "isolate"], &["sessions"], Some(3)),
         Mutant::OneLevelForBothRings => (&["moved-bucket", "slow-link"], &["registers"], Some(6)),
+        Mutant::UnsplitPeerForgotten => (
+            &["moved-bucket", "slow-link", "isolate"],
+            &["registers", "own-keys", "churn"],
+            Some(3),
+        ),
+        Mutant::SplitUndone => (
+            &["moved-bucket", "isolate", "no-catch-up"],
+            &["registers", "own-keys", "churn"],
+            Some(3),
+        ),
+        Mutant::SplitEndsRecovery => (
+            &["moved-bucket", "wipe", "no-catch-up"],
+            &["registers", "own-keys"],
+            Some(3),
+        ),
+        Mutant::DefaultsUndoMove => (&["moved-bucket"], &["registers"], Some(3)),
+        Mutant::SplitBesideOldNode => (&["moved-bucket", "upgrade"], &["registers"], Some(3)),
+        Mutant::RecoveryPutOff => (&["declared-lost", "halving"], &["registers"], Some(3)),
         Mutant::StageTooEarly => (&["ring-change", "isolate"], &["registers", "churn"], Some(5)),
         Mutant::OldEpochAccepted => (&["ring-change", "pause"], &["listings"], Some(5)),
         Mutant::TrimmedLogRead => (&["isolate"], &["own-keys", "listings"], Some(3)),
@@ -219,9 +246,13 @@ fn scope(mutant: Mutant) -> Scope {
         }
         Mutant::ReplacedReturns => Some(Shape::Mesh),
         Mutant::DeleteNotPassedOn | Mutant::NewsTakenForEcho => Some(Shape::Cycle),
-        Mutant::HeldKeysNotAsked | Mutant::StandbyTakesWrites | Mutant::ChangedBucketUnnamed => Some(Shape::Chain),
+        Mutant::HeldKeysNotAsked
+        | Mutant::StandbyTakesWrites
+        | Mutant::ChangedBucketUnnamed
+        | Mutant::LeftOutUnnamed => Some(Shape::Chain),
         Mutant::ClosedSpanBelieved
         | Mutant::LossNotAnnounced
+        | Mutant::LossForgottenWithLink
         | Mutant::StandbyNotCompared
         | Mutant::LostTotalCountsTwice
         | Mutant::DeleteMissesLostValue
@@ -259,7 +290,10 @@ fn scope(mutant: Mutant) -> Scope {
         readers: Some(if is_about_feeds { 3 } else { 0 }),
         regions: Some(if is_about_regions { 2 } else { 1 }),
         links: shape.map(Some),
-        all_buckets: Some(matches!(mutant, Mutant::ChangedBucketUnnamed | Mutant::PartsNotAwaited)),
+        all_buckets: Some(matches!(
+            mutant,
+            Mutant::ChangedBucketUnnamed | Mutant::PartsNotAwaited | Mutant::LeftOutUnnamed
+        )),
         strong: false,
         backup: Some(matches!(
             mutant,

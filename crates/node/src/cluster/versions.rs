@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use annulus_coordinator::Failure;
 use annulus_membership::MACHINES_SINCE;
+use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{
     BACKUPS_SINCE, CHECKS_SINCE, CLUSTER_LINKS_SINCE, GROUPS_SINCE, LINKS_SINCE, MOVES_SINCE, PINS_SINCE, RANKS_SINCE,
 };
@@ -111,7 +112,8 @@ impl Cluster {
     /// Whether no node is known to run a version that cannot move buckets. A move waits for members that are down, and they must be upgraded
     /// to return.
     pub(crate) fn all_nodes_know_moves(&self) -> bool {
-        self.settings.newest_protocol >= MOVES_SINCE && self.nodes_before(MOVES_SINCE).is_empty()
+        self.settings.newest_protocol >= MOVES_SINCE
+            && (self.nodes_before(MOVES_SINCE).is_empty() || planted(Mutant::SplitBesideOldNode))
     }
 
     /// Refuses a topology that some node could not read.

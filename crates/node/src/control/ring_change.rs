@@ -115,7 +115,8 @@ impl RingChanges {
         // Without the lost nodes, the voters may never decide what this node has proposed before.
         let is_advancing = matches!(&self.attempt, Some(attempt) if matches!(attempt.wish, Wish::Advance));
         let planned = plan_change(control, spec).and_then(|planned| {
-            if self.is_free() || is_advancing || spec.recover {
+            let is_put_off = planted(Mutant::RecoveryPutOff) && spec.recover && self.attempt.is_some();
+            if (self.is_free() || is_advancing || spec.recover) && !is_put_off {
                 Ok(planned)
             } else {
                 Err(just_changing())

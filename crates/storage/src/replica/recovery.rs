@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use annulus_causality::{CausalContext, DecodeError, Reader, put_u8, put_varint};
+use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Address, Layout, PartitionId};
 use bytes::Bytes;
 
@@ -120,6 +121,9 @@ impl<E: Engine> Replica<E> {
     /// The parts of divided partitions are recovering if the whole was.
     pub(super) fn divide_recovering(&mut self, layout: &Layout) {
         self.recovering.divide(layout);
+        if planted(Mutant::SplitEndsRecovery) {
+            self.finish_all_recoveries();
+        }
         self.stage_recovering();
     }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_coordinator::{BucketSpec, Consistency, Failure};
+use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Bucket, Member, NodeId, Placement, Regions, Ring, Shape, Topology};
 
 use crate::catalog::Catalog;
@@ -170,7 +171,10 @@ fn needs_of_shape(
     }
     // A program's old declaration must not undo a move by what it leaves out.
     let has_regions = present.is_none_or(|present| present.regions().is_some());
-    let is_named = spec.regions.is_some() || spec.gives_up_regions || (spec.n.is_some() && !has_regions);
+    let is_named = spec.regions.is_some()
+        || spec.gives_up_regions
+        || (spec.n.is_some() && !has_regions)
+        || planted(Mutant::DefaultsUndoMove);
     let undoes_move = is_same_kind && !is_named && (placement.branch() > 0 || (is_strong && placement.is_definable()));
     let is_alone = is_alone(catalog, ring.layout(), placement, &BTreeSet::from([bucket.clone()]));
     // Nodes of protocol 10 know this kind of move too.

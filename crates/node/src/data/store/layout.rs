@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::{Bucket, NodeId, PartitionId, Placement, Stage, Topology};
+use annulus_ring::{Bucket, Dividing, NodeId, PartitionId, Placement, Stage, Topology};
 use annulus_storage::LayoutError;
 
 use crate::cluster::{Cluster, records};
@@ -19,7 +19,7 @@ impl Store {
     pub(crate) fn set_layout(&mut self, topology: &Topology) -> Result<(), LayoutError> {
         let layout = topology.ring().layout();
         self.replica.set_layout(layout)?;
-        self.replica.set_dividing(topology.dividing());
+        self.replica.set_dividing(dividing_of(topology));
         self.replica.expect_layout(topology.final_ring().layout());
         self.confirmation.divide(layout);
         self.recovery.divide(layout);
@@ -206,4 +206,12 @@ fn has_handed_over(before: &Topology, now: &Topology, node: NodeId) -> bool {
         let mut past = now.past().iter();
         past.any(|past| past.id == change.id && !past.is_cancelled)
     })
+}
+
+fn dividing_of(topology: &Topology) -> Option<Dividing> {
+    if planted(Mutant::SplitUndone) && topology.past().last().is_some_and(|change| change.is_cancelled) {
+        let (from, shares_clocks) = (topology.ring().partitions().original(), true);
+        return Some(Dividing { from, shares_clocks });
+    }
+    topology.dividing().filter(|_| !planted(Mutant::UnsplitPeerForgotten))
 }

@@ -7,6 +7,7 @@ use annulus_causality::Instant;
 use annulus_coordinator::{
     BucketPatch, Consistency, Failure, LinkRole, ListedBucket, Patch, Reply, SharedSettings, SourceLink,
 };
+use annulus_mutants::{Mutant, planted};
 use annulus_ring::Bucket;
 
 use super::summary::some_names;
@@ -118,7 +119,7 @@ impl Declarations {
             .filter(|listed| listed.exists && self.rule != Rule::Never);
         let buckets = existing.map(|listed| &listed.bucket);
         buckets
-            .filter(|bucket| self.is_strong_on_either_side(catalog, bucket))
+            .filter(|bucket| self.is_strong_on_either_side(catalog, bucket) && !planted(Mutant::LeftOutUnnamed))
             .cloned()
             .collect()
     }

@@ -1,6 +1,7 @@
 //! Decides whether the answer of a source may be applied.
 
 use annulus_coordinator::{Followed, LinkTask, NoPage, SourceFacts};
+use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{LinkPosition, LinkProgress};
 
 use crate::catalog::Catalog;
@@ -109,7 +110,11 @@ impl Runner {
         let (progress, checks) = (&mut self.progress, &earlier.checks);
         progress.position = LinkPosition::Checking(token.to_owned());
         progress.is_source_restored = earlier.is_source_restored;
-        progress.checks.basis.source_loss = loss_covered_by(earlier, followed);
+        progress.checks.basis.source_loss = checks.basis.source_loss;
+        (progress.checks.lacks_consumer, progress.source_wall_ms) = (checks.lacks_consumer, earlier.source_wall_ms);
+        if planted(Mutant::LossForgottenWithLink) {
+            progress.checks.basis.source_loss = u64::MAX;
+        }
         progress.checks.is_doubted = checks.is_doubted;
         progress.checks.lost_token.clone_from(&checks.lost_token);
         // The earlier link may have had another role, so this one may find no difference.
