@@ -1,6 +1,6 @@
 //! Converts HTTP answers into values. An answer that does not match the API is an error.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use annulus_api::{Consistency, JsonKey};
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use crate::{
     error::{Cause, Error},
     problem::Problem,
     transport::Reply,
-    value::{Context, Head, Listing, Read, Value, Written},
+    value::{Context, Head, Listing, Read, Served, Value, Written},
 };
 
 pub(crate) const CONTEXT: &str = "annulus-context";
@@ -24,6 +24,7 @@ pub(crate) const SESSION: &str = "annulus-session";
 pub(crate) const REVISION: &str = "annulus-revision";
 const REPLICAS: &str = "annulus-replicas";
 const REGION: &str = "annulus-region";
+const BEHIND: &str = "annulus-behind";
 const FALLBACKS: &str = "annulus-fallbacks";
 const COUNT: &str = "annulus-count";
 const SIBLINGS: &str = "annulus-siblings";
@@ -160,6 +161,13 @@ impl Reply {
             keys: body.keys.into_iter().map(|JsonKey(key)| key).collect(),
             next: body.next,
         })
+    }
+
+    pub(crate) fn served(&self) -> Served {
+        Served {
+            region: text(&self.headers, REGION),
+            behind: number(&self.headers, BEHIND).map(Duration::from_secs),
+        }
     }
 
     pub(crate) fn expect_json<'a, T: Deserialize<'a>>(&'a self) -> Result<T, Error> {

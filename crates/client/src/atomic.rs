@@ -110,7 +110,7 @@ impl Line {
         }
         match self.op {
             "get" => match Answer::decode(text)? {
-                Answer::Read(read) => Ok(LineResult::Read(read)),
+                (Answer::Read(read), _) => Ok(LineResult::Read(read)),
                 _ => Err("the result of a get is not that of a read".to_owned()),
             },
             "increment" => serde_json::from_slice(text)

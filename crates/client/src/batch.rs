@@ -16,7 +16,7 @@ use crate::{
     problem::{Outcome, Problem},
     touch::lifetime,
     transport::{Call, Kind},
-    value::{Condition, Context, Put, Read},
+    value::{Condition, Context, Put, Read, Served, Value},
 };
 
 /// A request ends when it has so many operations, or so many bytes. A node works on 16 at a time, so it answers within the default time limit even
@@ -146,6 +146,18 @@ impl Client {
     /// # Errors
     /// If a request got no valid answer. All, some or none of the writes may then have taken effect.
     pub async fn batch(&self, operations: &[Operation], options: &Options) -> Result<Vec<Answer>, Error> {
+        self.batch_served(operations, options).await.map(only_answers)
+    }
+
+    /// Like [`batch`](Self::batch). Also returns which region has answered each operation. Only a read says how far it is behind.
+    ///
+    /// # Errors
+    /// As [`batch`](Self::batch).
+    pub async fn batch_served(
+        &self,
+        operations: &[Operation],
+        options: &Options,
+    ) -> Result<Vec<(Answer, Served)>, Error> {
         let lines = operations
             .iter()
             .map(|operation| Sent::new(operation, &Condition::Always, options));
@@ -176,10 +188,10 @@ impl Client {
             expires: put.expires.as_deref(),
             ..Sent::new(operation, &put.condition, options)
         });
-        self.send_lines(lines.collect(), options).await
+        self.send_lines(lines.collect(), options).await.map(only_answers)
     }
 
-    async fn send_lines(&self, lines: Vec<Sent<'_>>, options: &Options) -> Result<Vec<Answer>, Error> {
+    async fn send_lines(&self, lines: Vec<Sent<'_>>, options: &Options) -> Result<Vec<(Answer, Served)>, Error> {
         let (mut answers, mut body) = (Vec::with_capacity(lines.len()), Vec::new());
         for (index, line) in lines.iter().enumerate() {
             serde_json::to_writer(&mut body, line).map_err(|error| Error::invalid("batch", error.to_string()))?;
@@ -199,7 +211,12 @@ impl Client {
         Ok(answers)
     }
 
-    async fn send_request(&self, lines: &[Sent<'_>], body: Vec<u8>, options: &Options) -> Result<Vec<Answer>, Error> {
+    async fn send_request(
+        &self,
+        lines: &[Sent<'_>],
+        body: Vec<u8>,
+        options: &Options,
+    ) -> Result<Vec<(Answer, Served)>, Error> {
         let kind = if lines
             .iter()
             .any(|line| line.if_match.is_some() || line.if_none_match.is_some())
@@ -228,12 +245,16 @@ impl Client {
             Ok(answers) if answers.len() == lines.len() => Ok(answers
                 .into_iter()
                 .zip(lines)
-                .map(|(answer, line)| answer.of(line.operation))
+                .map(|((answer, served), line)| (answer.of(line.operation), served))
                 .collect()),
             Ok(answers) => Err(reply.unreadable(&format!("{} lines for {} operations", answers.len(), lines.len()))),
             Err(why) => Err(reply.unreadable(&why)),
         }
     }
+}
+
+fn only_answers(answers: Vec<(Answer, Served)>) -> Vec<Answer> {
+    answers.into_iter().map(|(answer, _)| answer).collect()
 }
 
 /// The result of one operation.
@@ -258,6 +279,8 @@ pub(crate) struct Line {
     etag: Option<String>,
     siblings: Option<Vec<Sibling>>,
     problem: Option<Problem>,
+    region: Option<String>,
+    behind: Option<u64>,
 }
 
 impl Answer {
@@ -271,7 +294,7 @@ impl Answer {
     }
 
     /// Decodes one line of an answer.
-    pub(crate) fn decode(line: &[u8]) -> Result<Self, String> {
+    pub(crate) fn decode(line: &[u8]) -> Result<(Self, Served), String> {
         let mut head: Line = serde_json::from_slice(line).map_err(|error| error.to_string())?;
         let revision = head.revision.or_else(|| revision_of(head.etag.as_deref()?));
         head.context = head.context.or(revision.map(Context::at));
@@ -280,11 +303,19 @@ impl Answer {
                 .clone()
                 .ok_or_else(|| format!("status {} without a context", head.status))
         };
-        match head.status {
-            204 => Ok(Self::Written { context: context()? }),
+        let served = Served {
+            region: head.region,
+            behind: head.behind.map(Duration::from_secs),
+        };
+        let value_of = |sibling: Sibling, context: &Context| Value {
+            region: served.region.clone(),
+            ..sibling.into_value(context, &HeaderMap::new())
+        };
+        let answer = match head.status {
+            204 => Self::Written { context: context()? },
             200 => {
                 let value: Sibling = serde_json::from_slice(line).map_err(|error| error.to_string())?;
-                Ok(Self::Read(Read::One(value.into_value(&context()?, &HeaderMap::new()))))
+                Self::Read(Read::One(value_of(value, &context()?)))
             }
             300 => {
                 let context = context()?;
@@ -292,17 +323,16 @@ impl Answer {
                     .siblings
                     .filter(|siblings| !siblings.is_empty())
                     .ok_or("status 300 without siblings")?;
-                let values = siblings
-                    .into_iter()
-                    .map(|sibling| sibling.into_value(&context, &HeaderMap::new()));
-                Ok(Self::Read(Read::Siblings(values.collect())))
+                let values = siblings.into_iter().map(|sibling| value_of(sibling, &context));
+                Self::Read(Read::Siblings(values.collect()))
             }
-            404 if head.context.is_some() => Ok(Self::Read(Read::None { context: context()? })),
+            404 if head.context.is_some() => Self::Read(Read::None { context: context()? }),
             status => head
                 .problem
                 .map(Self::Failed)
-                .ok_or_else(|| format!("status {status} without a problem")),
-        }
+                .ok_or_else(|| format!("status {status} without a problem"))?,
+        };
+        Ok((answer, served))
     }
 }
 
@@ -330,7 +360,7 @@ mod tests {
 
     #[test]
     fn answers_are_decoded_by_status() {
-        let decode = |line: &str| Answer::decode(line.as_bytes());
+        let decode = |line: &str| Answer::decode(line.as_bytes()).map(|(answer, _)| answer);
         assert_eq!(
             decode(r#"{"status":204,"context":"c"}"#),
             Ok(Answer::Written {

@@ -17,7 +17,7 @@ use crate::{
     path,
     problem::Problem,
     transport::{Call, Kind, MAX_ANSWER_BYTES, Transport, innermost},
-    value::Context,
+    value::{Context, Served},
 };
 
 /// Selects the changes of a feed. Default: all changes from now on, without values.
@@ -268,6 +268,7 @@ impl Client {
             until: options.until,
             connection: None,
             line: Bytes::new(),
+            served: Served::default(),
             failures: 0,
             is_over: false,
         })
@@ -284,6 +285,7 @@ pub struct Feed {
     until: Until,
     connection: Option<Connection>,
     line: Bytes,
+    served: Served,
     /// Connections that broke since the last token.
     failures: u32,
     is_over: bool,
@@ -363,7 +365,13 @@ impl Feed {
         std::str::from_utf8(self.line.trim_ascii()).unwrap_or_default()
     }
 
-    async fn connect(&self) -> Result<Connection, Error> {
+    /// Which region has sent the latest page or token, and how far it was behind then. Empty before the first one.
+    #[must_use]
+    pub fn served(&self) -> &Served {
+        &self.served
+    }
+
+    async fn connect(&mut self) -> Result<Connection, Error> {
         // A stream from now on that broke before its first token could not be continued without a gap. A page has a token at once.
         let mode = match (self.until, &self.since) {
             (Until::CaughtUp, _) | (_, Since::Now) => Mode::Page,
@@ -387,6 +395,7 @@ impl Feed {
         let Some(body) = reply.stream.take() else {
             return Err(reply.refused());
         };
+        self.served = reply.served();
         Ok(Connection {
             node: reply.node,
             node_index: reply.node_index,
@@ -402,8 +411,8 @@ impl Feed {
     fn accept(&mut self, line: Bytes) -> Result<Parsed, Error> {
         let parsed = serde_json::from_slice(&line)
             .map_err(|error| error.to_string())
-            .and_then(Line::parse);
-        let parsed = parsed.map_err(|why| {
+            .and_then(|mut line: Line| Ok((line.region.take(), line.behind, line.parse()?)));
+        let (region, behind, parsed) = parsed.map_err(|why| {
             let node = self.connection.take().map(|connection| connection.node);
             let cause = Cause::Unreadable(format!("in a line of the feed: {why}"));
             Error::at(&self.operation, node.as_deref().unwrap_or_default(), cause)
@@ -415,6 +424,9 @@ impl Feed {
         if let Event::Token(token) = event {
             self.since = Since::Token(token.clone());
             self.failures = 0;
+            // A stream sends its headers only once. Its tokens have these members only while the region is behind.
+            self.served.region = region.or(self.served.region.take());
+            self.served.behind = behind.map(Duration::from_secs);
         }
         if let Some(connection) = &mut self.connection {
             connection.ends_with_token = matches!(event, Event::Token(_));
@@ -498,6 +510,8 @@ struct Line {
     error: Option<Box<Problem>>,
     op: Option<String>,
     token: Option<String>,
+    region: Option<String>,
+    behind: Option<u64>,
     state: Option<String>,
     key: Option<JsonKey>,
     id: Option<String>,

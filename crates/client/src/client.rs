@@ -22,7 +22,7 @@ use crate::{
     timing::{Listener, Timing},
     touch::lifetime,
     transport::{Call, Kind, Reply, Transport},
-    value::{Condition, Context, Head, Listing, Put, Read, Written},
+    value::{Condition, Context, Head, Listing, Put, Read, Served, Written},
 };
 
 /// A client of one cluster. Cloning is cheap, and clones share their connections.
@@ -207,6 +207,21 @@ impl Client {
         self.read(Method::GET, bucket, key.as_ref(), options).await?.read()
     }
 
+    /// Like [`get`](Self::get). Also returns which region has answered, even if the key is missing.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get).
+    pub async fn get_served(
+        &self,
+        bucket: &str,
+        key: impl AsRef<[u8]>,
+        options: &Options,
+    ) -> Result<(Read, Served), Error> {
+        let reply = self.read(Method::GET, bucket, key.as_ref(), options).await?;
+        let served = reply.served();
+        Ok((reply.read()?, served))
+    }
+
     /// Reads a key's metadata without its values.
     ///
     /// # Errors
@@ -326,6 +341,14 @@ impl Client {
     /// # Errors
     /// If no node answered in time, or a node refused the request.
     pub async fn list(&self, bucket: &str, page: &Page) -> Result<Listing, Error> {
+        self.list_served(bucket, page).await.map(|(listing, _)| listing)
+    }
+
+    /// Like [`list`](Self::list). Also returns which region has answered.
+    ///
+    /// # Errors
+    /// As [`list`](Self::list).
+    pub async fn list_served(&self, bucket: &str, page: &Page) -> Result<(Listing, Served), Error> {
         let operation = format!("list {bucket}");
         let mut path = format!(
             "/v1/kv/{}",
@@ -343,7 +366,9 @@ impl Client {
         if let Some(sloppy) = page.sloppy {
             path::parameter(&mut path, "sloppy", sloppy.to_string());
         }
-        self.transport.call(call(operation, Method::GET, path)).await?.listing()
+        let reply = self.transport.call(call(operation, Method::GET, path)).await?;
+        let served = reply.served();
+        Ok((reply.listing()?, served))
     }
 
     /// Declares a bucket. This replaces an earlier declaration: settings that are left out get their defaults. To change only some, use

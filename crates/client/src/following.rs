@@ -12,6 +12,7 @@ use crate::{
     client::Client,
     consumers::Consumer,
     error::Error,
+    value::Served,
 };
 
 /// How often the position of a consumer is stored. Without changes, a new position only frees the nodes' logs.
@@ -146,6 +147,12 @@ impl Changes {
     #[must_use]
     pub fn token(&self) -> Option<&str> {
         self.token.as_deref()
+    }
+
+    /// As [`Feed::served`].
+    #[must_use]
+    pub fn served(&self) -> &Served {
+        self.feed.served()
     }
 
     /// Stores the position of the consumer. The next reader begins with the latest change. Without this call, the changes of about the last

@@ -25,6 +25,9 @@
 //!
 //! To change a value that others change too, use [`Client::update`]. To see each change of a bucket, use [`Client::follow`].
 //!
+//! In a bucket with regions, [`Client::get_served`], [`Client::list_served`], [`Client::batch_served`] and [`Changes::served`] say which region has
+//! answered, and how far it is behind.
+//!
 //! In a [strong](Consistency::Strong) bucket, the client also repeats a write whose outcome is unknown, and it takes effect once. Such buckets
 //! have [`Client::atomic`] and [`Client::lock`].
 //!
@@ -105,4 +108,4 @@ pub use options::{OnUnknown, Options, Page};
 pub use patch::{BucketPatch, Patch};
 pub use problem::{Outcome, Problem};
 pub use timing::{Step, Timing};
-pub use value::{Condition, Context, Head, Listing, Put, Read, Replicas, Value, Written};
+pub use value::{Condition, Context, Head, Listing, Put, Read, Replicas, Served, Value, Written};

@@ -334,3 +334,13 @@ pub struct Listing {
     /// Where the next page starts. `None` after the last page.
     pub next: Option<String>,
 }
+
+/// Which region has answered, and how far it is behind the others.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Served {
+    /// The region whose copies answered, or several, such as `eu, us`. `None` if the bucket has no [regions](crate::Bucket::regions).
+    pub region: Option<String>,
+    /// The answer may lack what other regions wrote during this time. `None` if the region is nearly equal to them.
+    pub behind: Option<Duration>,
+}

@@ -7,5 +7,6 @@ mod client;
 mod fake;
 mod following;
 mod lock;
+mod regions;
 mod strong;
 mod update;
