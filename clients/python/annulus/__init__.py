@@ -59,7 +59,7 @@ from ._inspect import (
 from ._links import Link, Verification
 from ._locks import AsyncLock, Lock
 from ._tracing import Step, Timing, explaining
-from ._values import Entry, Version, Written
+from ._values import Entry, KeyPage, Version, Written
 from ._warnings import UsageWarning
 
 __version__ = "0.1.0"
@@ -99,6 +99,7 @@ __all__ = [
     "History",
     "Increment",
     "KeyGroup",
+    "KeyPage",
     "Line",
     "LineResult",
     "Link",

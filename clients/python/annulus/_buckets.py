@@ -66,7 +66,7 @@ from ._options import (
 from ._progress import Progress
 from ._strong import ABSENT, condition_headers, context_of, declarable, idempotency_headers, revision_of
 from ._tracing import Trace
-from ._values import META, Entry, Key, Merge, Written, encode, time_text
+from ._values import META, Entry, Key, KeyPage, Merge, Written, encode, region_and_lag, time_text
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -359,8 +359,9 @@ class BaseBucket:
         reading: ReadOptions = {"timeout": options["timeout"]} if "timeout" in options else {}
         keys: list[Key] = []
         while True:
-            page, start = yield from self._page("", start, reading)
-            keys += page
+            page = yield from self._page("", start, reading)
+            keys += page.keys
+            start = page.next
             if start is None or len(keys) >= CLEAR_TOGETHER:
                 yield from self._batch("delete", {key: {} for key in keys}, options)
                 count += len(keys)
@@ -368,14 +369,18 @@ class BaseBucket:
             if start is None:
                 return count
 
-    def _page(self, prefix: Key, start: str | None, options: ReadOptions) -> Plan[tuple[list[Key], str | None]]:
-        """One page of keys, and where the next one starts."""
+    @method
+    def key_page(self, prefix: Key = "", start: str | None = None, **options: Unpack[ReadOptions]) -> Plan[KeyPage]:
+        """Returns one page of `keys`, with the region that has answered. `start` is `next` of the page before."""
+        return self._page(prefix, start, options)
+
+    def _page(self, prefix: Key, start: str | None, options: ReadOptions) -> Plan[KeyPage]:
         params, end = self._parameters(options)
         params |= {"prefix": prefix} | ({"start": start} if start else {})
         request = Request(f"list {self.name}", "GET", f"/v1/kv/{self.name}", params=params)
         response = yield from self._cluster.send(request, end)
         page = response.json()
-        return [text_or_bytes(key) for key in page["keys"]], page["next"]
+        return KeyPage([text_or_bytes(key) for key in page["keys"]], page["next"], *region_and_lag(response))
 
     def _parameters(self, options: Mapping[str, Any]) -> tuple[dict[str, Key], float]:
         """The parameters of a request, and when the call must have ended."""

@@ -14,7 +14,7 @@ from ._errors import AnnulusError, TokenTooOldError, UnauthenticatedError, error
 from ._http import Response
 from ._options import Duration, seconds
 from ._strong import ABSENT
-from ._values import Entry, Key, Version
+from ._values import Entry, Key, Version, region_and_lag
 
 if TYPE_CHECKING:
     from ._buckets import BaseBucket
@@ -81,6 +81,9 @@ class Feed:
         self._name = f"changes of {bucket.name}"
         self.token: str | None = None
         """Everything before it was processed."""
+        self.region: str | None = None
+        self.behind_seconds: int | None = None
+        """Both are those of the present page."""
         self._next_token: str | None = None
         """The token at the end of the present page."""
         self._whole_tokens: set[str | None] = set()
@@ -179,7 +182,7 @@ class Feed:
         if not self._changes or not processed:
             return
         try:
-            events = yield from self._events({"since": self.token or "0", "limit": str(len(processed))})
+            events, _ = yield from self._events({"since": self.token or "0", "limit": str(len(processed))})
         except AnnulusError as error:
             log.warning("%s. The position stays at an earlier change", error)
             return
@@ -253,17 +256,17 @@ class Feed:
         return (yield from self._renewing(lambda: self._send(request)))
 
     def _now(self) -> Plan[str]:
-        events = yield from self._events({"since": "now"})
+        events, _ = yield from self._events({"since": "now"})
         token: str = events[-1]["token"]
         return token
 
-    def _events(self, params: Mapping[str, Key], wait: float = 0) -> Plan[list[Any]]:
+    def _events(self, params: Mapping[str, Key], wait: float = 0) -> Plan[tuple[list[Any], Response]]:
         """Reads a page. Its last event has the token."""
         options = self._options
         params = {**params, **({"prefix": options.prefix} if options.prefix else {}), "part": options.part}
         request = Request(self._name, "GET", f"/v1/changes/{self._bucket.name}", params=params, wait=wait or None)
 
-        def page() -> Plan[list[Any]]:
+        def page() -> Plan[tuple[list[Any], Response]]:
             response = yield from self._send(request)
             events = [json.loads(line) for line in response.content.splitlines()]
             problem = next((event["error"] for event in events if "error" in event), None)
@@ -271,7 +274,7 @@ class Feed:
                 raise error_for(self._name, problem, problem.get("status"), None, request_id=response.request_id)
             whole = {event["token"] for event in events if event.get("whole")}
             self._whole_tokens = (self._whole_tokens & {self.token, self._next_token}) | whole
-            return events
+            return events, response
 
         return (yield from self._renewing(page))
 
@@ -301,7 +304,9 @@ class Feed:
             params |= {"mode": "poll", "timeout": f"{int(wait * 1000)}ms"}
         if self._options.values:
             params["include"] = "value"
-        for event in (yield from self._events(params, wait)):
+        events, response = yield from self._events(params, wait)
+        self.region, self.behind_seconds = region_and_lag(response)
+        for event in events:
             if "token" in event:
                 self._next_token = event["token"]
             elif event["op"] == "snapshot":
@@ -322,6 +327,8 @@ class Feed:
             event.get("context") or (str(event["revision"]) if versions else ABSENT),
             event.get("etag"),
             self._bucket._merge,
+            region=self.region,
+            behind_seconds=self.behind_seconds,
             revision=event.get("revision"),
             key=key,
             id=event["id"],

@@ -215,6 +215,16 @@ class Changes(Iterator[Change]):
         """Whether the changes up to `token` are known to have no part of an atomic batch without the rest."""
         return self._feed.is_whole
 
+    @property
+    def region(self) -> str | None:
+        """As `Entry.region`, for the latest page of changes. It may have been empty."""
+        return self._feed.region
+
+    @property
+    def behind_seconds(self) -> int | None:
+        """As `Entry.behind_seconds`, for the same page."""
+        return self._feed.behind_seconds
+
     def __next__(self) -> Change:
         change = None
         if not self._pool.is_closed:
@@ -260,6 +270,16 @@ class AsyncChanges(AsyncIterator[Change]):
         """As `Changes.is_whole`."""
         return self._feed.is_whole
 
+    @property
+    def region(self) -> str | None:
+        """As `Changes.region`."""
+        return self._feed.region
+
+    @property
+    def behind_seconds(self) -> int | None:
+        """As `Changes.behind_seconds`."""
+        return self._feed.behind_seconds
+
     async def _carry_out(self, plan: Plan[T]) -> T:
         return await carry_out_async(plan, await self._client._pools.get())
 
@@ -301,8 +321,9 @@ class BlockingBucket(BaseBucket, Blocking):
         check_names("keys", options, KEYS_OPTIONS)
         start = None
         while True:
-            page, start = self._run(self._page(prefix, start, options))
-            yield from page
+            page = self._run(self._page(prefix, start, options))
+            yield from page.keys
+            start = page.next
             if start is None:
                 return
 
@@ -373,9 +394,10 @@ class AwaitingBucket(BaseBucket, Awaiting):
         check_names("keys", options, KEYS_OPTIONS)
         start = None
         while True:
-            page, start = await self._run(self._page(prefix, start, options))
-            for key in page:
+            page = await self._run(self._page(prefix, start, options))
+            for key in page.keys:
                 yield key
+            start = page.next
             if start is None:
                 return
 

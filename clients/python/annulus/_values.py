@@ -125,6 +125,8 @@ class Entry:
     """In a strong bucket: a number that rises with each change of the key. `None` if a read has found no value."""
     is_stale: bool = field(default=False, compare=False, kw_only=True)
     """Whether one copy of a strong bucket has answered alone, because of the option `stale`."""
+    behind_seconds: int | None = field(default=None, compare=False, kw_only=True)
+    """The region may lack what others wrote in this time. `None` if it is nearly equal to them."""
 
     @property
     def value(self) -> Any:
@@ -159,9 +161,9 @@ class Entry:
             expires = parse_time(headers.get("annulus-expires"))
             versions = [Version(decode(response.content, content_type), content_type, meta, modified, expires)]
         read_at = parse_date(headers.get("date"))
-        region = headers.get("annulus-region")
+        region, behind = region_and_lag(response)
         entry = (name, versions, context_of(response), headers.get("etag"), merge, read_at, region)
-        return cls(*entry, revision=revision_of(response), is_stale="annulus-stale" in headers)
+        return cls(*entry, revision=revision_of(response), is_stale="annulus-stale" in headers, behind_seconds=behind)
 
     @classmethod
     def from_result(cls, name: str, result: Mapping[str, Any], merge: Merge | None) -> Entry:
@@ -170,7 +172,21 @@ class Entry:
         versions = [Version.from_json(version) for version in found]
         revision = result.get("revision")
         context = result.get("context", str(revision or ABSENT))
-        return cls(name, versions, context, result.get("etag"), merge, region=result.get("region"), revision=revision)
+        entry = (name, versions, context, result.get("etag"), merge)
+        return cls(*entry, region=result.get("region"), revision=revision, behind_seconds=result.get("behind"))
+
+
+@dataclass(frozen=True)
+class KeyPage:
+    """One page of a listing."""
+
+    keys: list[Key]
+    next: str | None
+    """Pass it as `start` to get the next page. `None` after the last one."""
+    region: str | None
+    """As `Entry.region`."""
+    behind_seconds: int | None
+    """As `Entry.behind_seconds`."""
 
 
 @dataclass(frozen=True)
@@ -183,6 +199,12 @@ class Written:
     """In a strong bucket: pass it to the next write as `if_match`."""
     revision: int | None
     """In a strong bucket: a number that rises with each change of the key."""
+
+
+def region_and_lag(response: Response) -> tuple[str | None, int | None]:
+    """The region that has answered, and the seconds that it is behind."""
+    behind = response.headers.get("annulus-behind")
+    return response.headers.get("annulus-region"), int(behind) if behind else None
 
 
 def parse_date(text: str | None) -> datetime | None:

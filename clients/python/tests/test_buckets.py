@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
-from annulus import BatchError, Bucket, Client, ConditionFailedError, OutcomeUnknownError, SiblingsError
+from annulus import BatchError, Bucket, Client, ConditionFailedError, KeyPage, OutcomeUnknownError, SiblingsError
 from annulus._buckets import MAX_BATCH_BYTES, chunks
 from annulus._cluster import Attempt
 from annulus._http import Response, TransportError
@@ -316,16 +316,43 @@ def test_errors_and_reprs_have_no_tokens() -> None:
     assert "secret" not in str(caught.value) + repr(session._session)
 
 
-def test_answers_of_a_region_that_is_behind_are_accepted() -> None:
-    def behind(members: dict[str, Any]) -> Handler:
-        return lambda _: respond(200, {**members, "region": "eu", "behind": 12})
+BEHIND = {"annulus-context": "c", "annulus-region": "eu", "annulus-behind": "12"}
 
-    result = behind({"status": 200, "context": "c", "content_type": "text/plain", "value": "YQ=="})
-    entry = bucket_of(result).read_many(["k"])["k"]
-    assert (entry.value, entry.region) == ("a", "eu")
+
+def test_reads_have_region_and_lag_even_if_the_key_is_missing() -> None:
+    bucket = bucket_of(lambda _: respond(200, 1, BEHIND), lambda _: respond(404, {}, BEHIND), stored(1))
+    entries = [bucket.read("k") for _ in range(3)]
+    found = [(len(entry.versions), entry.region, entry.behind_seconds) for entry in entries]
+    assert found == [(1, "eu", 12), (0, "eu", 12), (1, None, None)]
+
+
+@pytest.mark.parametrize("result", [{"status": 200, "value": "YQ=="}, {"status": 404}])
+def test_lines_of_a_batch_have_region_and_lag(result: dict[str, Any]) -> None:
+    bucket = bucket_of(lambda _: respond(200, {**result, "context": "c", "region": "eu", "behind": 12}))
+    entry = bucket.read_many(["k"])["k"]
+    assert (entry.region, entry.behind_seconds) == ("eu", 12)
+
+
+def test_pages_of_a_listing_have_region_and_lag() -> None:
+    def second(step: Attempt) -> Response:
+        assert (params(step)["prefix"], params(step)["start"]) == ("a", "n")
+        return respond(200, {"keys": [], "next": None}, {"annulus-region": "us"})
+
+    bucket = bucket_of(lambda _: respond(200, {"keys": ["a"], "next": "n"}, BEHIND), second)
+    assert bucket.key_page("a") == KeyPage(["a"], "n", "eu", 12)
+    assert bucket.key_page("a", "n") == KeyPage([], None, "us", None)
+
+
+def test_pages_of_a_feed_have_region_and_lag() -> None:
+    page = b'{"op":"delete","key":"k","id":"1","context":"c"}\n{"token":"t2","region":"eu","behind":12}\n'
     changes = bucket_of().changes("t1", timeout=0)
-    changes._pool = Script([behind({"token": "t2"})])  # A feed does not use the pool of its client.
-    assert (list(changes), changes.token) == ([], "t2")
+    # A feed does not use the pool of its client.
+    changes._pool = Script(
+        [lambda _: Response(200, BEHIND, page), lambda _: respond(200, {"token": "t3"}, {"annulus-region": "us"})]
+    )
+    change = next(changes)
+    assert (change.region, change.behind_seconds) == (changes.region, changes.behind_seconds) == ("eu", 12)
+    assert (list(changes), changes.token, changes.region, changes.behind_seconds) == ([], "t3", "us", None)
 
 
 def test_declaration_may_take_all_the_time_of_the_call() -> None:

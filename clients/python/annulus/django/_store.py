@@ -211,8 +211,9 @@ class Store(Values):
     def remove_all(self, prefix: str) -> Plan[None]:
         start = None
         while True:
-            page, start = yield from self._page(start_of(prefix), start, {})
-            yield from self.remove_many(page)
+            page = yield from self._page(start_of(prefix), start, {})
+            yield from self.remove_many(page.keys)
+            start = page.next
             if start is None:
                 return
 
