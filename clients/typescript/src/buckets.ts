@@ -38,11 +38,13 @@ import {
   encode,
   entryOf,
   type Key,
+  type KeyPage,
   META,
   type Merge,
   pathOf,
   percentEncode,
   type StoredVersion,
+  servedOf,
   textOrBytes,
   toBinary,
   toBytes,
@@ -227,13 +229,24 @@ abstract class Keys {
     for await (const page of this.#pages(prefix, options)) yield* page as K[];
   }
 
+  /** Returns one page of `keys`, with the region that has answered. `start` is `next` of the page before. */
+  async keyPage<K extends Key = string>(
+    prefix: Key = "",
+    start?: string,
+    options: ReadOptions = {},
+  ): Promise<KeyPage<K>> {
+    const params = { ...parameters(options), prefix, start };
+    const request = { operation: `list ${this.name}`, method: "GET", path: `/v1/kv/${this.name}`, params };
+    const answer = await this.cluster.send(request, this.cluster.beginTolerant(options));
+    const { keys, next } = JSON.parse(toText(answer.body));
+    return { keys: keys.map(textOrBytes), next: next ?? undefined, ...servedOf(answer) };
+  }
+
   async *#pages(prefix: Key, options: ReadOptions): AsyncGenerator<Key[], void, void> {
     let next: string | undefined;
     do {
-      const params = { ...parameters(options), prefix, start: next };
-      const request = { operation: `list ${this.name}`, method: "GET", path: `/v1/kv/${this.name}`, params };
-      const page = JSON.parse(toText((await this.cluster.send(request, this.cluster.beginTolerant(options))).body));
-      yield page.keys.map(textOrBytes);
+      const page = await this.keyPage<Key>(prefix, next, options);
+      yield page.keys;
       next = page.next;
     } while (next);
   }
@@ -399,6 +412,7 @@ abstract class Keys {
               context: result.context ?? String(result.revision ?? ABSENT),
               etag: result.etag,
               region: result.region,
+              ...(result.behind !== undefined && { behindSeconds: result.behind }),
               ...(result.revision && { revision: result.revision }),
             };
             entries.set(key, entryOf(facts, merge));
@@ -490,12 +504,11 @@ export class Bucket<T> extends Keys {
   async #read(key: Key, { r, sloppy, stale }: GetOptions, call: Call): Promise<Entry<T>> {
     const answer = await this.send("GET", key, call, { params: { r, sloppy, stale: stale || undefined } });
     const etag = answer.headers.get("etag") ?? undefined;
-    const region = answer.headers.get("annulus-region") ?? undefined;
     const versions = decodeVersions<T>(answer);
     const revision = revisionOf(answer);
     const strong = { ...(revision && { revision }), ...(answer.headers.has("annulus-stale") && { isStale: true }) };
     return entryOf(
-      { name: this.full(key), versions, context: contextOf(answer), etag, region, ...strong },
+      { name: this.full(key), versions, context: contextOf(answer), etag, ...servedOf(answer), ...strong },
       this.#merge,
     );
   }
@@ -713,6 +726,7 @@ type BatchResult = Failure &
     etag?: string;
     revision?: number;
     region?: string;
+    behind?: number;
     siblings?: StoredVersion[];
   };
 

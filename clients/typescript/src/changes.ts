@@ -12,7 +12,9 @@ import {
   entryOf,
   type Key,
   type Merge,
+  type Served,
   type StoredVersion,
+  servedOf,
   textOrBytes,
   toBinary,
   toBytes,
@@ -99,6 +101,11 @@ type Event = StoredVersion & {
   error?: { status?: number };
 };
 
+interface Page {
+  events: Event[];
+  served: Served;
+}
+
 /**
  * The changes of a bucket, for `for await`. A change counts as processed when the loop asks for the next one. After the
  * end of a loop, another one over the same object continues with the next change.
@@ -114,6 +121,8 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
   #nextToken: string | undefined;
   /** Those among the latest tokens that are not in the middle of an atomic batch. */
   #wholeTokens: (string | undefined)[] = [];
+  /** Who has sent the present page. */
+  #served: Served = {};
   #limit = FIRST_PAGE;
   /** The rest of the page. */
   #rest: Event[] = [];
@@ -156,6 +165,16 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
   /** Whether the changes up to `token` are known to have no part of an atomic batch without the rest. */
   get isWhole(): boolean {
     return this.#wholeTokens.includes(this.#token);
+  }
+
+  /** As `region` of an entry, for the latest page of changes. It may have been empty. */
+  get region(): string | undefined {
+    return this.#served.region;
+  }
+
+  /** As `behindSeconds` of an entry, for the same page. */
+  get behindSeconds(): number | undefined {
+    return this.#served.behindSeconds;
   }
 
   [Symbol.asyncIterator](): this {
@@ -204,9 +223,9 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
         this.#endPage();
         await this.#store(signal);
         const longest = this.#hasNews && this.#options.consumer ? STORE_EVERY : LONGEST_WAIT;
-        const events = await this.#read(Math.max(0, Math.min(longest, end - now())), signal);
-        if (!events) continue;
-        this.#beginPage(events);
+        const page = await this.#read(Math.max(0, Math.min(longest, end - now())), signal);
+        if (!page) continue;
+        this.#beginPage(page);
         if (this.#rest.length > 0 || this.#isSnapshot || now() < end) continue;
         if (this.#options.part === undefined || this.#limit === LARGEST_PAGE) return;
         // The token may be from within a snapshot. There, a small page can lack keys of this part.
@@ -221,7 +240,8 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
     }
   }
 
-  #beginPage(events: Event[]): void {
+  #beginPage({ events, served }: Page): void {
+    this.#served = served;
     for (const event of events) {
       if (event.token !== undefined) this.#nextToken = event.token;
       else if (event.op === "snapshot") this.#isSnapshot = event.state === "begin";
@@ -260,7 +280,7 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
     }
     if (processed.length === 0) return;
     try {
-      const events = await this.#send({ since: this.#token, limit: `${processed.length}` }, 0, undefined);
+      const { events } = await this.#send({ since: this.#token, limit: `${processed.length}` }, 0, undefined);
       // If a key has changed again, the same number of changes ends elsewhere.
       const found = new Set(events.filter((event) => event.id !== undefined).map(identityOf));
       if (found.size !== processed.length || !processed.every((change) => found.has(change))) return;
@@ -282,7 +302,7 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
   }
 
   async #now(): Promise<string> {
-    const events = await this.#send({ since: "now" }, 0, this.#options.signal);
+    const { events } = await this.#send({ since: "now" }, 0, this.#options.signal);
     return events.at(-1)?.token ?? "0";
   }
 
@@ -352,7 +372,7 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
   }
 
   /** Reads the next page. Returns `undefined` if no node could answer, after a pause. */
-  async #read(time: number, signal: AbortSignal): Promise<Event[] | undefined> {
+  async #read(time: number, signal: AbortSignal): Promise<Page | undefined> {
     const { values = true, consumer } = this.#options;
     const include = values ? "value" : undefined;
     const poll = time >= 1 ? { mode: "poll", timeout: `${Math.floor(time)}ms` } : {};
@@ -372,7 +392,7 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
     }
   }
 
-  async #send(params: Request["params"], time: number, signal: AbortSignal | undefined): Promise<Event[]> {
+  async #send(params: Request["params"], time: number, signal: AbortSignal | undefined): Promise<Page> {
     const { cluster, name } = this.#source;
     const { prefix, part } = this.#options;
     const request: Request = {
@@ -385,7 +405,8 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
     const options: CallOptions = signal ? { signal } : {};
     return this.#renewing(signal, async () => {
       const call = cluster.begin(options);
-      const { body, requestId } = await cluster.send(request, { ...call, end: call.end + time });
+      const answer = await cluster.send(request, { ...call, end: call.end + time });
+      const { body, requestId } = answer;
       this.#wasAccepted = true;
       const events: Event[] = toText(body)
         .split("\n")
@@ -394,7 +415,7 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
       const error = events.find((event) => event.error)?.error;
       const inUse = [this.#token, this.#nextToken].filter((token) => this.#wholeTokens.includes(token));
       this.#wholeTokens = [...inUse, ...events.filter((event) => event.whole).map((event) => event.token)];
-      if (!error) return events;
+      if (!error) return { events, served: servedOf(answer) };
       throw failed(this.#name, { problem: { ...error }, status: error.status ?? 503, requestId }, undefined);
     });
   }
@@ -428,7 +449,7 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
     });
     const { id, reason, etag, revision, context = isDeleted ? ABSENT : String(revision) } = event;
     const facts = { name: `${name}/${key}`, versions, context, etag, key, id, isDeleted, reason };
-    return entryOf({ ...facts, ...(revision !== undefined && { revision }) }, merge);
+    return entryOf({ ...facts, ...this.#served, ...(revision !== undefined && { revision }) }, merge);
   }
 }
 

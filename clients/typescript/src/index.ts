@@ -70,4 +70,4 @@ export type { Node, Region } from "./nodes.js";
 export type { Duration } from "./options.js";
 export type { IdempotencyOptions } from "./strong.js";
 export type { Step, Timing, Trace } from "./tracing.js";
-export type { Entry, Key, Merge, Version, Written } from "./values.js";
+export type { Entry, Key, KeyPage, Merge, Served, Version, Written } from "./values.js";

@@ -21,8 +21,28 @@ export interface Version<T> {
   expires?: Date;
 }
 
+/** Which region has answered, and how far it is behind the others. */
+export interface Served {
+  /** The region whose copies have answered. `undefined` if the bucket has no `regions`. */
+  region?: string | undefined;
+  /** The region may lack what others wrote in this time. Missing if it is nearly equal to them. */
+  behindSeconds?: number;
+}
+
+export function servedOf({ headers }: Answer): Served {
+  const behind = headers.get("annulus-behind");
+  return { region: headers.get("annulus-region") ?? undefined, ...(behind && { behindSeconds: Number(behind) }) };
+}
+
+/** One page of a listing. */
+export interface KeyPage<K extends Key = string> extends Served {
+  keys: K[];
+  /** Pass it as `start` to get the next page. `undefined` after the last one. */
+  next: string | undefined;
+}
+
 /** What a key holds: no version, one, or several that were written concurrently (siblings). */
-export interface Entry<T> {
+export interface Entry<T> extends Served {
   /** The bucket and key. */
   name: string;
   versions: Version<T>[];
@@ -35,8 +55,6 @@ export interface Entry<T> {
   context: string;
   /** Changes with each change of the key. Pass it to `put` or `delete` as `ifMatch`. */
   etag: string | undefined;
-  /** The region whose copies have answered a `read` or `readMany`. `undefined` if the bucket has no `regions`. */
-  region?: string | undefined;
   /** When the last of the versions expires. `undefined` if one of them never does. */
   readonly expires?: Date | undefined;
   /** In a strong bucket: a number that rises with each change of the key. Missing if a read has found no value. */

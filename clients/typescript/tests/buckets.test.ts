@@ -285,12 +285,47 @@ test("durations are milliseconds or text", async (t) => {
   }
 });
 
-test("answers of a region that is behind are accepted", async () => {
-  const behind = (members: object) => () => Response.json({ ...members, region: "eu", behind: 12 });
-  const result = behind({ status: 200, context: "c", content_type: "text/plain", value: "YQ==" });
-  const entry = (await bucketOf(result).readMany(["k"])).get("k");
-  assert.deepEqual([entry?.value, entry?.region], ["a", "eu"]);
-  const token = behind({ token: "t2" });
-  const changes = bucketOf(token, token, token).changes({ since: "t1", timeout: 0 });
-  assert.deepEqual([(await changes.next()).done, changes.token], [true, "t2"]);
+const BEHIND = { "annulus-context": "c", "annulus-region": "eu", "annulus-behind": "12" };
+
+test("reads have region and lag, even if the key is missing", async () => {
+  const bucket = bucketOf(() => Response.json(1, { headers: BEHIND }), failure(404, {}, BEHIND), stored(1));
+  for (const expected of [
+    [1, "eu", 12],
+    [undefined, "eu", 12],
+    [1, undefined, undefined],
+  ]) {
+    const { value, region, behindSeconds } = await bucket.read("k");
+    assert.deepEqual([value, region, behindSeconds], expected);
+  }
+});
+
+test("lines of a batch have region and lag", async () => {
+  for (const result of [{ status: 200, value: "YQ==" }, { status: 404 }]) {
+    const bucket = bucketOf(() => Response.json({ ...result, context: "c", region: "eu", behind: 12 }));
+    const entry = (await bucket.readMany(["k"])).get("k");
+    assert.deepEqual([entry?.region, entry?.behindSeconds], ["eu", 12]);
+  }
+});
+
+test("pages of a listing have region and lag", async () => {
+  const second: Handler = ({ url }) => {
+    assert.match(url, /prefix=a&start=n/);
+    return Response.json({ keys: [], next: null }, { headers: { "annulus-region": "us" } });
+  };
+  const bucket = bucketOf(() => Response.json({ keys: ["a"], next: "n" }, { headers: BEHIND }), second);
+  assert.deepEqual(await bucket.keyPage("a"), { keys: ["a"], next: "n", region: "eu", behindSeconds: 12 });
+  assert.deepEqual(await bucket.keyPage("a", "n"), { keys: [], next: undefined, region: "us" });
+});
+
+test("pages of a feed have region and lag", async () => {
+  const page = '{"op":"delete","key":"k","id":"1","context":"c"}\n{"token":"t2","region":"eu","behind":12}\n';
+  const empty = () => Response.json({ token: "t3" }, { headers: { "annulus-region": "us" } });
+  const changes = bucketOf(() => new Response(page, { headers: BEHIND }), empty).changes({ since: "t1", timeout: 0 });
+  const { value: change } = await changes.next();
+  assert.deepEqual(
+    [change?.region, change?.behindSeconds, changes.region, changes.behindSeconds],
+    ["eu", 12, "eu", 12],
+  );
+  assert.equal((await changes.next()).done, true);
+  assert.deepEqual([changes.token, changes.region, changes.behindSeconds], ["t3", "us", undefined]);
 });
