@@ -120,6 +120,7 @@ class BaseClient:
 
         Only strong buckets have `consistency`, and `survives`: `"region"`, `"node"` or `"nothing"`.
         Only a bucket that is moving has `change`: the ID of that change of the ring.
+        Only a strong bucket whose keys a standby has left out has `lacks_keys`.
         """
         buckets = yield from self._list("buckets", "/v1/buckets")
         return [{"declared": True} | bucket for bucket in buckets]

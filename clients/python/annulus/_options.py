@@ -65,6 +65,8 @@ class Settings(TypedDict, total=False):
     """Only in what the nodes answer. A declaration ignores it."""
     change: str
     """Only in what the nodes answer, while the bucket moves: the ID of that change. A declaration ignores it."""
+    lacks_keys: bool
+    """Only in what the nodes answer: a standby has left out the keys of this bucket. A declaration ignores it."""
     conflicts: Literal["siblings", "lww"]
     n: int
     regions: dict[str, int]

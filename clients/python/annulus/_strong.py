@@ -19,7 +19,7 @@ REMEMBER_MARGIN, LONGEST_REMEMBER = 30, 24 * 3600
 ONLY_EVENTUAL = ("r", "w", "sloppy", "durability", "max_siblings")
 """Nodes show these settings for a strong bucket, but refuse them in its declaration."""
 
-ONLY_SHOWN = ("survives", "change")
+ONLY_SHOWN = ("survives", "change", "lacks_keys")
 """Nodes show these members of a declaration, but they are no settings."""
 
 

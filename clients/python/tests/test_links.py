@@ -300,3 +300,22 @@ def test_one_link_follows_all_buckets() -> None:
         assert follower.put_link("dr", "*", theirs, accounts=True).accounts
         assert follower.put_link("dr", "*", theirs).accounts
         assert not follower.put_link("dr", "*", theirs, accounts=False).accounts
+
+
+def test_strong_bucket_lacks_keys_until_the_loss_is_accepted() -> None:
+    with node(program()) as theirs, node(program()) as ours, Client(theirs) as source, Client(ours) as follower:
+        source.bucket("locks").declare(consistency="strong")
+        follower.put_link("dr", "*", theirs, standby=True)
+        locks = follower.bucket("locks")
+        wait_until(lambda: (locks.declaration() or {}).get("consistency") == "strong")
+        follower.promote_link("dr")
+
+        # Programs repeat their declarations. That accepts no loss.
+        locks.declare(**(locks.declaration() or {}))
+        assert [bucket["lacks_keys"] for bucket in follower.buckets()] == [True]
+        with pytest.raises(AnnulusError, match="accept-loss"):
+            locks.get("k")
+
+        locks.configure(consistency="strong", accept_loss=True)
+        assert ["lacks_keys" in bucket for bucket in follower.buckets()] == [False]
+        assert locks.get("k") is None
