@@ -124,6 +124,8 @@ export interface Declaration {
   consistency?: "eventual" | "strong";
   /** What a strong bucket can lose, and still serve all keys. */
   survives?: "region" | "node" | "nothing";
+  /** `true` if a standby has left out the keys of this strong bucket. See `acceptLoss` of `configure`. */
+  lacksKeys?: boolean;
   /** While the bucket moves to this `n` and these `regions`: the ID of that change of the ring. */
   change?: string;
   /** What becomes of concurrent writes. `"lww"`: the last one wins. */
@@ -147,9 +149,21 @@ export interface Declaration {
   declared: boolean;
 }
 
+/** A declaration in JSON. */
+type StoredDeclaration = Omit<Declaration, "maxSiblings" | "lacksKeys"> & {
+  max_siblings: number;
+  lacks_keys?: boolean;
+};
+
+export function declarationOf(stored: StoredDeclaration): Declaration {
+  // Earlier nodes list only declared buckets, and do not say so.
+  const { max_siblings: maxSiblings, lacks_keys: lacksKeys, declared = true, ...members } = stored;
+  return { ...members, declared, maxSiblings, ...(lacksKeys && { lacksKeys }) };
+}
+
 /** Members that you leave out get their defaults. */
 export type Settings = Partial<
-  Omit<Declaration, "bucket" | "change" | "conflicts" | "declared" | "survives" | "ttl">
+  Omit<Declaration, "bucket" | "change" | "conflicts" | "declared" | "lacksKeys" | "survives" | "ttl">
 > & {
   ttl?: Duration | null;
 };
@@ -292,8 +306,7 @@ abstract class Keys {
     try {
       const answer = await this.cluster.send(request, this.cluster.begin(options));
       this.cluster.consistencies.learnFromDeclaration(this.name, answer);
-      const { max_siblings: maxSiblings, ...members } = JSON.parse(toText(answer.body));
-      return { ...members, declared: true, maxSiblings };
+      return declarationOf(JSON.parse(toText(answer.body)));
     } catch (error) {
       if (error instanceof AnnulusError && error.type === "urn:annulus:problem:no-such-bucket") return undefined;
       throw error;
@@ -305,7 +318,14 @@ abstract class Keys {
     await this.#configure("configure", "PATCH", options, this.#declaration(settings));
   }
 
-  #declaration({ maxSiblings, acceptLoss, ttl, ...settings }: SettingsPatch): Uint8Array {
+  /** Leaves out `lacksKeys`, which is there if the settings come from a node. */
+  #declaration({
+    maxSiblings,
+    acceptLoss,
+    lacksKeys,
+    ttl,
+    ...settings
+  }: SettingsPatch & { lacksKeys?: boolean }): Uint8Array {
     const lifetime = typeof ttl === "number" ? durationText(ttl) : ttl;
     // If `siblings` were named, a forgotten `conflicts` would change an `lww` bucket that has keys.
     const conflicts = this.conflicts === "siblings" ? undefined : this.conflicts;

@@ -1,7 +1,15 @@
 /** The client of a cluster, and its sessions. */
 
 import { Accounts } from "./accounts.js";
-import { Bucket, CounterBucket, type Declaration, MapBucket, SessionState, SetBucket } from "./buckets.js";
+import {
+  Bucket,
+  CounterBucket,
+  type Declaration,
+  declarationOf,
+  MapBucket,
+  SessionState,
+  SetBucket,
+} from "./buckets.js";
 import { checkName } from "./changes.js";
 import { type CallOptions, Cluster, isBrowser } from "./cluster.js";
 import { type CredentialOptions, Credentials } from "./credentials.js";
@@ -143,11 +151,7 @@ export class Client extends Buckets {
   /** Returns all buckets: those that are declared, and those that hold keys. */
   async buckets(options: CallOptions = {}): Promise<Declaration[]> {
     const { buckets } = await this.#read("buckets", "/v1/buckets", options);
-    return buckets.map((declaration: Declaration & { max_siblings: number }) => {
-      // Earlier nodes list only declared buckets, and do not say so.
-      const { max_siblings: maxSiblings, declared = true, ...members } = declaration;
-      return { ...members, declared, maxSiblings };
-    });
+    return buckets.map(declarationOf);
   }
 
   /** Returns the nodes of the cluster and their states, as one of them sees it. */

@@ -265,13 +265,15 @@ test("a verification finds a write of the standby, and a repair drops it", async
   assert.deepEqual(await ours.getMany(["theirs", "drill"]), new Map([["theirs", 1]]));
 });
 
+/** Starts a cluster of one node for this test, and returns its URL. */
+async function ownNode(t: TestContext): Promise<string> {
+  const node = await startNode({ program: annulus });
+  t.after(() => node.stop());
+  return node.url;
+}
+
 test("one link follows all buckets", async (t) => {
-  const start = async () => {
-    const node = await startNode({ program: annulus });
-    t.after(() => node.stop());
-    return node.url;
-  };
-  const [from, url] = await Promise.all([start(), start()]);
+  const [from, url] = await Promise.all([ownNode(t), ownNode(t)]);
   const [source, follower] = [new Client(from), new Client(url)];
   const { links } = follower;
   await source.bucket("early").put("k", 1);
@@ -294,4 +296,28 @@ test("one link follows all buckets", async (t) => {
   assert.equal((await links.put("dr", { ...link, accounts: true })).accounts, true);
   assert.equal((await links.put("dr", { bucket: "*", from })).accounts, true);
   assert.equal((await links.put("dr", { bucket: "*", from, accounts: false })).accounts, false);
+});
+
+test("a strong bucket lacks keys until the loss is accepted", async (t) => {
+  const [from, url] = await Promise.all([ownNode(t), ownNode(t)]);
+  const follower = new Client(url);
+  await new Client(from).bucket("locks").declare({ consistency: "strong" });
+  await follower.links.put("dr", { bucket: "*", from, standby: true });
+  const locks = follower.bucket("locks");
+  const found = await until(
+    () => locks.declaration(),
+    (declaration) => declaration?.consistency === "strong",
+  );
+  assert.equal(found?.lacksKeys, true);
+  await follower.links.promote("dr");
+
+  // Programs repeat their declarations. That accepts no loss.
+  await locks.declare({ ...found, conflicts: "siblings" });
+  const marks = async () => (await follower.buckets()).map(({ lacksKeys }) => lacksKeys);
+  assert.deepEqual(await marks(), [true]);
+  await assert.rejects(locks.get("k"), /accept-loss/);
+
+  await locks.configure({ consistency: "strong", acceptLoss: true });
+  assert.deepEqual(await marks(), [undefined]);
+  assert.equal(await locks.get("k"), undefined);
 });
