@@ -210,6 +210,8 @@ interface Bucket {
   bucket: string;
   consistency?: "strong";
   survives?: "region" | "node" | "nothing";
+  /** A standby has left out the keys of this strong bucket. */
+  lacks_keys?: boolean;
   n: number;
   regions?: Record<string, number>;
   home?: string;

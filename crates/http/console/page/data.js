@@ -1,17 +1,21 @@
 // The view "Data": the buckets, and the keys of one.
 
 import { json } from "./api.js";
-import { BUCKET_NAME, badName, copies, declaration } from "./bucket.js";
+import { BUCKET_NAME, badName, copies, declaration, lacksKeys } from "./bucket.js";
 import { fromUrl, label, toBytes, toText, toUrl, utf8 } from "./bytes.js";
 import { count, plural, size } from "./format.js";
 import { Key } from "./key.js";
 import { html, useState } from "./lib.js";
 import { useLoad } from "./load.js";
 import { Move } from "./move.js";
-import { card, facts, loaded, note, onSubmit, table } from "./ui.js";
+import { card, facts, loaded, note, onSubmit, status, table } from "./ui.js";
 
 /** @param {Bucket} bucket */
 const levels = ({ consistency, r, w }) => consistency ?? `${r} / ${w}`;
+
+/** @param {Bucket} bucket */
+const bucketLink = ({ bucket, lacks_keys }) =>
+	html`<a href="#/data/${bucket}">${bucket}</a> ${lacks_keys && status("critical", "lacks keys")}`;
 
 /** The sizes by name. Only an account that may monitor gets them. @param {Cluster} cluster @returns {Loaded<Map<string, BucketSize>>} */
 const useSizes = ({ load }) =>
@@ -55,7 +59,7 @@ function Buckets({ cluster }) {
 				rows.length
 					? table(
 							rows,
-							["Bucket", ({ bucket }) => html`<a href="#/data/${bucket}">${bucket}</a>`, "wrap"],
+							["Bucket", bucketLink, "wrap"],
 							["Conflicts", (row) => row.conflicts],
 							["Copies", copies],
 							["Read / write", levels, "wide"],
@@ -132,6 +136,7 @@ function InBucket({ cluster, bucket, name, query }) {
 			<p class="muted"><a href="#/data">Data</a> / ${name.length > 0 && html`<a href="#/data/${bucket}">${bucket}</a> /`}</p>
 			<h1>${name.length ? label(name) : bucket}</h1>
 		</div>
+		${state.data && lacksKeys(state.data)}
 		${
 			name.length
 				? loaded(

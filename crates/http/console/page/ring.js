@@ -1,7 +1,7 @@
 // The view "Ring": who holds what.
 
 import { json } from "./api.js";
-import { BUCKET_NAME, badName, copies, declaration } from "./bucket.js";
+import { BUCKET_NAME, badName, copies, declaration, lacksKeys } from "./bucket.js";
 import { byName, health } from "./cluster.js";
 import { count, percent, plural } from "./format.js";
 import { html, useMemo, useState } from "./lib.js";
@@ -78,6 +78,7 @@ function Placed({ settings, ...props }) {
 	const verb = change ? "is moving to" : settings.n ? "has" : "is not declared, so it has";
 	return html`<p class=${change && "box warning"}>Bucket <a href="#/data/${bucket}">${bucket}</a> ${verb} ${shape}.
 			${change && ` These are the owners that answer reads now. Change ${change} has not settled yet.`}</p>
+		${lacksKeys(settings)}
 		${loaded(state, (ring) => html`<${Holdings} ...${props} ring=${ring} regional=${!!(regions || change)} />`)}`;
 }
 
@@ -94,11 +95,11 @@ function Chooser({ selected, bucket }) {
 	const [wanted, setWanted] = useState(false);
 	/** @type {Loaded<{buckets: Bucket[]}>} */
 	const { data } = useLoad(async () => (wanted ? json("buckets") : undefined), [wanted]);
-	const names = data?.buckets.map((row) => row.bucket).filter((name) => name.includes(text)) ?? [];
+	const rows = data?.buckets.filter((row) => row.bucket.includes(text)) ?? [];
 	return html`<form class="row fields" onSubmit=${onSubmit(() => location.assign(address(selected, text.trim())))}>
 		<label>Bucket<input type="search" list="buckets" placeholder="Any with the defaults" value=${text}
 			onFocus=${() => setWanted(true)} onInput=${(/** @type {any} */ event) => setText(event.target.value)} /></label>
-		<datalist id="buckets">${names.slice(0, 100).map((name) => html`<option value=${name} />`)}</datalist>
+		<datalist id="buckets">${rows.slice(0, 100).map((row) => html`<option value=${row.bucket}>${row.lacks_keys && `${row.bucket} lacks keys`}</option>`)}</datalist>
 		<button>Show its ring</button>
 	</form>`;
 }

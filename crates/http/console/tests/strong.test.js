@@ -26,6 +26,31 @@ test("a strong bucket shows what it survives, and its groups", async () => {
   });
 });
 
+test("a bucket that lacks keys is marked wherever it appears", async () => {
+  const settings = await (await nodes.send("GET", "buckets/s")).json();
+  const lacking = { ...settings, lacks_keys: true };
+  const buckets = [lacking, { ...settings, bucket: "whole" }];
+  await visit(browser, at("s"), {}, async (page) => {
+    await see(page, "the loss of one node");
+    assert.equal(await page.getByText("lacks keys").count(), 0);
+
+    await page.route(/v1\/buckets$/, (route) => route.fulfill({ json: { buckets, complete: true } }));
+    await page.route(/v1\/buckets\/s$/, (route) => route.fulfill({ json: lacking }));
+    await go(page, "Data");
+    await see(page, "whole");
+    const marked = page.getByRole("row").filter({ hasText: "lacks keys" });
+    assert.deepEqual(await marked.getByRole("link").allTextContents(), ["s"]);
+
+    for (const url of [at("s"), at("s/first"), `${nodes.url()}/#/ring?bucket=s`]) {
+      await go(page, "Replication");
+      await page.goto(url);
+      await see(page, "annulus bucket set s --consistency strong --accept-loss");
+    }
+    await page.getByLabel("Bucket", { exact: true }).focus();
+    assert.equal(await page.locator("#buckets option").textContent(), "s lacks keys");
+  });
+});
+
 test("a key is edited and deleted only at the revision on the screen", async () => {
   const written = await nodes.send("PUT", "kv/s/k?ttl=1h", "one", { "annulus-meta-who": "mia" });
   await visit(browser, at("s/k"), { refusals: /412|404/ }, async (page) => {
