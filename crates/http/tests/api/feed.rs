@@ -333,6 +333,21 @@ fn stream_ends_with_a_token_when_the_node_stops() {
 }
 
 #[test]
+fn the_last_token_of_a_stream_says_that_its_region_is_behind() {
+    test(async |server| {
+        let mut feed = Feed::open(server, "GET /v1/changes/lagging?mode=stream").await;
+        server.put("/v1/kv/lagging/k", b"x").await;
+        feed.event().await;
+        server.shut_down();
+        let mut last = None;
+        while let Some(line) = feed.line().await {
+            last = Some(parse(&line));
+        }
+        assert_eq!(last, Some(json!({"token": "lagging:1", "region": "eu", "behind": 12})));
+    });
+}
+
+#[test]
 fn stream_ends_with_the_reason_of_a_failure() {
     test(async |server| {
         let mut feed = Feed::open(server, "GET /v1/changes/b?mode=stream").await;

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use annulus_coordinator::{ChangesPage, ChangesRequest, Reply, Request, Since};
+use annulus_coordinator::{ChangesPage, ChangesRequest, Reply, Request, Served, Since};
 use bytes::Bytes;
 use http_body::Frame;
 use tokio::time::Instant;
@@ -46,6 +46,8 @@ pub(super) struct Stream<S> {
     has_more: bool,
     /// Whether the token of the last page is whole.
     is_whole: bool,
+    /// Which region has answered the last page.
+    served: Option<Served>,
     unsent: VecDeque<Bytes>,
     tokens: Tokens,
     heartbeat: Duration,
@@ -71,6 +73,7 @@ impl<S: Service> Stream<S> {
             next: None,
             has_more: false,
             is_whole: false,
+            served: None,
             unsent: VecDeque::new(),
             tokens: Tokens::default(),
             has_ended: false,
@@ -96,6 +99,7 @@ impl<S: Service> Stream<S> {
         }
         self.has_more = page.has_more;
         self.is_whole = page.is_whole;
+        self.served.clone_from(&page.served);
         self.request.since = Since::Token(page.token.clone());
         if self.tokens.is_due_after(page, Instant::now()) {
             self.unsent.push_back(self.format.token_of(page));
@@ -118,7 +122,7 @@ impl<S: Service> Stream<S> {
         if let Since::Token(token) = &self.request.since
             && (self.tokens.is_missing || !retry.is_empty())
         {
-            let last = [retry, self.format.token(token, self.is_whole, None)];
+            let last = [retry, self.format.token(token, self.is_whole, self.served.as_ref())];
             self.unsent.push_back(last.concat().into());
         }
         if let Some(mut problem) = problem {

@@ -5,11 +5,13 @@ use std::{
     collections::BTreeMap,
     rc::Rc,
     sync::Arc,
+    time::Duration,
 };
 
 use annulus_causality::{Version, etag};
 use annulus_coordinator::{
-    Answer, ChangesPage, ChangesRequest, Event, Failure, KeyEvent, KeyState, Removal, Rendered, Reply, Since, Values,
+    Answer, ChangesPage, ChangesRequest, Event, Failure, KeyEvent, KeyState, Removal, Rendered, Reply, Served, Since,
+    Values,
 };
 use annulus_ring::Key;
 use bytes::Bytes;
@@ -142,7 +144,10 @@ impl Changes {
             has_more,
             is_unanimous: false,
             complete_until_ms: None,
-            served: None,
+            served: (request.bucket.as_str() == "lagging").then(|| Served {
+                region: "eu".to_owned(),
+                behind: Some(Duration::from_secs(12)),
+            }),
             lines: Rendered::default(),
             server_sent: Rendered::default(),
         }
