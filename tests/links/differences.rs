@@ -413,7 +413,7 @@ fn a_repair_brings_keys_to_a_source_with_certificates() {
 }
 
 /// Passes connections on to the first node, as long as `passes` allows the bytes of both directions. Returns its own address.
-fn proxy(cluster: &Cluster, passes: impl Fn(&[u8]) -> bool + Clone + Send + 'static) -> String {
+pub(super) fn proxy(cluster: &Cluster, passes: impl Fn(&[u8]) -> bool + Clone + Send + 'static) -> String {
     let (listener, to) = (
         TcpListener::bind((cluster.host(), 0)).unwrap(),
         cluster.http(0).to_owned(),

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use super::differences::proxy;
 use crate::support::{Cluster, eventually};
 
 impl Cluster {
@@ -110,7 +111,7 @@ fn emptied_primary(bucket: &str) -> (Cluster, Cluster) {
     (old, new)
 }
 
-/// The same, once the old one is a standby again, and the new link of the new one waits. The arguments are the buckets of their links.
+/// Like [`emptied_primary`], but the old primary is a standby again, and the new primary's link waits. The arguments are the buckets of their links.
 fn emptied_standby(of_standby: &str, of_primary: &str) -> (Cluster, Cluster) {
     let (old, new) = emptied_primary(of_primary);
     old.follow("move", of_standby, &new, json!({"standby": true}));
@@ -135,18 +136,44 @@ fn a_new_link_waits_for_the_repair_of_an_emptied_standby() {
     }
 }
 
+/// Makes `standby` follow `source` through a line that is broken, and lets `follower` wait for it.
+fn wait_for_cut_off_standby(bucket: &str, [source, standby, follower]: [&Cluster; 3]) {
+    standby.follow(
+        "move",
+        bucket,
+        source,
+        json!({"from": [proxy(source, |_| false)], "standby": true}),
+    );
+    follower.follow("move", bucket, standby, json!({}));
+    follower.await_error("move", "has not yet reached");
+}
+
 #[test]
-fn a_new_link_waits_for_a_standby_that_has_not_reached_its_source() {
-    for bucket in ["b", "*"] {
+fn a_new_link_waits_for_an_emptied_standby_that_has_not_reached_it() {
+    for (bucket, is_promoted) in [("b", false), ("*", false), ("b", true)] {
         let (old, new) = emptied_primary(bucket);
-        let wrong_port = format!("{}:1", new.host());
-        old.follow("move", bucket, &new, json!({"from": [wrong_port], "standby": true}));
-        new.follow("move", bucket, &old, json!({}));
-        new.await_error("move", "has not yet reached");
-        old.follow("move", bucket, &new, json!({"standby": true}));
-        new.await_error("move", "is a standby of this cluster and may differ");
+        wait_for_cut_off_standby(bucket, [&new, &old, &new]);
+        if is_promoted {
+            old.command("link promote move");
+            new.await_error("move", "while it may have differed");
+        } else {
+            old.follow("move", bucket, &new, json!({"standby": true}));
+            new.await_error("move", "is a standby of this cluster and may differ");
+        }
         assert_eq!(new.get(0, "/v1/kv/b/k").text(), "v");
     }
+}
+
+#[test]
+fn a_link_that_has_waited_for_the_standby_of_a_third_cluster_follows_its_promotion() {
+    let [first, middle, last] = [(); 3].map(|()| Cluster::start(1));
+    first.write("b/k", "v");
+    wait_for_cut_off_standby("b", [&first, &middle, &last]);
+    middle.follow("move", "b", &first, json!({"standby": true}));
+    last.await_value("b/k", Some("v"));
+    middle.command("link promote move");
+    middle.write("b/k", "later");
+    last.await_value("b/k", Some("later"));
 }
 
 #[test]

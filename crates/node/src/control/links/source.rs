@@ -21,6 +21,11 @@ pub(super) const REMOVED: u64 = 0;
 /// Stands for one that has not yet found its bucket equal to this side.
 const AWAITED: u64 = 1;
 
+const MAY_DIFFER: &str = "the source is a standby of this cluster and may differ from it, so nothing is merged; if `annulus link list` at the source \
+    shows a difference, run `annulus link repair` there: `--keep source` drops its own writes and deletes, and `--keep both` brings them here";
+const SOURCE_UNKNOWN: &str = "the source is a standby that has not yet reached the cluster that it follows; that may be this one, and it may differ \
+    from it, so nothing is merged; `annulus link list` at the source says why its link is failing";
+
 pub(super) fn url_of(link: &Link, address: usize) -> &str {
     link.from.get(address).map_or("", String::as_str)
 }
@@ -66,7 +71,8 @@ pub(super) fn hear_standby_link(known: &mut StandbyLink, link: &Link, theirs: &[
 /// Protects a primary from the deletes of its emptied standby. `theirs` are the links of the source, if it names them.
 ///
 /// - A link stops if the source was a standby of this side, and has removed that link. Its operator may empty it now.
-/// - A new or restarted link waits while the source is or may be such a standby, and may differ. It stops if the source ends that without a repair.
+/// - A new or restarted link waits while the source is such a standby and may differ, or is a standby that has never reached its own source.
+///   It stops if the source takes writes again meanwhile.
 ///
 /// An uninterrupted link does not wait, because it must bring the last writes of an old primary.
 pub(super) fn check_source_links(
@@ -85,43 +91,34 @@ pub(super) fn check_source_links(
     });
     let stop = |what| {
         Err(format!(
-            "the source was a standby of this bucket, and {what}; nothing is merged any more, so that emptying it deletes \
+            "the source {what}; nothing is merged any more, so that emptying it deletes \
              nothing here; remove link {name} too, or add it again to take all that the source has written and deleted since"
         ))
     };
     let has_waited = *known == Some((AWAITED, link.declared));
     let has_left = is_gone && known.is_some_and(|(_, declared)| declared == link.declared);
     if has_left && !has_waited && !planted(Mutant::UnlinkedStandbyFollowed) {
-        return stop("has removed that link");
+        return stop("was a standby of this bucket, and has removed that link");
     }
-    let standbys = || {
-        theirs
-            .into_iter()
-            .flatten()
-            .filter(|back| back.is_standby && back.leads_back)
+    let standbys = || theirs.into_iter().flatten().filter(|back| back.is_standby);
+    let why_wait = |back: &SourceLink| match (back.knows_source, back.leads_back) {
+        (false, _) => Some(SOURCE_UNKNOWN),
+        (true, true) if back.may_differ && Some(back.created) != paired => Some(MAY_DIFFER),
+        _ => None,
     };
-    let may_differ = standbys().any(|back| back.may_differ && Some(back.created) != paired);
-    if (is_new || is_gone) && may_differ && !planted(Mutant::DifferingStandbyFollowed) {
-        *known = Some((AWAITED, link.declared));
-        return Err(
-            "the source is a standby of this cluster and may differ from it, so nothing is merged; if `annulus link list` at the source \
-             shows a difference, run `annulus link repair` there: `--keep source` drops its own writes and deletes, and `--keep both` brings them here"
-                .to_owned(),
-        );
-    }
-    let may_lead_back = |back: &SourceLink| back.is_standby && !back.knows_source;
     if (is_new || is_gone)
-        && theirs.into_iter().flatten().any(may_lead_back)
         && !planted(Mutant::DifferingStandbyFollowed)
+        && let Some(why) = standbys().find_map(why_wait)
     {
-        return Err(
-            "the source is a standby that has not yet reached the cluster that it follows; that may be this one, and it may differ from it, so \
-             nothing is merged; `annulus link list` at the source says why its link is failing"
-                .to_owned(),
-        );
+        *known = Some((AWAITED, link.declared));
+        return Err(why.to_owned());
     }
     if has_waited && standbys().next().is_none() {
-        return stop("has been promoted or unlinked while it may have differed");
+        return stop("was a standby, and has been promoted or unlinked while it may have differed");
+    }
+    if has_waited {
+        // The source may have turned out to follow another cluster.
+        *known = None;
     }
     Ok(())
 }
