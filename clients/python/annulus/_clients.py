@@ -217,7 +217,7 @@ class Changes(Iterator[Change]):
 
     @property
     def region(self) -> str | None:
-        """As `Entry.region`, for the latest page of changes. It may have been empty."""
+        """As `Entry.region`, for the latest page of changes, even an empty one."""
         return self._feed.region
 
     @property

@@ -126,7 +126,7 @@ class Entry:
     is_stale: bool = field(default=False, compare=False, kw_only=True)
     """Whether one copy of a strong bucket has answered alone, because of the option `stale`."""
     behind_seconds: int | None = field(default=None, compare=False, kw_only=True)
-    """The region may lack what others wrote in this time. `None` if it is nearly equal to them."""
+    """The answer may lack what other regions wrote in this many seconds. `None` unless the region is behind."""
 
     @property
     def value(self) -> Any:

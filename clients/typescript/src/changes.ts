@@ -167,7 +167,7 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
     return this.#wholeTokens.includes(this.#token);
   }
 
-  /** As `region` of an entry, for the latest page of changes. It may have been empty. */
+  /** As `region` of an entry, for the latest page of changes, even an empty one. */
   get region(): string | undefined {
     return this.#served.region;
   }
@@ -449,7 +449,7 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
     });
     const { id, reason, etag, revision, context = isDeleted ? ABSENT : String(revision) } = event;
     const facts = { name: `${name}/${key}`, versions, context, etag, key, id, isDeleted, reason };
-    return entryOf({ ...facts, ...this.#served, ...(revision !== undefined && { revision }) }, merge);
+    return entryOf({ ...facts, ...(this.#served.region !== undefined && this.#served), ...(revision !== undefined && { revision }) }, merge);
   }
 }
 

@@ -25,7 +25,7 @@ export interface Version<T> {
 export interface Served {
   /** The region whose copies have answered. `undefined` if the bucket has no `regions`. */
   region?: string | undefined;
-  /** The region may lack what others wrote in this time. Missing if it is nearly equal to them. */
+  /** The answer may lack what other regions wrote in this many seconds. Missing unless the region is behind. */
   behindSeconds?: number;
 }
 

@@ -16,7 +16,7 @@ export const copies = ({ n, regions }) =>
 		: n;
 
 /** Warns of a strong bucket whose keys a standby has left out. @param {Partial<Bucket>} settings */
-export const lacksKeys = ({ bucket, lacks_keys }) =>
+export const lacksKeysWarning = ({ bucket, lacks_keys }) =>
 	lacks_keys &&
 	html`<p class="box critical">${status("critical", "This bucket lacks keys.")} It is strong, so the link of a standby has left them out.
 		After a promotion, stop its programs, run <code>annulus bucket set ${bucket} --consistency strong --accept-loss</code>, and restore it from a backup.</p>`;

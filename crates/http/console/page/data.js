@@ -1,7 +1,7 @@
 // The view "Data": the buckets, and the keys of one.
 
 import { json } from "./api.js";
-import { BUCKET_NAME, badName, copies, declaration, lacksKeys } from "./bucket.js";
+import { BUCKET_NAME, badName, copies, declaration, lacksKeysWarning } from "./bucket.js";
 import { fromUrl, label, toBytes, toText, toUrl, utf8 } from "./bytes.js";
 import { count, plural, size } from "./format.js";
 import { Key } from "./key.js";
@@ -136,7 +136,7 @@ function InBucket({ cluster, bucket, name, query }) {
 			<p class="muted"><a href="#/data">Data</a> / ${name.length > 0 && html`<a href="#/data/${bucket}">${bucket}</a> /`}</p>
 			<h1>${name.length ? label(name) : bucket}</h1>
 		</div>
-		${state.data && lacksKeys(state.data)}
+		${state.data && lacksKeysWarning(state.data)}
 		${
 			name.length
 				? loaded(

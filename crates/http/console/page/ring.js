@@ -1,7 +1,7 @@
 // The view "Ring": who holds what.
 
 import { json } from "./api.js";
-import { BUCKET_NAME, badName, copies, declaration, lacksKeys } from "./bucket.js";
+import { BUCKET_NAME, badName, copies, declaration, lacksKeysWarning } from "./bucket.js";
 import { byName, health } from "./cluster.js";
 import { count, percent, plural } from "./format.js";
 import { html, useMemo, useState } from "./lib.js";
@@ -78,7 +78,7 @@ function Placed({ settings, ...props }) {
 	const verb = change ? "is moving to" : settings.n ? "has" : "is not declared, so it has";
 	return html`<p class=${change && "box warning"}>Bucket <a href="#/data/${bucket}">${bucket}</a> ${verb} ${shape}.
 			${change && ` These are the owners that answer reads now. Change ${change} has not settled yet.`}</p>
-		${lacksKeys(settings)}
+		${lacksKeysWarning(settings)}
 		${loaded(state, (ring) => html`<${Holdings} ...${props} ring=${ring} regional=${!!(regions || change)} />`)}`;
 }
 
