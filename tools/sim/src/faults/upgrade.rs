@@ -22,7 +22,7 @@ impl Fault for Upgrade {
     }
 
     fn begin(&self, world: &mut World, dice: Dice) {
-        if world.harm.is_asked || world.watch.moves.is_asked || world.machine_of(0).is_some() {
+        if world.harm.is_asked || world.watch.moves.is_any_asked || world.machine_of(0).is_some() {
             return;
         }
         // Two thirds of the runs mix with the oldest version, and the others with the last one.

@@ -16,9 +16,9 @@ pub(crate) struct Moves {
     /// The first declarations that name no shape. Programs repeat them.
     declared: BTreeMap<Bucket, BucketSpec>,
     /// Each `n` that an operator has asked for.
-    asked: BTreeSet<(Bucket, u8)>,
+    asked_copies: BTreeSet<(Bucket, u8)>,
     /// Whether an operator has asked for any move. From then on, no node may go back to an earlier version.
-    pub(crate) is_asked: bool,
+    pub(crate) is_any_asked: bool,
 }
 
 impl Moves {
@@ -35,16 +35,16 @@ impl Moves {
     }
 
     pub(crate) fn note_move(&mut self, request: &Request) {
-        self.is_asked = true;
+        self.is_any_asked = true;
         match request {
             Request::PatchBucket(bucket, patch) => {
                 if let Patch::Set(n) = patch.n {
-                    self.asked.insert((bucket.clone(), n));
+                    self.asked_copies.insert((bucket.clone(), n));
                 }
             }
             Request::ChangeRing(change) => {
                 let named = change.n.iter();
-                self.asked
+                self.asked_copies
                     .extend(named.filter_map(|(name, n)| Some((Bucket::parse(name).ok()?, *n))));
             }
             _ => {}
@@ -70,7 +70,9 @@ pub(crate) fn check(world: &mut World, topology: &Topology) {
     let returns_unasked = |bucket: &&Bucket| {
         let [before, after] =
             [topology.ring(), &change.next].map(|ring| ring.shape_of_bucket(bucket, Placement::anywhere(usual)));
-        before != after && after == Some(Shape::Anywhere(usual)) && !moves.asked.contains(&((*bucket).clone(), usual))
+        before != after
+            && after == Some(Shape::Anywhere(usual))
+            && !moves.asked_copies.contains(&((*bucket).clone(), usual))
     };
     if let Some(bucket) = moves.declared.keys().find(returns_unasked) {
         world.violated(

@@ -51,7 +51,7 @@ impl Run<'_> {
         self.find_placements()
     }
 
-    /// A bucket that has got another shape while it was empty has other groups since.
+    /// Reads the placements again: an empty bucket gets new groups when its shape changes.
     fn find_placements(&mut self) -> Stage {
         for name in [VALUES, COUNTS] {
             self.wait_until(CONVERGES_WITHIN, "strong buckets are shown", |run| {
