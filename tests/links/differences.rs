@@ -275,6 +275,20 @@ fn a_standby_that_loses_all_copies_of_keys_is_filled_again() {
     assert_eq!(standby.link("dr")["differs"], false);
 }
 
+/// Brings `b/k` to the standby, by a link `dr` whose consumer the source has.
+fn follow_with_consumer(source: &Cluster, standby: &Cluster) {
+    source.write("b/k", "v");
+    standby.follow("dr", "b", source, json!({"standby": true}));
+    eventually("the consumer", || {
+        source.get(0, "/v1/consumers").text().contains("link-")
+    });
+    // Its token must be later than that.
+    for value in ["1", "2", "3"] {
+        source.write("b/other", value);
+        standby.await_value("b/other", Some(value));
+    }
+}
+
 /// Restarts a source of one node, and deletes `b/k` once only a closed span can show that.
 fn restart_and_delete(source: &mut Cluster) {
     source.kill(0);
@@ -300,21 +314,27 @@ fn a_link_without_a_consumer_cannot_tell_a_restart_from_a_restore() {
 }
 
 #[test]
+fn a_link_whose_consumer_has_expired_cannot_tell_a_restart_from_a_restore() {
+    let (mut source, mut standby) = (
+        Cluster::start_with(1, &["--consumer-lifetime", "2s"]),
+        Cluster::start(1),
+    );
+    follow_with_consumer(&source, &standby);
+    standby.command("link verify dr");
+    standby.kill(0);
+    restart_and_delete(&mut source);
+    standby.restart(0);
+    standby.await_error("dr", "cannot prove which");
+    assert_eq!(standby.get(0, "/v1/kv/b/k").text(), "v");
+}
+
+#[test]
 fn a_link_that_is_added_again_gets_the_deletes_from_after_a_restart() {
     let (mut source, standby) = (
         Cluster::start_with(1, &["--link-delete-lifetime", "1s"]),
         Cluster::start(1),
     );
-    source.write("b/k", "v");
-    standby.follow("dr", "b", &source, json!({"standby": true}));
-    eventually("the consumer", || {
-        source.get(0, "/v1/consumers").text().contains("link-")
-    });
-    // Its token must be later than that.
-    for value in ["1", "2", "3"] {
-        source.write("b/other", value);
-        standby.await_value("b/other", Some(value));
-    }
+    follow_with_consumer(&source, &standby);
     standby.command("link remove dr");
     eventually("the consumer to go", || {
         !source.get(0, "/v1/consumers").text().contains("link-")

@@ -167,6 +167,7 @@ pub struct Losses {
     /// The last loss that is certain.
     pub certain: u64,
     /// The last loss after which incarnations were closed. Their closed spans cover what it has taken, as if that had been deleted.
+    /// A start counts only if the cluster has given up on a link that had not checked it.
     pub hidden: u64,
 }
 

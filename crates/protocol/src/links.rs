@@ -173,7 +173,7 @@ pub struct LinkChecks {
     /// Whether the link has left out values, because its bucket has had another type than at the source. It must then copy all keys again.
     pub lacks_values: bool,
     /// Whether the link may have brought writes beyond its token before the source had stored its consumer.
-    pub lacks_consumer: bool,
+    pub has_unguarded_writes: bool,
 }
 
 /// The events that make a check necessary.

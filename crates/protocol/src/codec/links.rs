@@ -129,7 +129,7 @@ wire_struct!(LinkChecks {
     hindrance,
     lost_token,
     lacks_values,
-    lacks_consumer
+    has_unguarded_writes
 });
 wire_struct!(KnownSource {
     origin,

@@ -105,7 +105,7 @@ fn progress() -> LinkProgress {
             hindrance: None,
             lost_token: None,
             lacks_values: false,
-            lacks_consumer: true,
+            has_unguarded_writes: true,
         },
         source: KnownSource {
             origin: Some(Origin(1)),

@@ -62,7 +62,7 @@ pub(super) struct Runner {
     confirming: Option<u64>,
     /// When the position was confirmed last, and how many keys had been received then.
     confirmed: Option<(Instant, u64)>,
-    /// Whether the source is known to have the link's consumer. A part waits for that before it asks.
+    /// Whether the source is known to have the link's consumer. A part of a link for all buckets starts only after that.
     has_consumer: bool,
     /// The source's loss that the token of the position names as checked.
     checked_in_token: u64,
@@ -132,6 +132,10 @@ impl Runner {
             source: KnownSource::default(),
             is_part: link.is_part(),
         });
+        // Another address may lead to the source for the first time, after a backup has stood in for it.
+        let has_consumer = progress.access_hash == access_hash(&link)
+            && progress.position.token().is_some()
+            && !progress.checks.has_unguarded_writes;
         if progress.access_hash != access_hash(&link) {
             (progress.access_hash, progress.error, progress.is_copying) = (access_hash(&link), None, true);
         }
@@ -141,7 +145,7 @@ impl Runner {
             Duration::ZERO
         };
         Runner {
-            has_consumer: link.is_part(),
+            has_consumer: has_consumer || link.is_part(),
             link,
             progress,
             step: Step::Paused {

@@ -118,7 +118,13 @@ impl Store {
         if has_any_yet_to_check(cluster, catalog, losses) || self.losses.pending.is_some() {
             return false;
         }
-        let hidden = losses.last;
+        let mut consumers = catalog.consumers().iter();
+        // A start hides nothing from a link, unless it was a restore.
+        let hidden = if consumers.any(|record| is_given_up(cluster, record, losses)) {
+            losses.last
+        } else {
+            losses.certain
+        };
         self.join_losses(cluster, Losses { hidden, ..losses });
         true
     }
@@ -213,14 +219,32 @@ fn has_any_yet_to_check(cluster: &Cluster, catalog: &Catalog, losses: Losses) ->
 /// Whether a consumer is a link that has not compared its keys since the last loss. One that was removed a short time ago may be added again.
 fn has_yet_to_check(cluster: &Cluster, record: &ConsumerRecord, losses: Losses) -> bool {
     let age = Duration::from_millis(cluster.wall_millis().saturating_sub(record.updated_ms()));
-    let is_link = record.name.as_str().starts_with(LINK_CONSUMER_PREFIX);
-    let Some(consumer) = &record.consumer else {
-        return is_link && age < cluster.settings().link_delete_lifetime;
+    match record.consumer {
+        Some(_) => age < cluster.settings().consumer_lifetime && lacks_check(cluster, record, losses),
+        None => age < cluster.settings().link_delete_lifetime && is_link(record),
+    }
+}
+
+/// Whether a link that holds no ballot back may still lack the check: its consumer has expired, or was deleted after the loss.
+fn is_given_up(cluster: &Cluster, record: &ConsumerRecord, losses: Losses) -> bool {
+    match record.consumer {
+        Some(_) => lacks_check(cluster, record, losses),
+        None => is_link(record) && record.version > losses.last,
+    }
+}
+
+fn lacks_check(cluster: &Cluster, record: &ConsumerRecord, losses: Losses) -> bool {
+    let Some(consumer) = &record.consumer else { return false };
+    let Some(token) = &consumer.token else {
+        return is_link(record) && losses.last > losses.hidden;
     };
-    let token = consumer.token.as_ref();
-    let position = token.and_then(|token| cluster.open_feed_token(&consumer.bucket, token).ok());
+    let position = cluster.open_feed_token(&consumer.bucket, token).ok();
     // A link of the first version cannot check. It would delete what was lost.
-    let is_unaware = is_link && losses.last > losses.hidden;
+    let is_unaware = is_link(record) && losses.certain > losses.hidden;
     let checked = position.and_then(|position| position.checked_loss);
-    checked.map_or(is_unaware, |checked| checked < losses.last) && age < cluster.settings().consumer_lifetime
+    checked.map_or(is_unaware, |checked| checked < losses.last)
+}
+
+fn is_link(record: &ConsumerRecord) -> bool {
+    record.name.as_str().starts_with(LINK_CONSUMER_PREFIX)
 }

@@ -95,7 +95,7 @@ impl Runner {
             Errand::Compare => {}
         }
         self.progress.source.lacks_bucket &= !page.keys.iter().any(|(_, export)| has_value(export));
-        self.progress.checks.lacks_consumer |=
+        self.progress.checks.has_unguarded_writes |=
             !question.has_consumer && (question.since.is_none() || !page.keys.is_empty());
         let conflicts = tools
             .control
@@ -267,7 +267,7 @@ impl Runner {
     fn move_position(&mut self, control: &mut Control<'_>, page: Applying) {
         let Question { since, sent, .. } = page.question;
         self.turns.present_at = page.current_at_ms.map(|_| sent.monotonic);
-        self.progress.checks.lacks_consumer &= !(page.question.has_consumer && page.current_at_ms.is_some());
+        self.progress.checks.has_unguarded_writes &= !(page.question.has_consumer && page.current_at_ms.is_some());
         let was_copy = !matches!(self.progress.position, LinkPosition::Following(_));
         if !page.refused.is_empty() {
             // Whoever runs the link next must look for these keys.

@@ -234,8 +234,8 @@ impl Runner {
             // After a failure or a copy, learn at once that the link has caught up.
             None if self.progress.is_copying => Duration::ZERO,
             None if self.is_draining() => SHORT_WAIT,
-            // The next token is the first one that is later than the consumer.
-            None if self.progress.checks.lacks_consumer && self.progress.unconfirmed.is_none() => SHORT_WAIT,
+            // Get a token soon. One from after the consumer was stored guards these writes.
+            None if self.progress.checks.has_unguarded_writes && self.progress.unconfirmed.is_none() => SHORT_WAIT,
             None => HEARTBEAT,
         }
     }

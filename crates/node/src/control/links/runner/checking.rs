@@ -84,13 +84,8 @@ impl Runner {
 
     /// The first page of a copy has arrived. The copy looks at all keys, so it can be the pass of a check.
     pub(super) fn begin_copy(&mut self, control: &Control<'_>, is_bucket_empty: bool) {
-        let checks = &mut self.progress.checks;
-        if is_bucket_empty {
-            // It has nothing that the source has lost so far.
-            checks.is_doubted = false;
-            checks.basis.source_loss = checks.basis.source_loss.max(self.progress.source.loss);
-        }
-        checks.is_due = true;
+        self.progress.checks.is_doubted &= !is_bucket_empty;
+        self.progress.checks.is_due = true;
         if self.check.as_ref().is_none_or(|check| check.aim == Aim::Guard) && control.cluster.all_nodes_support_checks()
         {
             self.check = Some(Check::new(

@@ -1,7 +1,5 @@
 //! Keeps what a source says about itself.
 
-use std::time::Duration;
-
 use annulus_causality::Reach;
 use annulus_coordinator::{Followed, LinkRole, SourceFacts, SourceLink};
 use annulus_protocol::{LinkPosition, SourceRole};
@@ -17,15 +15,17 @@ const MAX_ORIGINS: usize = 128;
 
 impl Runner {
     /// Takes an answer that may be applied, before any of its keys is.
-    pub(super) fn hear(&mut self, cluster: &Cluster, followed: &Followed) {
+    pub(super) fn hear(&mut self, followed: &Followed) {
         let Some(facts) = &followed.facts else {
             return self.hear_first_version(followed);
         };
         // The link can hear of a loss after its copy has begun, or need no new copy.
         self.progress.source.lacks_bucket |= self.progress.is_part && facts.losses.certain > self.progress.source.loss;
         self.progress.source.lacks_bucket &= self.may_lack_bucket(facts);
-        // Without a token, the link cannot tell a restart of the source from a restore.
-        if self.progress.position == LinkPosition::Beginning && facts.losses.last != self.progress.source.loss {
+        // A restart of the source may be a restore. Either the link's token shows that, or its consumer keeps the loss visible.
+        let is_unguarded =
+            self.progress.position == LinkPosition::Beginning || self.progress.checks.has_unguarded_writes;
+        if is_unguarded && facts.losses.last != self.progress.source.loss {
             self.doubt();
         }
         let source = &mut self.progress.source;
@@ -39,21 +39,11 @@ impl Runner {
         source.follows_back = facts.links.iter().any(|back| back.leads_back && is_running(back));
         (source.origin, source.loss) = (Some(facts.origin), facts.losses.last);
         hear_standby_link(&mut source.standby_link, &self.link, &facts.links);
-        let checked = self.progress.checks.basis.source_loss;
-        if facts.losses.hidden > checked {
-            (self.progress.checks.basis.source_loss, self.progress.checks.is_due) = (facts.losses.hidden, true);
-            if facts.losses.certain > checked || self.may_miss_restore(cluster, followed) {
-                self.doubt();
-            }
+        let basis = &mut self.progress.checks.basis;
+        if facts.losses.hidden > basis.source_loss {
+            basis.source_loss = facts.losses.hidden;
+            self.doubt();
         }
-    }
-
-    /// Whether a restore may have hidden writes that the link has brought, although its token still fits.
-    ///
-    /// Otherwise each such backup has the link's consumer, which keeps the loss visible until it expires.
-    fn may_miss_restore(&self, cluster: &Cluster, followed: &Followed) -> bool {
-        let away = Duration::from_millis(followed.wall_ms.saturating_sub(self.progress.source_wall_ms));
-        self.progress.checks.lacks_consumer || away >= cluster.settings().consumer_lifetime
     }
 
     /// Whether the source lacks the bucket, unless it shows a key. A declaration outlives the loss of all keys. And an order for all buckets

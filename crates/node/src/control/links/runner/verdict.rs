@@ -59,7 +59,7 @@ impl Runner {
         if has_lost_place && followed.facts.as_ref().is_none_or(|facts| !facts.knows_token) {
             self.doubt();
         }
-        self.hear(control.cluster, followed);
+        self.hear(followed);
         if errand != Errand::Review && followed.facts.is_none() {
             // A removed link has a token too.
             self.progress.source.follows_back =
@@ -111,7 +111,7 @@ impl Runner {
         progress.position = LinkPosition::Checking(token.to_owned());
         progress.is_source_restored = earlier.is_source_restored;
         progress.checks.basis.source_loss = checks.basis.source_loss;
-        (progress.checks.lacks_consumer, progress.source_wall_ms) = (checks.lacks_consumer, earlier.source_wall_ms);
+        progress.checks.has_unguarded_writes = checks.has_unguarded_writes;
         if planted(Mutant::LossForgottenWithLink) {
             progress.checks.basis.source_loss = u64::MAX;
         }
