@@ -311,7 +311,7 @@ def test_strong_bucket_lacks_keys_until_the_loss_is_accepted() -> None:
         follower.promote_link("dr")
 
         # Programs repeat their declarations. That accepts no loss.
-        locks.declare(**(locks.declaration() or {}))
+        locks.declare(**{name: value for name, value in (locks.declaration() or {}).items() if name != "bucket"})
         assert [bucket["lacks_keys"] for bucket in follower.buckets()] == [True]
         with pytest.raises(AnnulusError, match="accept-loss"):
             locks.get("k")

@@ -449,7 +449,8 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
     });
     const { id, reason, etag, revision, context = isDeleted ? ABSENT : String(revision) } = event;
     const facts = { name: `${name}/${key}`, versions, context, etag, key, id, isDeleted, reason };
-    return entryOf({ ...facts, ...(this.#served.region !== undefined && this.#served), ...(revision !== undefined && { revision }) }, merge);
+    const served = this.#served.region !== undefined && this.#served;
+    return entryOf({ ...facts, ...served, ...(revision !== undefined && { revision }) }, merge);
   }
 }
 
