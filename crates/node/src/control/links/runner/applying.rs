@@ -282,8 +282,8 @@ impl Runner {
             (check.has_skipped, self.progress.is_copying) = (true, true);
         }
         if let Some(check) = &mut self.check {
-            if check.pass == Pass::WithCopy && page.next_key.is_none() {
-                check.pass = Pass::Over;
+            if page.next_key.is_none() && check.end_copy() {
+                self.progress.checks.is_doubted = false;
             }
             page.current_at_ms
                 .into_iter()

@@ -108,6 +108,8 @@ pub(super) struct Check {
     pub(super) has_unproven: bool,
     /// Whether the link has moved its position beyond a key that it has not merged.
     pub(super) has_skipped: bool,
+    /// Whether the link has begun to copy all keys during this verification.
+    pub(super) has_copy: bool,
     suspects: VecDeque<Suspects>,
     /// By the hash of the key.
     standings: BTreeMap<u64, Standing>,
@@ -130,6 +132,7 @@ impl Check {
             first: None,
             has_unproven: false,
             has_skipped: false,
+            has_copy: false,
             suspects: VecDeque::new(),
             standings: BTreeMap::new(),
             caught_up_at: Instant::ZERO,
@@ -159,6 +162,14 @@ impl Check {
             Pass::Over => true,
         };
         is_passed && !self.standings.contains_key(&hash(key))
+    }
+
+    /// The copy has reached the last key. Returns whether it has found all keys in order, as the pass of a guard would have.
+    pub(super) fn end_copy(&mut self) -> bool {
+        if self.pass == Pass::WithCopy {
+            self.pass = Pass::Over;
+        }
+        std::mem::take(&mut self.has_copy) && !self.has_skipped && self.standings.is_empty()
     }
 
     pub(super) fn is_different(&self, key: &Key) -> bool {

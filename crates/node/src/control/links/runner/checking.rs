@@ -86,6 +86,9 @@ impl Runner {
     pub(super) fn begin_copy(&mut self, control: &Control<'_>, is_bucket_empty: bool) {
         self.progress.checks.is_doubted &= !is_bucket_empty;
         self.progress.checks.is_due = true;
+        if let Some(check) = &mut self.check {
+            check.has_copy = check.aim == Aim::Verify;
+        }
         if self.check.as_ref().is_none_or(|check| check.aim == Aim::Guard) && control.cluster.all_nodes_support_checks()
         {
             self.check = Some(Check::new(
