@@ -116,8 +116,8 @@ pub(super) fn check_source_links(
     if has_waited && standbys().next().is_none() {
         return stop("was a standby, and has been promoted or unlinked while it may have differed");
     }
-    if has_waited {
-        // The source may have turned out to follow another cluster.
+    if has_waited && !standbys().any(|back| back.leads_back) {
+        // The source has turned out to follow another cluster.
         *known = None;
     }
     Ok(())
