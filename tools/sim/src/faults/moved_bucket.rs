@@ -74,7 +74,7 @@ fn topology(world: &World, node: usize) -> Option<&Topology> {
 
 fn ask_to_move(world: &mut World, dice: &mut Dice) {
     let asked = dice.node(world);
-    // An earlier version does not refuse what it cannot do safely. And a node that goes back to it unnoticed is locked out.
+    // Only an upgraded node that knows of the old ones can refuse the move.
     if moves::earlier_nodes(world).any(|earlier| earlier == asked || !world.reach_each_other(asked, earlier)) {
         return;
     }

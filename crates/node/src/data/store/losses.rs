@@ -119,7 +119,7 @@ impl Store {
             return false;
         }
         let mut consumers = catalog.consumers().iter();
-        // A start hides nothing from a link, unless it was a restore.
+        // A start may have been a restore. That matters only to a link that has not checked it.
         let hidden = if consumers.any(|record| is_given_up(cluster, record, losses)) {
             losses.last
         } else {
@@ -225,7 +225,7 @@ fn has_yet_to_check(cluster: &Cluster, record: &ConsumerRecord, losses: Losses) 
     }
 }
 
-/// Whether a link that holds no ballot back may still lack the check: its consumer has expired, or was deleted after the loss.
+/// Whether a link's consumer has expired before its check, or was deleted after the loss. Call it only if none [has yet to check](has_yet_to_check).
 fn is_given_up(cluster: &Cluster, record: &ConsumerRecord, losses: Losses) -> bool {
     match record.consumer {
         Some(_) => lacks_check(cluster, record, losses),

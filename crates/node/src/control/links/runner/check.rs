@@ -164,7 +164,7 @@ impl Check {
         is_passed && !self.standings.contains_key(&hash(key))
     }
 
-    /// The copy has reached the last key. Returns whether it has found all keys in order, as the pass of a guard would have.
+    /// The copy has reached the last key. Returns true if it ran during a verification, and found all keys in order.
     pub(super) fn end_copy(&mut self) -> bool {
         if self.pass == Pass::WithCopy {
             self.pass = Pass::Over;
