@@ -31,6 +31,7 @@ fn a_node_that_restarts_alone_keeps_writes_as_hints() {
     assert_eq!((written.answered, written.fallbacks), (1, 1));
     let found = world.get(node, "k", from_one()).unwrap();
     assert_eq!((values(&found), found.unconfirmed), (vec!["alone".to_owned()], 1));
+    assert_eq!(world.list(node, "", 10).unwrap().keys.len(), 1);
     let strictly = Options {
         w: Some(Level::One),
         ..strict()

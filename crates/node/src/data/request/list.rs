@@ -38,6 +38,8 @@ struct ListWork {
     request: ListRequest,
     /// Whether deleted counters are listed while they have deductions. A link must ask its source about them, or it would keep these for good.
     with_hidden: bool,
+    /// The `r` of the request.
+    required: u8,
     /// Nodes that have refused. They are not asked again.
     refused: BTreeSet<NodeId>,
     /// Nodes that have not answered yet.
@@ -152,6 +154,7 @@ impl Requests {
         let id = self.begin_task(cx.outbox, requester, "list");
         let mut work = ListWork {
             with_hidden: matches!(requester, Requester::Link(_)) && config.conflicts == ConflictPolicy::Counter,
+            required: options.r,
             waiting: coverage,
             parts: BTreeMap::new(),
             answered: Vec::new(),
@@ -248,7 +251,8 @@ impl Requests {
                 return;
             }
         }
-        let reply = Ok(Answer::Page(page(cx, work)));
+        let page = page(cx, work);
+        let reply = check_emptiness(cx.cluster, work, &page).map(|()| Answer::Page(page));
         self.reply(cx, task.requester, reply);
     }
 }
@@ -502,6 +506,16 @@ fn page(cx: &Context<'_>, work: &mut ListWork) -> Page {
         ..served
     });
     Page { keys, next, served }
+}
+
+/// Like a read that finds no value, an empty listing needs `r` nodes if this one may have an old disk. The bucket may have become strong since.
+fn check_emptiness(cluster: &Cluster, work: &ListWork, page: &Page) -> Result<(), Failure> {
+    let is_empty = page.keys.is_empty() && page.next.is_none();
+    if is_empty && work.answered.len() < usize::from(work.required) && !cluster.is_epoch_confirmed() {
+        let reason = "the node has restarted, and reaches too few others to say that there are no such keys".to_owned();
+        return Err(Failure::NotReady { reason });
+    }
+    Ok(())
 }
 
 /// Nodes that together have `needs[p]` owners of each partition `p`. Greedy set cover (Chvátal 1979): begins with `first`, and then

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::closing::clocks;
-use crate::recovery::{copy, put_back};
+use crate::recovery::{copy, put_back, start_alone};
 use crate::ring_changes::{add, await_state, begin, change, names, remove};
 
 fn accept_loss(world: &mut World) -> Result<api::RingPlan, Failure> {
@@ -38,6 +38,24 @@ fn all_disks_can_be_emptied_one_after_the_other() {
         }
     }
     world.assert_all(id("n1"), "1");
+}
+
+#[test]
+fn a_disk_from_before_the_declaration_does_not_list_the_bucket_as_empty() {
+    let mut world = World::with(3, |settings| settings.strong_groups = GROUPS);
+    let (node, others) = (id("n3"), [id("n1"), id("n2")]);
+    let disk = copy(&world, node);
+    world.ask(others[0], Request::DeclareBucket(bucket(), spec())).unwrap();
+    world.advance(4 * SECOND);
+    world.write(others[0], put(&key("a"), "1")).unwrap();
+    start_alone(&mut world, node, disk, &others);
+    world.advance(3 * SECOND);
+    let listed = world.list(node, "", 10);
+    assert!(matches!(listed, Err(Failure::NotReady { .. })), "{listed:?}");
+
+    world.heal();
+    world.advance(10 * SECOND);
+    assert_eq!(world.list(node, "", 10).unwrap().keys.len(), 1);
 }
 
 #[test]
