@@ -329,17 +329,39 @@ fn a_link_whose_consumer_has_expired_cannot_tell_a_restart_from_a_restore() {
 }
 
 #[test]
-fn a_link_that_is_added_again_gets_the_deletes_from_after_a_restart() {
-    let (mut source, standby) = (
+fn a_link_whose_consumer_was_deleted_cannot_tell_a_restart_from_a_restore() {
+    let (mut source, mut standby) = (
         Cluster::start_with(1, &["--link-delete-lifetime", "1s"]),
         Cluster::start(1),
     );
+    follow_with_consumer(&source, &standby);
+    standby.command("link verify dr");
+    standby.kill(0);
+    let consumers = source.get(0, "/v1/consumers").json();
+    source.command(&format!(
+        "consumer delete {}",
+        consumers["consumers"][0]["consumer"].as_str().unwrap()
+    ));
+    restart_and_delete(&mut source);
+    standby.restart(0);
+    standby.await_error("dr", "cannot prove which");
+    assert_eq!(standby.get(0, "/v1/kv/b/k").text(), "v");
+
+    standby.command("link repair dr --keep source");
+    standby.await_value("b/k", None);
+}
+
+#[test]
+fn a_link_that_is_added_again_soon_gets_the_deletes_from_after_a_restart() {
+    let (mut source, standby) = (Cluster::start(1), Cluster::start(1));
     follow_with_consumer(&source, &standby);
     standby.command("link remove dr");
     eventually("the consumer to go", || {
         !source.get(0, "/v1/consumers").text().contains("link-")
     });
-    restart_and_delete(&mut source);
+    source.kill(0);
+    source.restart(0);
+    source.remove("/v1/kv/b/k");
     standby.follow("dr", "b", &source, json!({"standby": true}));
     standby.await_value("b/k", None);
 }

@@ -225,11 +225,13 @@ fn has_yet_to_check(cluster: &Cluster, record: &ConsumerRecord, losses: Losses) 
     }
 }
 
-/// Whether a link's consumer has expired before its check, or was deleted after the loss. Call it only if none [has yet to check](has_yet_to_check).
+/// Whether a link's consumer has expired before its check, or was deleted. Call it only if none [has yet to check](has_yet_to_check).
+///
+/// A delete counts even if it is older than the loss. An operator can delete the consumer of a link that goes on, just before a backup is taken.
 fn is_given_up(cluster: &Cluster, record: &ConsumerRecord, losses: Losses) -> bool {
     match record.consumer {
         Some(_) => lacks_check(cluster, record, losses),
-        None => is_link(record) && record.version > losses.last,
+        None => is_link(record),
     }
 }
 
