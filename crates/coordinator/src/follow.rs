@@ -155,8 +155,39 @@ pub struct SourceLink {
     pub knows_source: bool,
     /// For a standby: whether its bucket may have writes or deletes of its own that no operator has told it to keep.
     pub may_differ: bool,
-    /// For a link that is no standby: `created` of the standby link at its source. It is stopped while the source has no such link.
-    pub paired_with: Option<u64>,
+    /// For a link that is no standby, if its source is or was a standby of this bucket.
+    pub pairing: Option<Pairing>,
+}
+
+/// What a link knows of the standby link in the other direction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pairing {
+    /// It has not yet found its bucket equal to this side.
+    Awaited,
+    /// It has this [`SourceLink::created`]. The link is stopped while its source has no such link.
+    With(u64),
+    /// It was removed.
+    Removed,
+}
+
+impl Pairing {
+    /// Its encoding. No link is created at the versions 0 and 1.
+    pub fn number(self) -> u64 {
+        match self {
+            Pairing::Removed => 0,
+            Pairing::Awaited => 1,
+            Pairing::With(created) => created,
+        }
+    }
+
+    /// The inverse of [`Pairing::number`].
+    pub fn numbered(number: u64) -> Pairing {
+        match number {
+            0 => Pairing::Removed,
+            1 => Pairing::Awaited,
+            created => Pairing::With(created),
+        }
+    }
 }
 
 /// When nodes of a cluster have lost data. Each loss gets a greater number than those before it, and 0 means none.
@@ -403,13 +434,13 @@ impl SourceLink {
                 self.leads_back,
                 self.knows_source,
                 self.may_differ,
-                self.paired_with.is_some(),
+                self.pairing.is_some(),
             ]
             .map(u8::from),
         );
-        self.paired_with
-            .into_iter()
-            .for_each(|created| put_varint(out, created));
+        if let Some(pairing) = self.pairing {
+            put_varint(out, pairing.number());
+        }
     }
 
     pub(crate) fn decode(reader: &mut Reader) -> Result<SourceLink, DecodeError> {
@@ -419,7 +450,9 @@ impl SourceLink {
             leads_back: flag(reader)?,
             knows_source: flag(reader)?,
             may_differ: flag(reader)?,
-            paired_with: flag(reader)?.then(|| reader.varint("link")).transpose()?,
+            pairing: flag(reader)?
+                .then(|| reader.varint("link").map(Pairing::numbered))
+                .transpose()?,
         })
     }
 }

@@ -44,7 +44,7 @@ pub use heartbeat::{HEARTBEATS_SINCE, Heartbeat, MAX_HEARTBEAT_BYTES};
 pub use inspect::{Finding, HISTORY_SINCE, INSPECT_SINCE, KeyFinding, Outline, Question, SizeSample, VersionOutline};
 pub use links::{
     CHECKS_SINCE, CLUSTER_LINKS_SINCE, CheckBasis, ClusterProgress, KnownSource, LINKS_SINCE, LinkChecks, LinkPosition,
-    LinkProgress, LinkRecord, SourceRole,
+    LinkProgress, LinkRecord, SourceRole, StandbyLink,
 };
 pub use message::{
     Asks, BallotStep, BucketRecord, ConsumerRecord, Delta, DeltaKind, HintOffer, Known, Message, RANKS_SINCE, Rank,

@@ -1,7 +1,7 @@
 //! What the nodes of a cluster tell each other about its links to other clusters.
 
 use annulus_causality::{Origin, Reach};
-use annulus_coordinator::{Link, LinkCounts, LinkName, Verified};
+use annulus_coordinator::{Link, LinkCounts, LinkName, Pairing, Verified};
 use annulus_ring::{Bucket, NodeId};
 use bytes::Bytes;
 
@@ -122,7 +122,7 @@ pub struct ClusterProgress {
     /// The ID of the source's cluster, once it has answered.
     pub source_cluster: Option<String>,
     /// See [`KnownSource::standby_link`].
-    pub standby_link: Option<(u64, u64)>,
+    pub standby_link: Option<StandbyLink>,
     /// Why no bucket gets further.
     pub source_error: Option<String>,
     /// Why some bucket gets no further.
@@ -189,6 +189,15 @@ pub struct CheckBasis {
     pub removed_link: u64,
 }
 
+/// What a link has heard of the standby link in the other direction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StandbyLink {
+    /// What it has heard.
+    pub pairing: Pairing,
+    /// Its own [`Link::declared`] at that time.
+    pub declared: u64,
+}
+
 /// What a link remembers of its source's [facts](annulus_coordinator::SourceFacts).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KnownSource {
@@ -202,8 +211,8 @@ pub struct KnownSource {
     pub follows_back: bool,
     /// Whether its bucket has shown no key, and is either not declared and without links, or may have been lost.
     pub lacks_bucket: bool,
-    /// The link that has made it a standby of this bucket: [`LinkRecord::created`] there, and [`Link::declared`] here at that time.
-    pub standby_link: Option<(u64, u64)>,
+    /// The link that has made it a standby of this bucket.
+    pub standby_link: Option<StandbyLink>,
     /// How far this link has brought the writes of each origin, and their deletes.
     pub reach: Reach,
 }

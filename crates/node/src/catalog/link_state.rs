@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use annulus_causality::{Keep, Origin};
-use annulus_coordinator::{Link, LinkRole, LinkState, LinkTask, SourceLink};
+use annulus_coordinator::{Link, LinkRole, LinkState, LinkTask, Pairing, SourceLink};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::LinkProgress;
+use annulus_protocol::{LinkProgress, StandbyLink};
 use annulus_ring::Bucket;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -71,7 +71,7 @@ impl Catalog {
                     .is_some_and(&leads_back),
                 knows_source: report.is_some_and(|report| report.source_cluster.is_some()),
                 may_differ: may_differ(link, compared),
-                paired_with: paired_with(link, report.and_then(|report| report.standby_link)),
+                pairing: pairing(link, report.and_then(|report| report.standby_link)),
             }
         })
     }
@@ -90,7 +90,7 @@ impl Catalog {
             leads_back: progress.is_some_and(|progress| source_origins(progress).any(|origin| origin == asker)),
             knows_source: progress.is_some_and(|progress| progress.source_cluster.is_some()),
             may_differ: may_differ(link, compared),
-            paired_with: paired_with(link, progress.and_then(|progress| progress.source.standby_link)),
+            pairing: pairing(link, progress.and_then(|progress| progress.source.standby_link)),
         }
     }
 
@@ -133,10 +133,10 @@ fn may_differ(link: &Link, compared: Option<Compared>) -> bool {
     link.role == LinkRole::Standby && !keeps_both && !compared.is_some_and(is_equal)
 }
 
-/// See [`SourceLink::paired_with`].
-fn paired_with(link: &Link, standby_link: Option<(u64, u64)>) -> Option<u64> {
-    let paired = standby_link.filter(|_| link.role != LinkRole::Standby);
-    paired.map(|(created, _)| created)
+/// See [`SourceLink::pairing`].
+fn pairing(link: &Link, standby_link: Option<StandbyLink>) -> Option<Pairing> {
+    let known = standby_link.filter(|_| link.role != LinkRole::Standby);
+    known.map(|known| known.pairing)
 }
 
 /// `reported` is the version of the last report or declaration.

@@ -5,7 +5,8 @@ use annulus_causality::{
     put_varint,
 };
 use annulus_coordinator::{
-    Covers, Link, LinkCounts, LinkName, LinkOrder, LinkRole, LinkTask, LogEnd, Losses, SourceCredentials, Verified,
+    Covers, Link, LinkCounts, LinkName, LinkOrder, LinkRole, LinkTask, LogEnd, Losses, Pairing, SourceCredentials,
+    Verified,
 };
 use annulus_ring::Bucket;
 
@@ -13,7 +14,7 @@ use super::value::{Wire, wire_by_itself, wire_enum, wire_struct};
 use crate::handshake::PROTOCOL_MAX;
 use crate::links::{
     CheckBasis, ClusterProgress, KnownSource, LINKS_SINCE, LinkChecks, LinkPosition, LinkProgress, LinkRecord,
-    SourceRole,
+    SourceRole, StandbyLink,
 };
 
 wire_by_itself!(Export);
@@ -54,6 +55,17 @@ impl Wire for Reach {
     }
 }
 
+impl Wire for Pairing {
+    fn put(&self, out: &mut Vec<u8>, _: u16) {
+        put_varint(out, self.number());
+    }
+
+    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+        reader.varint(what).map(Pairing::numbered)
+    }
+}
+
+wire_struct!(StandbyLink { pairing, declared });
 wire_struct!(Caution {
     source,
     demand,

@@ -8,11 +8,11 @@ use annulus_causality::{
 use annulus_coordinator::{
     Agreed, Asked, Confirmed, Covers, Durability, FollowRequest, Followed, FollowedPage, Follower, HeldKeys, Inventory,
     InventoryRequest, InventoryWish, Link, LinkCounts, LinkName, LinkOrder, LinkRole, LinkTask, ListedBucket, Listing,
-    LogEnd, Losses, Mark, Mode, NoPage, SharedSettings, SourceCredentials, SourceFacts, SourceLink, Verified,
+    LogEnd, Losses, Mark, Mode, NoPage, Pairing, SharedSettings, SourceCredentials, SourceFacts, SourceLink, Verified,
 };
 use annulus_protocol::{
     CheckBasis, ClusterProgress, KnownSource, LinkChecks, LinkPosition, LinkProgress, LinkRecord, Message,
-    PROTOCOL_MAX, SourceRole,
+    PROTOCOL_MAX, SourceRole, StandbyLink,
 };
 use annulus_ring::{Bucket, Key, NodeId};
 use proptest::collection::vec;
@@ -113,7 +113,10 @@ fn progress() -> LinkProgress {
             role: SourceRole::OwnStandby,
             follows_back: true,
             lacks_bucket: false,
-            standby_link: Some((4, 8)),
+            standby_link: Some(StandbyLink {
+                pairing: Pairing::With(4),
+                declared: 8,
+            }),
             reach: Reach(vec![(Origin(1), 1_700_000_000_000)]),
         },
         is_part: false,
@@ -131,7 +134,10 @@ pub(crate) fn cluster_samples() -> [Message; 3] {
         created: 8,
         version: 10,
         declared: 9,
-        standby_link: Some((4, 8)),
+        standby_link: Some(StandbyLink {
+            pairing: Pairing::With(4),
+            declared: 8,
+        }),
         error: Some("bucket carts: it differs".to_owned()),
         differs: true,
         current_at_ms: Some(1_700_000_000_000),
@@ -209,7 +215,7 @@ fn inventories_match_the_golden_files() {
             leads_back: false,
             knows_source: false,
             may_differ: true,
-            paired_with: None,
+            pairing: None,
         }],
         lacks_consumers: true,
     };
@@ -408,7 +414,7 @@ fn the_second_version_of_these_bodies_matches_its_golden_files() {
                 leads_back: true,
                 knows_source: true,
                 may_differ: false,
-                paired_with: Some(7),
+                pairing: Some(Pairing::With(7)),
             }],
             reach: Reach(vec![(Origin(3), 1_600_000_000_000)]),
             knows_token: true,

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use annulus_coordinator::{Link, LinkName, LinkRole, SourceLink};
+use annulus_coordinator::{Link, LinkName, LinkRole, Pairing, SourceLink};
 use annulus_mutants::{Mutant, planted};
+use annulus_protocol::StandbyLink;
 
 use crate::catalog::wall_ms_of;
 use crate::cluster::Cluster;
@@ -13,13 +14,6 @@ use crate::control::links::HEARTBEAT;
 pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(50);
 /// A node that takes over first waits so long for the last report of its predecessor.
 const TAKEOVER: Duration = Duration::from_millis(500);
-
-/// See [`KnownSource::standby_link`](annulus_protocol::KnownSource::standby_link).
-pub(super) type StandbyLink = Option<(u64, u64)>;
-/// Stands for a standby link that is known to be removed. No link is created at this version, or at the next.
-pub(super) const REMOVED: u64 = 0;
-/// Stands for one that has not yet found its bucket equal to this side.
-const AWAITED: u64 = 1;
 
 const MAY_DIFFER: &str = "the source is a standby of this cluster and may differ from it, so nothing is merged; if `annulus link list` at the source \
     shows a difference, run `annulus link repair` there: `--keep source` drops its own writes and deletes, and `--keep both` brings them here";
@@ -58,13 +52,18 @@ pub(super) fn check_identity(cluster: &Cluster, known: Option<&str>, source: &st
     }
 }
 
+pub(super) fn standby_link(link: &Link, pairing: Pairing) -> StandbyLink {
+    let declared = link.declared;
+    StandbyLink { pairing, declared }
+}
+
 /// Notes which of the source's links makes it a standby of this side. A link that is no standby remembers that when it is gone, until
 /// an operator declares it again.
-pub(super) fn hear_standby_link(known: &mut StandbyLink, link: &Link, theirs: &[SourceLink]) {
+pub(super) fn hear_standby_link(known: &mut Option<StandbyLink>, link: &Link, theirs: &[SourceLink]) {
     let back = theirs.iter().find(|back| back.is_standby && back.leads_back);
-    let is_declared_again = known.is_some_and(|(_, declared)| declared != link.declared);
+    let is_declared_again = known.is_some_and(|known| known.declared != link.declared);
     if back.is_some() || link.role == LinkRole::Standby || is_declared_again {
-        *known = back.map(|back| (back.created, link.declared));
+        *known = back.map(|back| standby_link(link, Pairing::With(back.created)));
     }
 }
 
@@ -76,7 +75,7 @@ pub(super) fn hear_standby_link(known: &mut StandbyLink, link: &Link, theirs: &[
 ///
 /// An uninterrupted link does not wait, because it must bring the last writes of an old primary.
 pub(super) fn check_source_links(
-    known: &mut StandbyLink,
+    known: &mut Option<StandbyLink>,
     is_new: bool,
     (name, link): (&LinkName, &Link),
     theirs: Option<&[SourceLink]>,
@@ -84,10 +83,10 @@ pub(super) fn check_source_links(
     if link.role == LinkRole::Standby {
         return Ok(());
     }
-    let paired = known.map(|(created, _)| created);
-    let is_gone = paired.is_some_and(|created| match theirs {
-        Some(theirs) => theirs.iter().all(|back| back.created != created),
-        None => created == REMOVED || created == AWAITED,
+    let pairing = known.map(|known| known.pairing);
+    let is_gone = pairing.is_some_and(|pairing| match pairing {
+        Pairing::With(created) => theirs.is_some_and(|theirs| theirs.iter().all(|back| back.created != created)),
+        Pairing::Awaited | Pairing::Removed => true,
     });
     let stop = |what| {
         Err(format!(
@@ -95,22 +94,22 @@ pub(super) fn check_source_links(
              nothing here; remove link {name} too, or add it again to take all that the source has written and deleted since"
         ))
     };
-    let has_waited = *known == Some((AWAITED, link.declared));
-    let has_left = is_gone && known.is_some_and(|(_, declared)| declared == link.declared);
+    let has_waited = *known == Some(standby_link(link, Pairing::Awaited));
+    let has_left = is_gone && known.is_some_and(|known| known.declared == link.declared);
     if has_left && !has_waited && !planted(Mutant::UnlinkedStandbyFollowed) {
         return stop("was a standby of this bucket, and has removed that link");
     }
     let standbys = || theirs.into_iter().flatten().filter(|back| back.is_standby);
     let why_wait = |back: &SourceLink| match (back.knows_source, back.leads_back) {
         (false, _) => Some(SOURCE_UNKNOWN),
-        (true, true) if back.may_differ && Some(back.created) != paired => Some(MAY_DIFFER),
+        (true, true) if back.may_differ && pairing != Some(Pairing::With(back.created)) => Some(MAY_DIFFER),
         _ => None,
     };
     if (is_new || is_gone)
         && !planted(Mutant::DifferingStandbyFollowed)
         && let Some(why) = standbys().find_map(why_wait)
     {
-        *known = Some((AWAITED, link.declared));
+        *known = Some(standby_link(link, Pairing::Awaited));
         return Err(why.to_owned());
     }
     if has_waited && standbys().next().is_none() {

@@ -8,14 +8,13 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_coordinator::{Agreed, Confirmed};
-use annulus_protocol::ClusterProgress;
+use annulus_protocol::{ClusterProgress, StandbyLink};
 use annulus_ring::Bucket;
 
 use crate::catalog::{ClusterLink, MAX_PARTS};
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::links::runner::{Runner, Turn, publish_all};
-use crate::control::links::source::StandbyLink;
 use crate::control::links::{HEARTBEAT, Runs, Tools};
 
 /// Each busy part has a connection to the source, and a page in memory.
@@ -41,7 +40,7 @@ const CONFIRMED_BYTES: usize = 512 << 10;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KnownSource {
     pub(super) address: usize,
-    pub(super) standby_link: StandbyLink,
+    pub(super) standby_link: Option<StandbyLink>,
 }
 
 #[derive(Debug)]

@@ -1,14 +1,14 @@
 //! Keeps what a source says about itself.
 
 use annulus_causality::Reach;
-use annulus_coordinator::{Followed, LinkRole, SourceFacts, SourceLink};
+use annulus_coordinator::{Followed, LinkRole, Pairing, SourceFacts, SourceLink};
 use annulus_protocol::{LinkPosition, SourceRole};
 
 use crate::catalog::Catalog;
 use crate::catalog::origins::{consumer_prefix, origin, source_origins};
 use crate::cluster::Cluster;
 use crate::control::links::runner::Runner;
-use crate::control::links::source::{REMOVED, check_source_links, hear_standby_link};
+use crate::control::links::source::{check_source_links, hear_standby_link, standby_link};
 
 /// A link remembers the reach of so many origins.
 const MAX_ORIGINS: usize = 128;
@@ -35,7 +35,10 @@ impl Runner {
             (Some(_), true) => SourceRole::OwnStandby,
             (Some(_), false) => SourceRole::OtherStandby,
         };
-        let is_running = |back: &SourceLink| back.paired_with.is_none_or(|created| created == self.link.created);
+        let is_running = |back: &SourceLink| {
+            back.pairing
+                .is_none_or(|pairing| pairing == Pairing::With(self.link.created))
+        };
         source.follows_back = facts.links.iter().any(|back| back.leads_back && is_running(back));
         (source.origin, source.loss) = (Some(facts.origin), facts.losses.last);
         hear_standby_link(&mut source.standby_link, &self.link, &facts.links);
@@ -67,7 +70,7 @@ impl Runner {
     /// See [`check_source_links`].
     pub(super) fn check_source_links(&mut self, catalog: &Catalog, followed: &Followed) -> Result<(), String> {
         if followed.facts.is_none() && self.has_source_left(catalog, &followed.cluster) {
-            self.progress.source.standby_link = Some((REMOVED, self.link.declared));
+            self.progress.source.standby_link = Some(standby_link(&self.link, Pairing::Removed));
         }
         check_source_links(
             &mut self.progress.source.standby_link,

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_protocol::LinkPosition;
+use annulus_protocol::{LinkPosition, StandbyLink};
 
 use crate::control::links::runner::{Errand, Runner, Step};
-use crate::control::links::source::StandbyLink;
 use crate::control::links::{Runs, Tools};
 
 /// What a part may do in its next turn.
@@ -15,7 +14,7 @@ pub(crate) struct Turn {
     /// The address that answers now.
     pub(crate) address: usize,
     /// What the whole link knows. The part may have rested while that was so.
-    pub(crate) standby_link: StandbyLink,
+    pub(crate) standby_link: Option<StandbyLink>,
     /// The source may hold the request for so long at most.
     pub(crate) longest_wait: Duration,
     /// So many parts share the merges that one link may have in progress.
