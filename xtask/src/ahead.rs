@@ -1,36 +1,53 @@
-//! Builds ahead of time what later checks need, with processor time that the present check leaves unused.
+//! Runs commands ahead of time, with the processor time that the present check leaves unused.
 
+use std::io::{self, PipeReader};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 
-/// Builds that run in the background. Dropping this ends them.
-pub(crate) struct Builds(Vec<Child>);
+/// A command that runs in the background. Dropping this ends it.
+pub(crate) struct Ahead {
+    shown: String,
+    process: Child,
+    output: PipeReader,
+}
 
-impl Builds {
-    /// Failures are ignored. The check that needs a build runs the same command again, and reports them.
-    pub(crate) fn start(root: &Path, commands: impl Iterator<Item = Command>) -> Builds {
-        let start = |command: Command| {
-            let variables = command.get_envs().filter_map(|(name, value)| Some((name, value?)));
-            let mut nice = Command::new("nice");
-            nice.args(["-n", "19"])
-                .arg(command.get_program())
-                .args(command.get_args());
-            nice.envs(variables)
-                .current_dir(root)
-                .stdout(Stdio::null())
-                .stderr(Stdio::null());
-            nice.spawn().ok()
-        };
-        Builds(commands.filter_map(start).collect())
+impl Ahead {
+    pub(crate) fn start(root: &Path, command: &Command) -> Result<Ahead, String> {
+        let shown = format!("{command:?}");
+        let failed = |error| format!("cannot run {shown}: {error}");
+        let (output, writer) = io::pipe().map_err(failed)?;
+        let variables = command.get_envs().filter_map(|(name, value)| Some((name, value?)));
+        let mut nice = Command::new("nice");
+        nice.args(["-n", "19"])
+            .arg(command.get_program())
+            .args(command.get_args())
+            .envs(variables)
+            .current_dir(root)
+            .stdout(writer.try_clone().map_err(failed)?)
+            .stderr(writer);
+        let process = nice.spawn().map_err(failed)?;
+        Ok(Ahead { shown, process, output })
+    }
+
+    /// Waits for the command, and prints its output.
+    pub(crate) fn finish(mut self) -> Result<(), String> {
+        let shown = &self.shown;
+        println!("+ {shown}");
+        let failed = |error| format!("cannot run {shown}: {error}");
+        io::copy(&mut self.output, &mut io::stdout()).map_err(failed)?;
+        let status = self.process.wait().map_err(failed)?;
+        if status.success() {
+            Ok(())
+        } else {
+            Err(format!("{shown} failed: {status}"))
+        }
     }
 }
 
-impl Drop for Builds {
+impl Drop for Ahead {
     fn drop(&mut self) {
-        for child in &mut self.0 {
-            // It has usually ended long ago.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        // It has ended, unless another check has failed.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
     }
 }

@@ -24,6 +24,8 @@ use std::time::Instant;
 
 use clap::{Parser, Subcommand};
 
+use crate::ahead::Ahead;
+
 /// Writes of `kafka-smoke` in CI. It then takes about a minute.
 const KAFKA_WRITES: u32 = 3000;
 
@@ -123,7 +125,7 @@ enum Task {
 fn main() -> ExitCode {
     let result = match Arguments::parse().command {
         Task::Sim { arguments } => return sim::run(&arguments),
-        Task::SimSmoke => sim::smoke(),
+        Task::SimSmoke => sim::smoke(&root()),
         Task::FaultsSmoke => real_processes("scripts/faults"),
         Task::DrillSmoke => real_processes("scripts/drill"),
         Task::ModesSmoke => real_processes("scripts/modes"),
@@ -163,54 +165,79 @@ fn main() -> ExitCode {
     }
 }
 
+type Check = (&'static str, fn() -> Result<(), String>);
+
+/// These keep the processors busy.
+const COMPUTING: [Check; 7] = [
+    ("fmt", fmt),
+    ("tidy", || tidy::check(&root())),
+    ("clippy", clippy),
+    ("doc", doc),
+    ("licences", || licences::check(&root())),
+    ("advisories", || advisories::check(&root())),
+    ("judge", judge),
+];
+
+/// These mostly wait for nodes.
+const WAITING: [Check; 18] = [
+    ("api", api),
+    ("generated", || generated::check(&root())),
+    ("clients", || clients::check(&root())),
+    // The other files have just run.
+    ("released", || released::check(&root(), &["--changed".to_owned()])),
+    ("console", || console::check(&root())),
+    ("monitoring", || console::check_monitoring(&root())),
+    ("kafka-smoke", || clients::check_kafka(&root(), KAFKA_WRITES)),
+    ("backup-smoke", || s3::smoke(&root())),
+    ("package-smoke", package),
+    ("kubernetes-smoke", || kubernetes::smoke(&root())),
+    ("soak", soak),
+    ("bench-smoke", || real_processes("scripts/bench")),
+    ("compare-smoke", compare),
+    ("modes-smoke", || real_processes("scripts/modes")),
+    ("replication-smoke", || real_processes("scripts/replication")),
+    ("faults-smoke", || real_processes("scripts/faults")),
+    ("drill-smoke", || real_processes("scripts/drill")),
+    ("upgrade-smoke", || upgrade::smoke(&root())),
+];
+
 /// Runs all checks, and prints how long each has taken.
 fn ci() -> Result<(), String> {
-    type Check = fn() -> Result<(), String>;
-    let checks: [(&str, Check); 28] = [
-        ("fmt", fmt),
-        ("tidy", || tidy::check(&root())),
-        ("clippy", clippy),
-        ("doc", doc),
-        ("licences", || licences::check(&root())),
-        ("advisories", || advisories::check(&root())),
-        ("judge", judge),
-        ("api", api),
-        ("generated", || generated::check(&root())),
-        ("clients", || clients::check(&root())),
-        // The other files have just run.
-        ("released", || released::check(&root(), &["--changed".to_owned()])),
-        ("console", || console::check(&root())),
-        ("monitoring", || console::check_monitoring(&root())),
-        ("kafka-smoke", || clients::check_kafka(&root(), KAFKA_WRITES)),
-        ("backup-smoke", || s3::smoke(&root())),
-        ("package-smoke", package),
-        ("kubernetes-smoke", || kubernetes::smoke(&root())),
-        ("soak", soak),
-        ("bench-smoke", || real_processes("scripts/bench")),
-        ("compare-smoke", compare),
-        ("modes-smoke", || real_processes("scripts/modes")),
-        ("replication-smoke", || real_processes("scripts/replication")),
-        ("faults-smoke", || real_processes("scripts/faults")),
-        ("drill-smoke", || real_processes("scripts/drill")),
-        ("upgrade-smoke", || upgrade::smoke(&root())),
-        ("fuzz-smoke", || fuzz::smoke(&root(), FUZZ_SECONDS)),
-        ("sim-smoke", sim::smoke),
-        // Last, because it needs a quiet machine.
-        ("instructions", || instructions::check(&root())),
-    ];
-    // Most checks wait for nodes, so the last three can be built meanwhile.
-    let builds = fuzz::build(&root())
-        .into_iter()
-        .chain([sim::for_smoke(&["--seeds", "1"]), instructions::release_build()]);
-    let _builds = ahead::Builds::start(&root(), builds);
-    let mut times = String::new();
-    for (name, check) in checks {
-        let started = Instant::now();
-        check()?;
-        times += &format!("{:>6} s  {name}\n", started.elapsed().as_secs());
-    }
-    print!("All checks have passed:\n{times}");
+    let root = root();
+    let mut times = Times::default();
+    let builds = fuzz::build(&root).into_iter().chain([instructions::release_build()]);
+    let builds = builds
+        .map(|build| Ahead::start(&root, &build))
+        .collect::<Result<Vec<_>, _>>()?;
+    times.of_all(&COMPUTING)?;
+    times.of("building the simulator", || sim::build_for_smoke(&root))?;
+    // The simulator has its own clock, so other load does not change its runs.
+    let simulator = Ahead::start(&root, Command::new("cargo").args(["xtask", "sim-smoke"]))?;
+    times.of_all(&WAITING)?;
+    times.of("rest of sim-smoke", || simulator.finish())?;
+    times.of("rest of the builds", || builds.into_iter().try_for_each(Ahead::finish))?;
+    times.of("fuzz-smoke", || fuzz::smoke(&root, FUZZ_SECONDS))?;
+    // Last, because it needs a quiet machine.
+    times.of("instructions", || instructions::check(&root))?;
+    print!("All checks have passed:\n{}", times.0);
     Ok(())
+}
+
+/// A line for each step that has passed.
+#[derive(Default)]
+struct Times(String);
+
+impl Times {
+    fn of<T>(&mut self, name: &str, step: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+        let started = Instant::now();
+        let result = step()?;
+        self.0 += &format!("{:>6} s  {name}\n", started.elapsed().as_secs());
+        Ok(result)
+    }
+
+    fn of_all(&mut self, checks: &[Check]) -> Result<(), String> {
+        checks.iter().try_for_each(|(name, check)| self.of(name, check))
+    }
 }
 
 fn fmt() -> Result<(), String> {
@@ -242,7 +269,7 @@ fn clippy() -> Result<(), String> {
 }
 
 fn judge() -> Result<(), String> {
-    cargo(&["test", "-p", "annulus-checker", "--test=strong", programs::JUDGE])
+    cargo(&["test", "--workspace", "--test=strong", programs::JUDGE])
 }
 
 fn api() -> Result<(), String> {

@@ -38,7 +38,8 @@ pub(crate) fn target(root: &Path) -> PathBuf {
     root.join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
 }
 
-fn folder(root: &Path) -> PathBuf {
+/// Where the programs are.
+pub(crate) fn folder(root: &Path) -> PathBuf {
     target(root).join("debug")
 }
 
