@@ -1,24 +1,21 @@
-//! The client's public API, with one method for each HTTP endpoint.
+//! The client, its sessions, and the plain requests about keys. Other modules add the methods for their routes.
 
 use std::sync::Arc;
 
-use annulus_api::{Bucket, Cluster, Location, Replication, Ring, RingChange, RingChangeStatus, RingChanges, RingPlan};
 use bytes::Bytes;
 use http::{
-    HeaderMap, HeaderName, HeaderValue, Method, StatusCode,
+    HeaderMap, HeaderName, HeaderValue, Method,
     header::{ACCEPT, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH},
 };
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 
 use crate::{
-    admin::{Buckets, Readiness},
     answer::{CONTEXT, META_PREFIX, SESSION},
     builder::Builder,
     error::Error,
     options::{OnUnknown, Options, Page},
     path,
-    problem::Problem,
     timing::{Listener, Timing},
     touch::lifetime,
     transport::{Call, Kind, Reply, Transport},
@@ -371,207 +368,6 @@ impl Client {
         Ok((reply.listing()?, served))
     }
 
-    /// Declares a bucket. This replaces an earlier declaration: settings that are left out get their defaults. To change only some, use
-    /// [`set_bucket`](Self::set_bucket).
-    ///
-    /// # Errors
-    /// The status is 409 if the bucket contains keys and `n` or their type would change, or if `conflicts` is left out and is not `siblings`.
-    pub async fn declare_bucket(&self, name: &str, bucket: &Bucket) -> Result<(), Error> {
-        let operation = format!("declare bucket {name}");
-        path::writable(&operation, name)?;
-        let body =
-            serde_json::to_vec(&declarable(bucket)).map_err(|error| Error::invalid(&operation, error.to_string()))?;
-        let call = Call {
-            kind: Kind::Write,
-            headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
-            body: body.into(),
-            ..bucket_call(operation, Method::PUT, name)?
-        };
-        self.transport.call(call).await?.expect_success()?;
-        self.transport.kinds.learn_declaration(name, bucket);
-        Ok(())
-    }
-
-    /// Returns a bucket's declaration.
-    ///
-    /// # Errors
-    /// The status is 404 if the bucket is not declared.
-    pub async fn bucket(&self, name: &str) -> Result<Bucket, Error> {
-        let call = bucket_call(format!("bucket {name}"), Method::GET, name)?;
-        let bucket: Bucket = self.transport.call(call).await?.expect_json()?;
-        self.transport.kinds.learn_declaration(name, &bucket);
-        Ok(Bucket {
-            name: name.to_owned(),
-            ..bucket
-        })
-    }
-
-    /// Removes an empty bucket's declaration.
-    ///
-    /// # Errors
-    /// The status is 409 if the bucket contains keys.
-    pub async fn delete_bucket(&self, name: &str) -> Result<(), Error> {
-        let call = bucket_call(format!("delete bucket {name}"), Method::DELETE, name)?;
-        self.transport
-            .call(Call {
-                kind: Kind::Write,
-                ..call
-            })
-            .await?
-            .expect_success()
-            .map(drop)
-    }
-
-    /// Returns all buckets that are declared or hold keys. See [`all_buckets`](Self::all_buckets) if none may be missing.
-    ///
-    /// # Errors
-    /// If no node answered in time.
-    pub async fn buckets(&self) -> Result<Vec<Bucket>, Error> {
-        Ok(self.all_buckets().await?.buckets)
-    }
-
-    /// Returns all buckets that are declared or hold keys, and whether the list is complete.
-    ///
-    /// # Errors
-    /// If no node answered in time.
-    pub async fn all_buckets(&self) -> Result<Buckets, Error> {
-        self.fetch("list buckets", "/v1/buckets".to_owned()).await
-    }
-
-    /// Returns the members, their liveness and the ring's epoch, as the answering node sees them.
-    ///
-    /// # Errors
-    /// If no node answered in time.
-    pub async fn cluster(&self) -> Result<Cluster, Error> {
-        self.fetch("list the members", "/v1/cluster".to_owned()).await
-    }
-
-    /// Returns the ring: all partitions and their owners.
-    ///
-    /// # Errors
-    /// If no node answered in time, or the cluster has not formed.
-    pub async fn ring(&self) -> Result<Ring, Error> {
-        self.fetch("show the ring", "/v1/ring".to_owned()).await
-    }
-
-    /// Returns a key's partition and owners.
-    ///
-    /// # Errors
-    /// As [`ring`](Self::ring).
-    pub async fn locate(&self, bucket: &str, key: impl AsRef<[u8]>) -> Result<Location, Error> {
-        let operation = named("locate", bucket, key.as_ref());
-        let path = path::key("/v1/ring", bucket, key.as_ref()).map_err(|why| Error::invalid(&operation, why))?;
-        self.fetch(&operation, path).await
-    }
-
-    /// Returns what a change of the ring would do. Nothing is changed.
-    ///
-    /// # Errors
-    /// If the change is impossible, or another one is in progress.
-    pub async fn plan_ring(&self, change: &RingChange) -> Result<RingPlan, Error> {
-        let call = ring_call("plan a change of the ring", "/v1/cluster/plan", change)?;
-        self.transport.call(call).await?.expect_json()
-    }
-
-    /// Begins a change of the ring. The returned plan has the change's ID.
-    ///
-    /// # Errors
-    /// As [`plan_ring`](Self::plan_ring). If the outcome is unknown, [`ring_changes`](Self::ring_changes) shows whether it began.
-    pub async fn change_ring(&self, change: &RingChange) -> Result<RingPlan, Error> {
-        let call = Call {
-            kind: Kind::GuardedWrite,
-            ..ring_call("change the ring", "/v1/cluster/changes", change)?
-        };
-        self.transport.call(call).await?.expect_json()
-    }
-
-    /// Returns the changes of the ring, latest first.
-    ///
-    /// # Errors
-    /// As [`ring`](Self::ring).
-    pub async fn ring_changes(&self) -> Result<Vec<RingChangeStatus>, Error> {
-        let changes: RingChanges = self.fetch("ring changes", "/v1/cluster/changes".to_owned()).await?;
-        Ok(changes.changes)
-    }
-
-    /// Returns the state of a change of the ring.
-    ///
-    /// # Errors
-    /// The status is 404 if there is no change with this ID.
-    pub async fn ring_change(&self, id: &str) -> Result<RingChangeStatus, Error> {
-        self.fetch(&format!("ring change {id}"), change_path(id)?).await
-    }
-
-    /// Cancels a change of the ring that has not settled.
-    ///
-    /// # Errors
-    /// The status is 404 if there is no change with this ID, and 409 if it has settled.
-    pub async fn cancel_ring_change(&self, id: &str) -> Result<RingChangeStatus, Error> {
-        let call = Call {
-            kind: Kind::Write,
-            ..call(format!("cancel ring change {id}"), Method::DELETE, change_path(id)?)
-        };
-        self.transport.call(call).await?.expect_json()
-    }
-
-    /// Returns how many writes a node and its co-owners are missing. Use a client with the URL of only that node.
-    ///
-    /// # Errors
-    /// If the node did not answer in time, or the cluster has not formed.
-    pub async fn replication(&self) -> Result<Replication, Error> {
-        self.fetch("replication", "/v1/replication".to_owned()).await
-    }
-
-    /// Makes a node compare its writes with all co-owners and check its stored data now. Use a client with the URL of only
-    /// that node.
-    ///
-    /// # Errors
-    /// As [`replication`](Self::replication).
-    pub async fn repair(&self) -> Result<Replication, Error> {
-        let call = call("repair".to_owned(), Method::POST, "/v1/repair".to_owned());
-        self.transport.call(call).await?.expect_json()
-    }
-
-    /// Checks that a node's process is running, without retries. Use a client with the URL of only that node.
-    ///
-    /// # Errors
-    /// If the node does not answer.
-    pub async fn health(&self) -> Result<(), Error> {
-        self.probe("health").await?.expect_success().map(drop)
-    }
-
-    /// Checks whether a node is ready to serve requests, without retries. Use a client with the URL of only that node.
-    ///
-    /// # Errors
-    /// If the node does not answer.
-    pub async fn ready(&self) -> Result<Readiness, Error> {
-        let reply = self.probe("ready").await?;
-        match reply.status {
-            StatusCode::SERVICE_UNAVAILABLE => Ok(Readiness::NotReady(Problem::decode(reply.status, &reply.body))),
-            _ => reply.expect_success().map(|_| Readiness::Ready),
-        }
-    }
-
-    /// Returns a node's metrics in Prometheus' text format.
-    ///
-    /// # Errors
-    /// If the node does not answer.
-    pub async fn metrics(&self) -> Result<String, Error> {
-        let call = call("metrics".to_owned(), Method::GET, "/metrics".to_owned());
-        let reply = self.transport.call(call).await?.expect_success()?;
-        Ok(String::from_utf8_lossy(&reply.body).into_owned())
-    }
-
-    async fn probe(&self, name: &str) -> Result<Reply, Error> {
-        let call = call(format!("GET /{name}"), Method::GET, format!("/{name}"));
-        self.transport
-            .call(Call {
-                kind: Kind::Probe,
-                ..call
-            })
-            .await
-    }
-
     pub(crate) async fn fetch<T: DeserializeOwned>(&self, operation: &str, path: String) -> Result<T, Error> {
         self.transport
             .call(call(operation.to_owned(), Method::GET, path))
@@ -613,48 +409,6 @@ pub(crate) fn write_call(operation: String, method: Method, path: String, header
         body,
         ..call(operation, method, path)
     }
-}
-
-/// Nodes show some settings of a strong bucket that they refuse in its declaration.
-fn declarable(bucket: &Bucket) -> Bucket {
-    let mut bucket = bucket.clone();
-    if bucket.survives.is_some() && bucket.consistency == Some(crate::Consistency::Strong) {
-        (
-            bucket.r,
-            bucket.w,
-            bucket.sloppy,
-            bucket.durability,
-            bucket.max_siblings,
-        ) = (None, None, None, None, None);
-    }
-    bucket
-}
-
-fn ring_call(operation: &str, path: &str, change: &RingChange) -> Result<Call, Error> {
-    let body = serde_json::to_vec(change).map_err(|error| Error::invalid(operation, error.to_string()))?;
-    Ok(Call {
-        headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
-        body: body.into(),
-        ..call(operation.to_owned(), Method::POST, path.to_owned())
-    })
-}
-
-fn change_path(id: &str) -> Result<String, Error> {
-    if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(Error::invalid(
-            "ring change",
-            format!("invalid ID {id:?}: it must be a number"),
-        ));
-    }
-    Ok(format!("/v1/cluster/changes/{id}"))
-}
-
-pub(crate) fn bucket_call(operation: String, method: Method, name: &str) -> Result<Call, Error> {
-    let path = format!(
-        "/v1/buckets/{}",
-        path::bucket(name).map_err(|why| Error::invalid(&operation, why))?
-    );
-    Ok(call(operation, method, path))
 }
 
 pub(crate) fn write_kind(options: &Options) -> Kind {

@@ -51,6 +51,7 @@ mod answer;
 mod atomic;
 mod backup;
 mod batch;
+mod buckets;
 mod builder;
 mod change;
 mod changes;
@@ -73,6 +74,7 @@ mod patch;
 mod path;
 mod pool;
 mod problem;
+mod ring;
 mod timing;
 mod tls;
 mod touch;
@@ -81,7 +83,7 @@ mod turns;
 mod update;
 mod value;
 
-pub use admin::{Buckets, Readiness};
+pub use admin::Readiness;
 pub use annulus_api::{
     ALL_BUCKETS, Account, AccountChange, AccountLimits, AccountSettings, Affected, Attention, Availability,
     BackupAccess, BackupAccount, BackupPosition, BackupSurvey, Bucket, BucketSize, BucketTraffic, Cluster,
@@ -93,6 +95,7 @@ pub use annulus_api::{
 };
 pub use atomic::{Committed, Line, LineResult};
 pub use batch::{Answer, Operation};
+pub use buckets::Buckets;
 pub use builder::Builder;
 pub use change::Change;
 pub use changes::{Event, Feed, FeedOptions, KeyEvent, KeyState, Part, Removal, Since, Until, Values, Version};

@@ -15,7 +15,8 @@ use http::{
 use rand::RngExt;
 
 use crate::{
-    client::{bucket_call, header},
+    buckets::bucket_call,
+    client::header,
     error::Error,
     options::Options,
     transport::{Call, Reply, Transport},

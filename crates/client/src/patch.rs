@@ -7,7 +7,8 @@ use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
 use serde::{Serialize, Serializer};
 
 use crate::{
-    client::{Client, bucket_call},
+    buckets::bucket_call,
+    client::Client,
     error::Error,
     path,
     transport::{Call, Kind},

@@ -1,0 +1,115 @@
+//! Declares, lists and deletes buckets.
+
+use annulus_api::Bucket;
+use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
+use serde::Deserialize;
+
+use crate::{
+    client::{Client, call},
+    error::Error,
+    path,
+    transport::{Call, Kind},
+};
+
+/// The buckets of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct Buckets {
+    /// The buckets, sorted by name.
+    pub buckets: Vec<Bucket>,
+    /// Whether all of them are here. If too many nodes are down, undeclared buckets can be missing. Nodes of earlier versions never list
+    /// them.
+    #[serde(default)]
+    pub complete: bool,
+}
+
+impl Client {
+    /// Declares a bucket. This replaces an earlier declaration: settings that are left out get their defaults. To change only some, use
+    /// [`set_bucket`](Self::set_bucket).
+    ///
+    /// # Errors
+    /// The status is 409 if the bucket contains keys and `n` or their type would change, or if `conflicts` is left out and is not `siblings`.
+    pub async fn declare_bucket(&self, name: &str, bucket: &Bucket) -> Result<(), Error> {
+        let operation = format!("declare bucket {name}");
+        path::writable(&operation, name)?;
+        let body =
+            serde_json::to_vec(&declarable(bucket)).map_err(|error| Error::invalid(&operation, error.to_string()))?;
+        let call = Call {
+            kind: Kind::Write,
+            headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
+            body: body.into(),
+            ..bucket_call(operation, Method::PUT, name)?
+        };
+        self.transport.call(call).await?.expect_success()?;
+        self.transport.kinds.learn_declaration(name, bucket);
+        Ok(())
+    }
+
+    /// Returns a bucket's declaration.
+    ///
+    /// # Errors
+    /// The status is 404 if the bucket is not declared.
+    pub async fn bucket(&self, name: &str) -> Result<Bucket, Error> {
+        let call = bucket_call(format!("bucket {name}"), Method::GET, name)?;
+        let bucket: Bucket = self.transport.call(call).await?.expect_json()?;
+        self.transport.kinds.learn_declaration(name, &bucket);
+        Ok(Bucket {
+            name: name.to_owned(),
+            ..bucket
+        })
+    }
+
+    /// Removes an empty bucket's declaration.
+    ///
+    /// # Errors
+    /// The status is 409 if the bucket contains keys.
+    pub async fn delete_bucket(&self, name: &str) -> Result<(), Error> {
+        let call = bucket_call(format!("delete bucket {name}"), Method::DELETE, name)?;
+        self.transport
+            .call(Call {
+                kind: Kind::Write,
+                ..call
+            })
+            .await?
+            .expect_success()
+            .map(drop)
+    }
+
+    /// Returns all buckets that are declared or hold keys. See [`all_buckets`](Self::all_buckets) if none may be missing.
+    ///
+    /// # Errors
+    /// If no node answered in time.
+    pub async fn buckets(&self) -> Result<Vec<Bucket>, Error> {
+        Ok(self.all_buckets().await?.buckets)
+    }
+
+    /// Returns all buckets that are declared or hold keys, and whether the list is complete.
+    ///
+    /// # Errors
+    /// If no node answered in time.
+    pub async fn all_buckets(&self) -> Result<Buckets, Error> {
+        self.fetch("list buckets", "/v1/buckets".to_owned()).await
+    }
+}
+
+/// Nodes show some settings of a strong bucket that they refuse in its declaration.
+fn declarable(bucket: &Bucket) -> Bucket {
+    let mut bucket = bucket.clone();
+    if bucket.survives.is_some() && bucket.consistency == Some(crate::Consistency::Strong) {
+        (
+            bucket.r,
+            bucket.w,
+            bucket.sloppy,
+            bucket.durability,
+            bucket.max_siblings,
+        ) = (None, None, None, None, None);
+    }
+    bucket
+}
+
+pub(crate) fn bucket_call(operation: String, method: Method, name: &str) -> Result<Call, Error> {
+    let path = format!(
+        "/v1/buckets/{}",
+        path::bucket(name).map_err(|why| Error::invalid(&operation, why))?
+    );
+    Ok(call(operation, method, path))
+}
