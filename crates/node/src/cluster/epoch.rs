@@ -22,7 +22,7 @@
 //!
 //! - It stores nothing in its replica ([`Store::apply`](crate::data::store::Store::apply)), and does not catch up, hand over hints or delete expired versions.
 //! - Strict requests ignore it. Sloppy reads use its data as that of any [unconfirmed](crate::data::store::confirmation) owner.
-//! - It gives no empty listing unless `r` nodes have answered.
+//! - By default, it gives no empty listing unless `r` nodes have answered.
 //! - It keeps sloppy writes as hints for itself, and its sloppy reads show them. Once its epoch is confirmed, it stores them if it still owns
 //!   their keys, and otherwise gives them to the present owners.
 

@@ -509,11 +509,13 @@ fn page(cx: &Context<'_>, work: &mut ListWork) -> Page {
 }
 
 /// Like a read that finds no value, an empty listing needs `r` nodes if this one may have an old disk. The bucket may have become strong since.
+/// A request that names a quorum is not meant for a strong bucket.
 fn check_emptiness(cluster: &Cluster, work: &ListWork, page: &Page) -> Result<(), Failure> {
     let is_empty = page.keys.is_empty() && page.next.is_none();
-    if is_empty && work.answered.len() < usize::from(work.required) && !cluster.is_epoch_confirmed() {
-        let reason = "the node has restarted, and reaches too few others to say that there are no such keys".to_owned();
-        return Err(Failure::NotReady { reason });
+    let is_unsure = work.answered.len() < usize::from(work.required) && !cluster.is_epoch_confirmed();
+    if is_empty && is_unsure && refuse_quorums(&work.request.options).is_ok() {
+        let reason = "the node has restarted, and reaches too few others to say that there are no such keys; with `sloppy=true`, it lists what it has";
+        return Err(Failure::NotReady { reason: reason.into() });
     }
     Ok(())
 }
