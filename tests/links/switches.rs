@@ -1,5 +1,9 @@
 //! After a switch, exactly one side takes writes. If that is not so, the link says it.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
 use serde_json::json;
 
 use super::differences::proxy;
@@ -184,6 +188,68 @@ fn a_link_that_waits_for_an_emptied_standby_stops_if_that_takes_writes_again() {
         new.await_error("move", "while it may have differed");
         assert_eq!(new.get(0, "/v1/kv/b/k").text(), "v");
     }
+}
+
+/// The link `move` of the new primary has not deleted `b/k`, although the old one has had time to hear of that link.
+fn assert_still_waits(old: &Cluster, new: &Cluster, why: &str) {
+    new.await_error("move", why);
+    // Links ask each other every two seconds.
+    std::thread::sleep(Duration::from_secs(6));
+    assert_eq!(new.get(0, "/v1/kv/b/k").text(), "v", "{}", old.command("link list"));
+    new.await_error("move", why);
+}
+
+#[test]
+fn a_link_for_all_buckets_does_not_count_as_following_a_bucket_for_which_it_waits() {
+    let (old, new) = emptied_standby("b", "*");
+    assert_still_waits(&old, &new, "may differ from it");
+}
+
+#[test]
+fn a_stopped_link_does_not_follow_an_emptied_standby_that_is_used_for_a_third_cluster() {
+    let ((old, new), third) = (emptied_standby("b", "b"), Cluster::start(1));
+    old.command("link remove move");
+    old.follow("other", "b", &third, json!({"standby": true}));
+    assert_still_waits(&old, &new, "while it may have differed");
+}
+
+#[test]
+fn a_new_link_waits_for_a_standby_with_two_links_from_it() {
+    let (old, new) = emptied_primary("*");
+    old.follow("move", "*", &new, json!({"standby": true}));
+    old.follow("single", "b", &new, json!({"standby": true}));
+    old.await_following("move");
+    old.await_following("single");
+    old.command("link verify move");
+    new.follow("move", "*", &old, json!({}));
+    new.await_error("move", "may differ from it");
+    old.command("link remove single");
+    assert_still_waits(&old, &new, "may differ from it");
+    old.command("link repair move --keep source");
+    new.await_following("move");
+    assert_eq!(new.get(0, "/v1/kv/b/k").text(), "v");
+}
+
+#[test]
+fn a_new_link_waits_for_a_standby_that_has_had_a_drill_while_it_was_cut_off() {
+    let (standby, primary) = (Cluster::start(1), Cluster::start(1));
+    standby.write("b/k", "v");
+    let is_cut = Arc::new(AtomicBool::new(false));
+    let cut = Arc::clone(&is_cut);
+    let through_line = json!({"from": [proxy(&primary, move |_| !cut.load(Ordering::Relaxed))], "standby": true});
+    primary.follow("move", "b", &standby, json!({}));
+    primary.await_value("b/k", Some("v"));
+    standby.follow("move", "b", &primary, through_line.clone());
+    standby.await_following("move");
+    is_cut.store(true, Ordering::Relaxed);
+    eventually("the line to fail", || standby.link("move")["state"] == "failing");
+    primary.command("link remove move");
+    standby.command("link promote move");
+    standby.remove("/v1/kv/b/k");
+    standby.follow("move", "b", &primary, through_line);
+    primary.follow("move", "b", &standby, json!({}));
+    primary.await_error("move", "may differ from it");
+    assert_eq!(primary.get(0, "/v1/kv/b/k").text(), "v");
 }
 
 #[test]

@@ -162,32 +162,12 @@ pub struct SourceLink {
 /// What a link knows of the standby link in the other direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pairing {
-    /// It has not yet found its bucket equal to this side.
-    Awaited,
-    /// It has this [`SourceLink::created`]. The link is stopped while its source has no such link.
+    /// The link waits for the one with this [`SourceLink::created`] to find its bucket equal to this side.
+    Awaited(u64),
+    /// The link runs while its source has the one with this [`SourceLink::created`].
     With(u64),
     /// It was removed.
     Removed,
-}
-
-impl Pairing {
-    /// Its encoding. No link is created at the versions 0 and 1.
-    pub fn number(self) -> u64 {
-        match self {
-            Pairing::Removed => 0,
-            Pairing::Awaited => 1,
-            Pairing::With(created) => created,
-        }
-    }
-
-    /// The inverse of [`Pairing::number`].
-    pub fn numbered(number: u64) -> Pairing {
-        match number {
-            0 => Pairing::Removed,
-            1 => Pairing::Awaited,
-            created => Pairing::With(created),
-        }
-    }
 }
 
 /// When nodes of a cluster have lost data. Each loss gets a greater number than those before it, and 0 means none.
@@ -439,7 +419,7 @@ impl SourceLink {
             .map(u8::from),
         );
         if let Some(pairing) = self.pairing {
-            put_varint(out, pairing.number());
+            pairing.encode(out);
         }
     }
 
@@ -450,10 +430,34 @@ impl SourceLink {
             leads_back: flag(reader)?,
             knows_source: flag(reader)?,
             may_differ: flag(reader)?,
-            pairing: flag(reader)?
-                .then(|| reader.varint("link").map(Pairing::numbered))
-                .transpose()?,
+            pairing: flag(reader)?.then(|| Pairing::decode(reader)).transpose()?,
         })
+    }
+}
+
+impl Pairing {
+    /// Appends the encoding to `out`.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let (tag, created) = match *self {
+            Pairing::Awaited(created) => (0, Some(created)),
+            Pairing::With(created) => (1, Some(created)),
+            Pairing::Removed => (2, None),
+        };
+        out.push(tag);
+        created.into_iter().for_each(|created| put_varint(out, created));
+    }
+
+    /// Decodes a pairing.
+    ///
+    /// # Errors
+    /// If the bytes are not one.
+    pub fn decode(reader: &mut Reader) -> Result<Pairing, DecodeError> {
+        match reader.u8("pairing")? {
+            0 => reader.varint("link").map(Pairing::Awaited),
+            1 => reader.varint("link").map(Pairing::With),
+            2 => Ok(Pairing::Removed),
+            _ => Err(reader.malformed("pairing")),
+        }
     }
 }
 

@@ -13,6 +13,7 @@ pub(crate) mod link_state;
 mod links;
 pub(crate) mod origins;
 mod reservations;
+mod shown_links;
 mod table;
 
 use annulus_protocol::{AccessRecord, BucketRecord, ConsumerRecord, Message};

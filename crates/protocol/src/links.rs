@@ -119,6 +119,8 @@ pub struct ClusterProgress {
     pub version: u64,
     /// The [`Link::declared`] that the report is about.
     pub declared: u64,
+    /// The last change of any link that the report has taken into account.
+    pub links_version: u64,
     /// The ID of the source's cluster, once it has answered.
     pub source_cluster: Option<String>,
     /// See [`KnownSource::standby_link`].
@@ -207,8 +209,8 @@ pub struct KnownSource {
     pub loss: u64,
     /// Whether it takes writes.
     pub role: SourceRole,
-    /// Whether it follows this bucket.
-    pub follows_back: bool,
+    /// If it follows this bucket: the [`Link::declared`] here when the link heard that. The bucket may have taken writes before a later declaration.
+    pub follows_back: Option<u64>,
     /// Whether its bucket has shown no key, and is either not declared and without links, or may have been lost.
     pub lacks_bucket: bool,
     /// The link that has made it a standby of this bucket.

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use annulus_causality::{Keep, Origin};
-use annulus_coordinator::{Link, LinkRole, LinkState, LinkTask, Pairing, SourceLink};
+use annulus_causality::Origin;
+use annulus_coordinator::{Link, LinkRole, LinkState};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{LinkProgress, StandbyLink};
+use annulus_protocol::LinkProgress;
 use annulus_ring::Bucket;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -53,50 +53,9 @@ impl Catalog {
             || (due.is_some() && due != progress.checks.basis.equal_as && cluster.all_nodes_support_checks())
     }
 
-    /// This cluster's links for all buckets, as another cluster sees them. `leads_back` gets the ID of a link's source.
-    pub(crate) fn shown_cluster_links(&self, leads_back: impl Fn(&str) -> bool) -> impl Iterator<Item = SourceLink> {
-        self.links().for_all().iter().map(move |link| {
-            let report = self.links().reports().of_cluster(&link.name, link.created);
-            let current = report.filter(|report| report.declared == link.declared);
-            let compared = current.map(|report| Compared {
-                differs: report.differs,
-                is_copying: report.is_copying,
-                order: report.order,
-            });
-            SourceLink {
-                created: link.created,
-                is_standby: link.role == LinkRole::Standby,
-                leads_back: report
-                    .and_then(|report| report.source_cluster.as_deref())
-                    .is_some_and(&leads_back),
-                knows_source: report.is_some_and(|report| report.source_cluster.is_some()),
-                may_differ: may_differ(link, compared),
-                pairing: pairing(link, report.and_then(|report| report.standby_link)),
-            }
-        })
-    }
-
-    /// A link for one bucket, as the bucket of this origin sees it.
-    pub(crate) fn shown_link(&self, cluster: &Cluster, link: &BucketLink, asker: Origin) -> SourceLink {
-        let progress = self.links().progress_of(link);
-        let compared = progress.map(|progress| Compared {
-            differs: progress.checks.difference.is_some(),
-            is_copying: self.is_copying(cluster, link, progress),
-            order: progress.checks.order,
-        });
-        SourceLink {
-            created: link.created,
-            is_standby: link.role == LinkRole::Standby,
-            leads_back: progress.is_some_and(|progress| source_origins(progress).any(|origin| origin == asker)),
-            knows_source: progress.is_some_and(|progress| progress.source_cluster.is_some()),
-            may_differ: may_differ(link, compared),
-            pairing: pairing(link, progress.and_then(|progress| progress.source.standby_link)),
-        }
-    }
-
     /// [`Link::declared`], if the bucket must equal the link's source: nothing else writes to it, and the source does not follow it.
     pub(crate) fn equal_as(&self, link: &BucketLink, progress: &LinkProgress) -> Option<u64> {
-        (self.is_sole_standby(link) && !progress.source.follows_back).then_some(link.declared)
+        (self.is_sole_standby(link) && !link.is_followed_back(progress)).then_some(link.declared)
     }
 
     pub(crate) fn is_sole_standby(&self, link: &BucketLink) -> bool {
@@ -111,32 +70,6 @@ impl Catalog {
         let progress = self.links().positions_so_far(bucket).find(is_of_origin)?;
         progress.checks.lost_token.as_deref().or(progress.position.token())
     }
-}
-
-/// What a link has reported about the comparison with its source.
-struct Compared {
-    differs: bool,
-    is_copying: bool,
-    /// The version of the last order that is finished.
-    order: u64,
-}
-
-/// See [`SourceLink::may_differ`].
-fn may_differ(link: &Link, compared: Option<Compared>) -> bool {
-    let order = link.order.filter(|order| order.version > link.declared);
-    let keeps_both = order.is_some_and(|order| order.task == LinkTask::Repair(Keep::Both));
-    // Each new bucket makes a link for all buckets copy again. An order ends only after all buckets were copied.
-    let is_equal = |compared: Compared| {
-        let has_finished_order = order.is_some_and(|order| order.version <= compared.order);
-        !compared.differs && (has_finished_order || !compared.is_copying)
-    };
-    link.role == LinkRole::Standby && !keeps_both && !compared.is_some_and(is_equal)
-}
-
-/// See [`SourceLink::pairing`].
-fn pairing(link: &Link, standby_link: Option<StandbyLink>) -> Option<Pairing> {
-    let known = standby_link.filter(|_| link.role != LinkRole::Standby);
-    known.map(|known| known.pairing)
 }
 
 /// `reported` is the version of the last report or declaration.

@@ -85,6 +85,11 @@ impl BucketLink {
     pub(crate) fn is_part(&self) -> bool {
         self.covers == Covers::Cluster
     }
+
+    /// Whether the source has said, since the link's last declaration, that it follows the bucket.
+    pub(crate) fn is_followed_back(&self, progress: &LinkProgress) -> bool {
+        progress.source.follows_back == Some(self.declared)
+    }
 }
 
 /// A link for all buckets. It has a part for each bucket that has a [`LinkProgress`].
@@ -183,6 +188,11 @@ impl KnownLinks {
 
     pub(crate) fn reports(&self) -> &LinkReports {
         &self.reports
+    }
+
+    /// The version of the last change of any link.
+    pub(crate) fn version(&self) -> u64 {
+        self.records.iter().map(|record| record.version).max().unwrap_or(0)
     }
 
     pub(crate) fn has_had_any(&self) -> bool {

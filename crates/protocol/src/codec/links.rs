@@ -17,7 +17,7 @@ use crate::links::{
     SourceRole, StandbyLink,
 };
 
-wire_by_itself!(Export);
+wire_by_itself!(Export, Pairing);
 
 impl Wire for Origin {
     fn put(&self, out: &mut Vec<u8>, _: u16) {
@@ -52,16 +52,6 @@ impl Wire for Reach {
 
     fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
         Wire::read(reader, what, protocol).map(Reach)
-    }
-}
-
-impl Wire for Pairing {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
-        put_varint(out, self.number());
-    }
-
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
-        reader.varint(what).map(Pairing::numbered)
     }
 }
 
@@ -235,6 +225,7 @@ wire_struct!(ClusterProgress {
     created,
     version,
     declared,
+    links_version,
     source_cluster,
     standby_link,
     source_error,

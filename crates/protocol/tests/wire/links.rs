@@ -111,7 +111,7 @@ fn progress() -> LinkProgress {
             origin: Some(Origin(1)),
             loss: 30,
             role: SourceRole::OwnStandby,
-            follows_back: true,
+            follows_back: Some(8),
             lacks_bucket: false,
             standby_link: Some(StandbyLink {
                 pairing: Pairing::With(4),
@@ -134,6 +134,7 @@ pub(crate) fn cluster_samples() -> [Message; 3] {
         created: 8,
         version: 10,
         declared: 9,
+        links_version: 10,
         standby_link: Some(StandbyLink {
             pairing: Pairing::With(4),
             declared: 8,

@@ -16,7 +16,8 @@ pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const TAKEOVER: Duration = Duration::from_millis(500);
 
 const MAY_DIFFER: &str = "the source is a standby of this cluster and may differ from it, so nothing is merged; if `annulus link list` at the source \
-    shows a difference, run `annulus link repair` there: `--keep source` drops its own writes and deletes, and `--keep both` brings them here";
+    shows a difference, run `annulus link repair` there: `--keep source` drops its own writes and deletes, and `--keep both` brings them here; \
+    if it has two links from this cluster for one bucket, remove one first";
 const SOURCE_UNKNOWN: &str = "the source is a standby that has not yet reached the cluster that it follows; that may be this one, and it may differ \
     from it, so nothing is merged; `annulus link list` at the source says why its link is failing";
 
@@ -71,7 +72,7 @@ pub(super) fn hear_standby_link(known: &mut Option<StandbyLink>, link: &Link, th
 ///
 /// - A link stops if the source was a standby of this side, and has removed that link. Its operator may empty it now.
 /// - A new or restarted link waits while the source is such a standby and may differ, or is a standby that has never reached its own source.
-///   It stops if the source takes writes again meanwhile.
+///   It stops if that link is promoted or removed meanwhile, unless another one makes the source a standby of this side.
 ///
 /// An uninterrupted link does not wait, because it must bring the last writes of an old primary.
 pub(super) fn check_source_links(
@@ -86,38 +87,41 @@ pub(super) fn check_source_links(
     let pairing = known.map(|known| known.pairing);
     let is_gone = pairing.is_some_and(|pairing| match pairing {
         Pairing::With(created) => theirs.is_some_and(|theirs| theirs.iter().all(|back| back.created != created)),
-        Pairing::Awaited | Pairing::Removed => true,
+        Pairing::Awaited(_) | Pairing::Removed => true,
     });
+    let standbys = || theirs.into_iter().flatten().filter(|back| back.is_standby);
     let stop = |what| {
         Err(format!(
             "the source {what}; nothing is merged any more, so that emptying it deletes \
              nothing here; remove link {name} too, or add it again to take all that the source has written and deleted since"
         ))
     };
-    let has_waited = *known == Some(standby_link(link, Pairing::Awaited));
-    let has_left = is_gone && known.is_some_and(|known| known.declared == link.declared);
-    if has_left && !has_waited && !planted(Mutant::UnlinkedStandbyFollowed) {
-        return stop("was a standby of this bucket, and has removed that link");
+    let since_declaration = pairing.filter(|_| known.is_some_and(|known| known.declared == link.declared));
+    match since_declaration {
+        Some(Pairing::Awaited(created)) if !standbys().any(|back| back.created == created || back.leads_back) => {
+            return stop("was a standby, and has been promoted or unlinked while it may have differed");
+        }
+        Some(Pairing::With(_) | Pairing::Removed) if is_gone && !planted(Mutant::UnlinkedStandbyFollowed) => {
+            return stop("was a standby of this bucket, and has removed that link");
+        }
+        _ => {}
     }
-    let standbys = || theirs.into_iter().flatten().filter(|back| back.is_standby);
-    let why_wait = |back: &SourceLink| match (back.knows_source, back.leads_back) {
-        (false, _) => Some(SOURCE_UNKNOWN),
-        (true, true) if back.may_differ && pairing != Some(Pairing::With(back.created)) => Some(MAY_DIFFER),
-        _ => None,
-    };
-    if (is_new || is_gone)
-        && !planted(Mutant::DifferingStandbyFollowed)
-        && let Some(why) = standbys().find_map(why_wait)
-    {
-        *known = Some(standby_link(link, Pairing::Awaited));
-        return Err(why.to_owned());
+    if !(is_new || is_gone) {
+        return Ok(());
     }
-    if has_waited && standbys().next().is_none() {
-        return stop("was a standby, and has been promoted or unlinked while it may have differed");
-    }
-    if has_waited && !standbys().any(|back| back.leads_back) {
+    let own = standbys().find(|back| back.leads_back);
+    let differs =
+        |back: &SourceLink| back.leads_back && back.may_differ && pairing != Some(Pairing::With(back.created));
+    let unknown = standbys().find(|back| !back.knows_source);
+    let why = standbys().any(differs).then_some(MAY_DIFFER);
+    match (why.or(unknown.map(|_| SOURCE_UNKNOWN)), own.or(unknown)) {
+        (Some(why), Some(awaited)) if !planted(Mutant::DifferingStandbyFollowed) => {
+            *known = Some(standby_link(link, Pairing::Awaited(awaited.created)));
+            return Err(why.to_owned());
+        }
         // The source has turned out to follow another cluster.
-        *known = None;
+        (_, None) if matches!(pairing, Some(Pairing::Awaited(_))) => *known = None,
+        _ => {}
     }
     Ok(())
 }

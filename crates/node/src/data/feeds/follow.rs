@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::backup::backup_reply;
 use crate::catalog::Record;
-use crate::catalog::origins::{origin, origins_in};
+use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
 use crate::data::{Context, DataPath};
 use crate::requester::Requester;
@@ -115,11 +115,6 @@ fn source_facts(
 ) -> Result<SourceFacts, Failure> {
     let cluster = cx.cluster;
     let bucket = &request.bucket;
-    let for_all = cx
-        .catalog
-        .shown_cluster_links(|source| origins_in(Some(source), bucket).any(|origin| origin == receiver));
-    let single = cx.catalog.links().of_bucket(bucket).filter(|link| !link.is_part());
-    let links = single.map(|link| cx.catalog.shown_link(cluster, link, receiver));
     Ok(SourceFacts {
         origin: origin(cluster, bucket, cx.catalog.bucket_config(cluster, bucket).placement)?,
         losses: cx.store.losses.of_cluster,
@@ -128,7 +123,7 @@ fn source_facts(
             .buckets()
             .get(bucket)
             .is_some_and(|record| !record.is_removed()),
-        links: links.chain(for_all).collect(),
+        links: cx.catalog.shown_links(cluster, bucket, receiver),
         reach: cx.catalog.links().reach_of(bucket),
         knows_token: match (&request.since, page) {
             (Since::Token(token), None) => is_place_known || cx.store.knows_token(cluster, bucket, token),

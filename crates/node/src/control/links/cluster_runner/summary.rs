@@ -170,6 +170,7 @@ impl ClusterRunner {
             .count() as u64;
         let warning = self.warning(control);
         let progress = &mut self.progress;
+        progress.links_version = catalog.links().version();
         (progress.error, progress.warning, progress.differs) = (error, warning, differs);
         progress.is_copying = is_copying || !self.declarations.are_done() || (!has_all_parts && is_unsure);
         progress.current_at_ms = progress.current_at_ms.max(current_at_ms);
