@@ -2,7 +2,9 @@
 
 use std::{rc::Rc, time::Duration};
 
-use annulus_coordinator::{ChangesPage, ChangesRequest, Event, KeyState, MAX_CHANGES, Part, Request, Since, Values};
+use annulus_coordinator::{
+    ChangesPage, ChangesRequest, Event, Failure, KeyState, MAX_CHANGES, Part, Request, Since, Values,
+};
 use annulus_ring::{Bucket, Key};
 use bytes::Bytes;
 use http::StatusCode;
@@ -16,7 +18,7 @@ use crate::{
     conditions::ReadConditions,
     gate::Entered,
     parameters::invalid,
-    problem::Handled,
+    problem::{Handled, Problem},
     response::Response,
     state::{Connection, Service},
 };
@@ -56,8 +58,7 @@ pub(super) async fn until_changed<S: Service>(
         limit: MAX_CHANGES,
         wait: Duration::ZERO,
     };
-    let page = expect_page(connection.ask(Request::Changes(request.clone())).await)?;
-    request.since = Since::Token(page.token.clone());
+    request.since = present(connection, &request).await?;
     // The value may have changed before the token.
     let mut response = answer().await?;
     drop(entered);
@@ -72,6 +73,12 @@ pub(super) async fn until_changed<S: Service>(
         let Some(reply) = connection.wait_for(reply).await else {
             break;
         };
+        if let Err(Failure::FeedTokenTooOld { .. }) = reply {
+            // The client knows nothing of this token.
+            request.since = present(connection, &request).await?;
+            response = answer().await?;
+            continue;
+        }
         let page = expect_page(reply)?;
         has_changed = differs(&page, &key, &read.conditions).unwrap_or(has_changed);
         if has_changed {
@@ -83,6 +90,17 @@ pub(super) async fn until_changed<S: Service>(
         request.since = Since::Token(page.token.clone());
     }
     Ok(response)
+}
+
+/// The present place in the feed of this request.
+async fn present<S: Service>(connection: &Rc<Connection<S>>, request: &ChangesRequest) -> Result<Since, Problem> {
+    let request = ChangesRequest {
+        since: Since::Now,
+        wait: Duration::ZERO,
+        ..request.clone()
+    };
+    let page = expect_page(connection.ask(Request::Changes(request)).await)?;
+    Ok(Since::Token(page.token.clone()))
 }
 
 /// Whether the key's last state in this page differs from what the client knows. `None` if the page does not have the key.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use annulus_coordinator::Request;
+use annulus_coordinator::{Failure, Request};
 use annulus_http::Limits;
 
 use crate::support::{Client, Server, test, test_with};
@@ -53,6 +53,18 @@ fn read_waits_until_the_value_changes() {
         let (mut client, _) = wait_for_change(server).await;
         server.ask("DELETE /v1/kv/b/k", b"").await;
         client.response(HEAD).await.problem(404, "no-such-key");
+    });
+}
+
+#[test]
+fn read_goes_on_waiting_if_its_place_in_the_feed_is_lost() {
+    test(async |server| {
+        let (mut client, _) = wait_for_change(server).await;
+        let detail = "all owners were replaced".to_owned();
+        server.node.changes.fail(Failure::FeedTokenTooOld { detail });
+        server.node.changes.is_awaited().await;
+        server.put("/v1/kv/b/k", b"two").await;
+        assert_eq!(client.response(HEAD).await.text(), "two");
     });
 }
 

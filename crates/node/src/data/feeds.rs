@@ -24,7 +24,7 @@ use std::time::Duration;
 use annulus_causality::Instant;
 use annulus_coordinator::{ChangesRequest, Values};
 use annulus_protocol::{Message, Pull, PullFrom, Pulled, Refusal};
-use annulus_ring::NodeId;
+use annulus_ring::{NodeId, Stage, Topology};
 use annulus_storage::LogPosition;
 use bytes::Bytes;
 
@@ -46,6 +46,9 @@ const PACE: Duration = Duration::from_millis(5);
 /// cost a packet for each client.
 const DELAY_PER_CLIENT: Duration = Duration::from_micros(500);
 const LONGEST_DELAY: Duration = Duration::from_millis(20);
+
+/// In the last stages of a change of the ring, a waiting request is answered after this time. Only then can a reader learn where new owners could go on.
+const WHILE_OWNERS_CHANGE: Duration = Duration::from_millis(500);
 
 /// A node refuses to keep more waiting requests.
 const MAX_WAITING: usize = 16_384;
@@ -177,6 +180,11 @@ impl Feeds {
                 if self.waiting.is_empty() {
                     self.looked_to = cx.store.replica.log_end();
                 }
+                let change = cluster.topology().and_then(Topology::change);
+                let deadline = match change.map(|change| change.stage) {
+                    Some(Stage::WritingBoth | Stage::ReadingNew) => deadline.min(now + WHILE_OWNERS_CHANGE),
+                    _ => deadline,
+                };
                 self.deadlines.insert((deadline, asker));
                 self.waiting.insert(asker, Waiting { pull, deadline });
             }

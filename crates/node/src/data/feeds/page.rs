@@ -340,7 +340,10 @@ impl DataPath {
             };
             self.feeds.delay(next, 1 + work.also.len(), now);
         }
-        for (requester, wait_until) in std::iter::once((task.requester, now)).chain(work.also) {
+        // Sources answer early while owners change. Links and backups ask again by themselves.
+        let goes_on = work.position.is_some() && work.request.values.are_shown();
+        let first = (task.requester, if goes_on { work.wait_until } else { now });
+        for (requester, wait_until) in std::iter::once(first).chain(work.also) {
             match &page {
                 Ok(page) if is_empty && wait_until > now => {
                     let request = ChangesRequest {
