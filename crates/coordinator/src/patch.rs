@@ -74,9 +74,7 @@ impl BucketPatch {
         let has_own_n = regions.is_none() && present.regions.is_none();
         // A level that is the default follows it if the bucket gets or loses its regions.
         let default = present.regions.as_ref().map_or(Level::Quorum, |_| Level::LocalQuorum);
-        // After a cancelled move, a level may name more copies than the bucket has. Requests then wait for all.
-        let possible = |level: Level| level.required(present.n).map_or(Level::All, |_| level);
-        let chosen = |level| Some(possible(level)).filter(|level| *level != default);
+        let chosen = |level| Some(level).filter(|level| *level != default);
         let consistency = self
             .consistency
             .over(config.placement.is_strong().then_some(Consistency::Strong));

@@ -377,8 +377,15 @@ pub(super) fn bucket_view(
     if let Some(Shape::Anywhere(_)) = shape {
         (config.r, config.w) = (config.r.without_regions(), config.w.without_regions());
     }
+    let n = shape.as_ref().map_or(0, Shape::copies);
+    // After a move, a level may name more copies than the bucket has. Requests then wait for all, and no declaration could repeat that level.
+    for level in [&mut config.r, &mut config.w] {
+        if matches!(*level, Level::Count(count) if shape.is_some() && count > n) {
+            *level = Level::All;
+        }
+    }
     BucketView {
-        n: shape.as_ref().map_or(0, Shape::copies),
+        n,
         survives: placement.is_strong().then(|| survives(cluster, shape.as_ref())),
         regions: regions.cloned(),
         change: topology
