@@ -83,6 +83,26 @@ fn a_declared_bucket_keeps_its_shape() {
 }
 
 #[test]
+fn an_import_does_not_move_a_bucket_that_has_moved_without_a_declaration() {
+    let cluster = Cluster::start(1);
+    assert_eq!(cluster.put(0, "/v1/kv/logs/old", b"v").status, 204);
+    let moved = cluster.request(
+        0,
+        "POST",
+        "/v1/cluster/changes",
+        &[],
+        br#"{"regions":{"logs":{"default":1}}}"#,
+    );
+    assert_eq!(moved.status, 202, "{}", moved.text());
+    let path = archive(&cluster, &json!({"logs": {"n": 3}}), &[entry("logs", "k", &["v"])]);
+    let (status, said) = command(&cluster, &["import", &path]);
+    assert!(
+        status == Some(1) && said.contains("it has keys, and would get another"),
+        "{said}"
+    );
+}
+
+#[test]
 fn a_copy_needs_a_source_and_an_empty_target() {
     let cluster = Cluster::start(1);
     declare(&cluster, "from", &json!({"conflicts": "lww"}));

@@ -70,6 +70,7 @@ impl Plan {
     async fn check(client: &Client, buckets: &[Archived<'_>]) -> Result<Self, Failure> {
         // The archive may come from a cluster with more copies.
         let copies = u8::try_from(client.ring().await?.n).unwrap_or(u8::MAX);
+        let mut listed = None;
         let (mut targets, mut declarations) = (BTreeMap::new(), Vec::new());
         for bucket in buckets {
             let present = declaration_of(client, bucket.name).await?;
@@ -78,7 +79,11 @@ impl Plan {
             let declaration = present.as_ref().or(new.as_ref());
             bucket.check_fits(declaration)?;
             if let Some(new) = &new {
-                bucket.check_can_declare(client, new, copies).await?;
+                if listed.is_none() {
+                    listed = Some(client.buckets().await?);
+                }
+                let listed = listed.iter().flatten().find(|listed| listed.name == bucket.name);
+                bucket.check_can_declare(client, new, listed, copies).await?;
             }
             if bucket.needs.is_some() || new.is_some() {
                 bucket.check_takes_writes(client).await?;
@@ -261,7 +266,14 @@ impl Archived<'_> {
     }
 
     /// Checks that the cluster has the regions of a new declaration, and that it does not move or reinterpret keys that exist.
-    async fn check_can_declare(&self, client: &Client, new: &Bucket, copies: u8) -> Result<(), Failure> {
+    /// `listed` has the bucket's present shape. It can have moved without a declaration.
+    async fn check_can_declare(
+        &self,
+        client: &Client,
+        new: &Bucket,
+        listed: Option<&Bucket>,
+        copies: u8,
+    ) -> Result<(), Failure> {
         let refuse = |why: String| {
             Err(Failure::Failed {
                 message: format!(
@@ -284,11 +296,12 @@ impl Archived<'_> {
                 }
             }
         }
-        let is_usual = new.regions.is_none()
-            && !is_strong(Some(new))
-            && new.n.is_none_or(|n| n == copies)
-            && conflicts_of(Some(new)) == Conflicts::Siblings;
-        if !is_usual && has_keys(client, self.name).await? {
+        let keeps_shape = match (&new.regions, listed.and_then(|listed| listed.regions.as_ref())) {
+            (None, None) => new.n.unwrap_or(copies) == listed.and_then(|listed| listed.n).unwrap_or(copies),
+            (new, present) => new.as_ref() == present,
+        };
+        let keeps_keys = keeps_shape && !is_strong(Some(new)) && conflicts_of(Some(new)) == Conflicts::Siblings;
+        if !keeps_keys && has_keys(client, self.name).await? {
             return refuse(
                 "it has keys, and would get another `n`, `regions`, `consistency` or `conflicts`".to_owned(),
             );
@@ -398,6 +411,16 @@ pub(crate) async fn try_put(
 
 /// The declaration for a cluster that keeps at most so many copies. That limit does not apply to a bucket with regions.
 fn within(declaration: Bucket, most: u8) -> Bucket {
+    // After a move, a level may name more copies than the bucket has. It means all.
+    let possible = |quorum: Quorum| match (quorum, declaration.n) {
+        (Quorum::Count(count), Some(n)) if count.get() > n => Quorum::All,
+        _ => quorum,
+    };
+    let declaration = Bucket {
+        r: declaration.r.map(possible),
+        w: declaration.w.map(possible),
+        ..declaration
+    };
     if declaration.regions.is_some() {
         return declaration;
     }
@@ -436,6 +459,11 @@ mod tests {
             ..declaration.clone()
         };
         assert_eq!(within(regional.clone(), 2), regional);
+        let moved = Bucket {
+            n: Some(2),
+            ..declaration.clone()
+        };
+        assert_eq!(within(moved, 3).w, Some(Quorum::All));
         let smaller = within(declaration, 2);
         assert_eq!((smaller.n, smaller.r, smaller.w), (Some(2), count(1), None));
     }
