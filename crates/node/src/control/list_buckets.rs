@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use annulus_coordinator::{Agreed, Answer, BackupSurvey, BucketView, BucketsView, Inventory, Level, Mode, Reply};
 use annulus_protocol::Message;
-use annulus_ring::{Bucket, NodeId};
+use annulus_ring::{Bucket, NodeId, Placement};
 
 use crate::catalog::{Catalog, default_config};
 use crate::cluster::Cluster;
@@ -252,24 +252,16 @@ fn undeclared_buckets(control: &Control<'_>, after: Option<&Bucket>) -> BucketsP
 
 fn buckets_view(cluster: &Cluster, catalog: &Catalog, work: BucketsWork) -> BucketsView {
     let defaults = default_config(cluster.usual_placement());
-    // Those that have moved live on other nodes than the ones whose answers count.
-    let rings = cluster
-        .topology()
-        .into_iter()
-        .flat_map(|topology| [topology.ring(), topology.final_ring()]);
-    let moved = rings.flat_map(|ring| {
-        let usual = ring.shape_of(ring.usual_placement());
-        let branches = ring
-            .layout()
-            .branches()
-            .filter(|branch| branch.declared() == ring.usual_placement());
-        let elsewhere = branches.filter(move |branch| ring.shape_of(*branch) != usual);
-        elsewhere.flat_map(|branch| ring.layout().buckets_in(branch).cloned())
-    });
+    // A bucket that has moved lives on other nodes than the ones whose answers count. If it was deleted, it is listed only if it may have keys.
+    let is_gone = |bucket: &Bucket| {
+        let placement = || catalog.bucket_config(cluster, bucket).placement;
+        catalog.buckets().get(bucket).is_some() && are_quorums_in(cluster, placement(), &work.complete)
+    };
+    let moved = moved_buckets(cluster).filter(|bucket| catalog.buckets().config(bucket).is_none() && !is_gone(bucket));
     let undeclared = work
         .found
         .into_iter()
-        .chain(moved)
+        .chain(moved.cloned())
         .map(|bucket| (bucket, defaults.clone(), false));
     let declared = catalog.buckets().declared();
     let declared = declared.map(|(bucket, config)| (bucket.clone(), config.clone(), true));
@@ -285,20 +277,35 @@ fn buckets_view(cluster: &Cluster, catalog: &Catalog, work: BucketsWork) -> Buck
         .collect();
     BucketsView {
         buckets: buckets.into_values().collect(),
-        is_complete: are_quorums_in(cluster, &work.complete),
+        is_complete: are_quorums_in(cluster, cluster.usual_placement(), &work.complete),
     }
 }
 
-/// Whether these nodes include a quorum of the owners of each partition of undeclared buckets.
-fn are_quorums_in(cluster: &Cluster, nodes: &BTreeMap<NodeId, u64>) -> bool {
+/// The buckets that were split off from the usual placement, and have another shape in either ring of a change.
+fn moved_buckets(cluster: &Cluster) -> impl Iterator<Item = &Bucket> {
+    let rings = cluster
+        .topology()
+        .into_iter()
+        .flat_map(|topology| [topology.ring(), topology.final_ring()]);
+    rings.flat_map(|ring| {
+        let usual = ring.shape_of(ring.usual_placement());
+        let branches = ring
+            .layout()
+            .branches()
+            .filter(|branch| branch.declared() == ring.usual_placement());
+        let elsewhere = branches.filter(move |branch| ring.shape_of(*branch) != usual);
+        elsewhere.flat_map(|branch| ring.layout().buckets_in(branch))
+    })
+}
+
+/// Whether these nodes include a quorum of the owners of each partition of a placement.
+fn are_quorums_in(cluster: &Cluster, placement: Placement, nodes: &BTreeMap<NodeId, u64>) -> bool {
     let Some(topology) = cluster.topology() else {
         return false;
     };
     let ring = topology.ring();
     (0..ring.partitions().count()).all(|index| {
-        let owners = ring
-            .preference_list(ring.partitions().id(ring.usual_placement(), index))
-            .owners;
+        let owners = ring.preference_list(ring.partitions().id(placement, index)).owners;
         let answered = owners.iter().filter(|&owner| nodes.contains_key(owner)).count();
         let n = u8::try_from(owners.len()).unwrap_or(u8::MAX);
         Level::Quorum

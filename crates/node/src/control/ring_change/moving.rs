@@ -182,7 +182,7 @@ fn check_not_strong(catalog: &Catalog, buckets: &BTreeSet<Bucket>) -> Result<(),
 fn no_splits_left() -> Failure {
     Failure::LimitReached {
         detail: format!(
-            "buckets have left a shared placement {MAX_SPLITS} times, and that is the limit; those that have moved before can move again; for this \
+            "buckets have left a shared placement {MAX_SPLITS} times, and that is the limit; those that have moved alone before can move again; for this \
              one, declare another bucket, and copy the keys with `annulus bucket copy`"
         ),
     }

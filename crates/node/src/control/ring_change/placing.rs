@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use annulus_coordinator::{BucketSpec, Consistency, Failure};
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::{Bucket, Member, NodeId, Placement, Regions, Ring, Shape, Topology};
+use annulus_ring::{Bucket, MAX_SPLITS, Member, NodeId, Placement, Regions, Ring, Shape, Topology};
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
@@ -23,6 +23,9 @@ use crate::control::ring_change::{RingChanges, Wish, busy, check_voters};
 
 /// A declaration that waits for the end of a change looks at the time once a second. It gives up so long before its deadline, or its client would do so first.
 const ANSWER_BEFORE: Duration = Duration::from_millis(1500);
+
+/// A deleted bucket that has moved with others needs a split to get the default shape again. After so many, it keeps its shape: the rest are for buckets with keys.
+const SPLITS_FOR_DELETES: usize = MAX_SPLITS as usize / 4;
 
 const GROUPS_ARE_CLOSED: &str =
     "the groups that the bucket would get are closed; they open when all nodes are up, and none knows a bucket in them";
@@ -278,7 +281,14 @@ fn needs_of_removal(control: &Control<'_>, bucket: &Bucket) -> Result<Needs, Fai
     if control.catalog.buckets().config(bucket).is_none() {
         return Ok(Needs::Nothing);
     }
-    needs_of_return(control, bucket, control.cluster.replicas())
+    let (cluster, only_this) = (&*control.cluster, BTreeSet::from([bucket.clone()]));
+    let layout = cluster.formed()?.topology.final_ring().layout();
+    let branch = layout.placement_of(bucket, cluster.usual_placement());
+    let needs_split = !is_alone(control.catalog, layout, branch, &only_this);
+    if needs_split && usize::from(layout.partitions().splits()) >= SPLITS_FOR_DELETES {
+        return Ok(Needs::Nothing);
+    }
+    needs_of_return(control, bucket, cluster.replicas())
 }
 
 /// A bucket that was once split off from the placement with so many copies returns to its branch. That must then have the same shape.

@@ -333,6 +333,74 @@ fn readers_of_feeds_go_on_through_every_move() {
     }
 }
 
+#[test]
+fn a_reader_that_waits_goes_on_when_all_owners_are_replaced() {
+    let mut world = two_regions();
+    declare(&mut world, "carts", regions(&[("eu", 2)], None)).unwrap();
+    world = with_keys(world);
+    world.advance(6 * SECOND);
+    let waiting = ChangesRequest {
+        bucket: carts(),
+        wait: 60 * SECOND,
+        ..crate::feeds::request(changes(&mut world, "carts", Since::Beginning).1)
+    };
+    let readers = ["n1", "n2"].map(|node| world.send(id(node), Request::Changes(waiting.clone())));
+    declare(&mut world, "carts", regions(&[("us", 2)], None)).unwrap();
+    world.advance(30 * SECOND);
+    assert_eq!(stage(&world, "n1"), None);
+    store(&mut world, "n2", "late", "v", strict()).unwrap();
+    world.advance(2 * SECOND);
+    for reader in readers {
+        let reply = world.reply(reader);
+        let is_late = |event: &Event| matches!(event, Event::Key(event) if event.key == key("late"));
+        assert!(
+            matches!(&reply, Some(Ok(Answer::Changes(page))) if page.events.iter().any(is_late)),
+            "{reply:?}"
+        );
+    }
+}
+
+fn listed(world: &mut World) -> Vec<String> {
+    match world.ask(id("n1"), Request::ListBuckets) {
+        Ok(Answer::Buckets(view)) => view.buckets.iter().map(|view| view.bucket.to_string()).collect(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn deleted_buckets_are_not_listed_and_leave_splits_for_others() {
+    let mut world = World::with(3, |settings| {
+        settings.partitions = annulus_ring::Partitions::new(8).unwrap()
+    });
+    let names: Vec<String> = (10..30).map(|number| format!("b{number}")).collect();
+    for name in &names {
+        declare(&mut world, name, BucketSpec::default()).unwrap();
+    }
+    let change = annulus_api::RingChange {
+        n: names.iter().map(|name| (name.clone(), 2)).collect(),
+        ..annulus_api::RingChange::default()
+    };
+    world.ask(id("n1"), Request::ChangeRing(change)).unwrap();
+    for (done, name) in names.iter().enumerate() {
+        world.advance(20 * SECOND);
+        world
+            .ask(id("n1"), Request::DropBucket(Bucket::parse(name).unwrap()))
+            .unwrap();
+        assert_eq!(listed(&mut world), names[done + 1..]);
+    }
+    assert_eq!(
+        world.node(id("n1")).topology().unwrap().ring().partitions().splits(),
+        16
+    );
+    world
+        .ask(id("n1"), put("b29", "k", "v", None, Options::default()))
+        .unwrap();
+    assert_eq!(
+        (listed(&mut world), owner_count(&mut world, "b29")),
+        (vec!["b29".to_owned()], 2)
+    );
+}
+
 fn patch_carts(world: &mut World, patch: BucketPatch) -> BucketView {
     match world.ask(id("n1"), Request::PatchBucket(carts(), Box::new(patch))) {
         Ok(Answer::Bucket(view)) => view,
@@ -383,6 +451,7 @@ fn a_bucket_can_be_patched_after_a_cancelled_move_has_left_it_too_high_a_level()
         .ask(id("n1"), Request::CancelRingChange(change.to_string()))
         .unwrap();
     settle(&mut world);
+    assert_eq!(view(&mut world).config.w, Level::All);
     let view = patch_carts(
         &mut world,
         BucketPatch {
