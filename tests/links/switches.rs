@@ -206,6 +206,57 @@ fn a_link_for_all_buckets_does_not_count_as_following_a_bucket_for_which_it_wait
 }
 
 #[test]
+fn a_bucket_goes_on_waiting_when_its_standby_link_is_replaced_by_one_for_all_buckets() {
+    let (old, new) = emptied_standby("b", "*");
+    old.follow("all", "*", &new, json!({"standby": true}));
+    old.await_following("all");
+    old.command("link remove move");
+    assert_still_waits(&old, &new, "may differ from it");
+    old.command("link repair all --keep source");
+    new.await_following("move");
+    assert_eq!(new.get(0, "/v1/kv/b/k").text(), "v");
+}
+
+#[test]
+fn links_in_both_directions_are_replaced_by_links_for_all_buckets() {
+    let (primary, standby) = (Cluster::start(1), Cluster::start(1));
+    primary.write("b/k", "v");
+    standby.follow("single", "b", &primary, json!({"standby": true}));
+    primary.follow("single", "b", &standby, json!({}));
+    primary.await_following("single");
+    standby.follow_all(&primary);
+    primary.follow("dr", "*", &standby, json!({}));
+    primary.await_error("dr", "remove the older one");
+    for cluster in [&standby, &primary] {
+        cluster.command("link remove single");
+    }
+    primary.await_following("dr");
+    standby.command("link switch dr");
+    standby.write("b/k", "later");
+    primary.await_value("b/k", Some("later"));
+}
+
+#[test]
+fn a_standby_is_compared_again_after_another_link_has_written_to_it() {
+    let (primary, standby, copy) = (Cluster::start(1), Cluster::start(1), Cluster::start(1));
+    let is_cut = Arc::new(AtomicBool::new(false));
+    let cut = Arc::clone(&is_cut);
+    let line = proxy(&primary, move |_| !cut.load(Ordering::Relaxed));
+    primary.write("b/k", "v");
+    standby.follow("dr", "*", &primary, json!({"from": [line], "standby": true}));
+    standby.command("link verify dr");
+    is_cut.store(true, Ordering::Relaxed);
+    eventually("the line to fail", || standby.link("dr")["state"] == "failing");
+    copy.write("b/test", "v");
+    standby.follow("test", "b", &copy, json!({}));
+    standby.await_value("b/test", Some("v"));
+    standby.await_following("test");
+    standby.command("link remove test");
+    is_cut.store(false, Ordering::Relaxed);
+    standby.await_error("dr", "differs from its source");
+}
+
+#[test]
 fn a_stopped_link_does_not_follow_an_emptied_standby_that_is_used_for_a_third_cluster() {
     let ((old, new), third) = (emptied_standby("b", "b"), Cluster::start(1));
     old.command("link remove move");

@@ -121,6 +121,8 @@ pub struct ClusterProgress {
     pub declared: u64,
     /// The last change of any link that the report has taken into account.
     pub links_version: u64,
+    /// Whether some bucket has no other source, and is not compared with this one.
+    pub is_unchecked: bool,
     /// The ID of the source's cluster, once it has answered.
     pub source_cluster: Option<String>,
     /// See [`KnownSource::standby_link`].
@@ -185,7 +187,7 @@ pub struct CheckBasis {
     pub source_loss: u64,
     /// The last certain loss of this cluster.
     pub own_loss: u64,
-    /// [`Link::declared`], if the bucket must equal its source.
+    /// If the bucket must equal its source: the version since which that is so.
     pub equal_as: Option<u64>,
     /// The version of the last report of a removed link, if the check covers the writes that this link has brought. Otherwise 0.
     pub removed_link: u64,
@@ -209,8 +211,8 @@ pub struct KnownSource {
     pub loss: u64,
     /// Whether it takes writes.
     pub role: SourceRole,
-    /// If it follows this bucket: the [`Link::declared`] here when the link heard that. The bucket may have taken writes before a later declaration.
-    pub follows_back: Option<u64>,
+    /// Whether it follows this bucket.
+    pub follows_back: bool,
     /// Whether its bucket has shown no key, and is either not declared and without links, or may have been lost.
     pub lacks_bucket: bool,
     /// The link that has made it a standby of this bucket.

@@ -53,9 +53,29 @@ impl Catalog {
             || (due.is_some() && due != progress.checks.basis.equal_as && cluster.all_nodes_support_checks())
     }
 
-    /// [`Link::declared`], if the bucket must equal the link's source: nothing else writes to it, and the source does not follow it.
+    /// If the bucket must equal the link's source, because nothing else writes to it and the source does not follow it: the version since which
+    /// that is so. It is that of the link's declaration, or of the removal of another link.
     pub(crate) fn equal_as(&self, link: &BucketLink, progress: &LinkProgress) -> Option<u64> {
-        (self.is_sole_standby(link) && !link.is_followed_back(progress)).then_some(link.declared)
+        let others = self.links().removed_from(&link.bucket);
+        let records = others.filter_map(|other| self.links().records().get(&other.name));
+        // A name that is in use again was free before that.
+        let removals = records.map(|record| record.link.as_ref().map_or(record.version, |_| record.created));
+        (self.is_sole_standby(link) && !progress.source.follows_back).then(|| removals.fold(link.declared, u64::max))
+    }
+
+    /// Whether a standby is not compared with its source, although it has no other one.
+    pub(crate) fn is_unchecked(&self, link: &BucketLink, progress: &LinkProgress) -> bool {
+        let is_other_source = |other: &LinkProgress| {
+            other.source_cluster.is_some()
+                && (&other.source_cluster, &other.source_bucket) != (&progress.source_cluster, &progress.source_bucket)
+        };
+        let links = self.links().of_bucket(&link.bucket);
+        link.role == LinkRole::Standby
+            && self.equal_as(link, progress).is_none()
+            && !links
+                .filter_map(|link| self.links().progress_of(link))
+                .any(is_other_source)
+            && !planted(Mutant::StandbyNotCompared)
     }
 
     pub(crate) fn is_sole_standby(&self, link: &BucketLink) -> bool {

@@ -85,11 +85,6 @@ impl BucketLink {
     pub(crate) fn is_part(&self) -> bool {
         self.covers == Covers::Cluster
     }
-
-    /// Whether the source has said, since the link's last declaration, that it follows the bucket.
-    pub(crate) fn is_followed_back(&self, progress: &LinkProgress) -> bool {
-        progress.source.follows_back == Some(self.declared)
-    }
 }
 
 /// A link for all buckets. It has a part for each bucket that has a [`LinkProgress`].

@@ -226,6 +226,7 @@ wire_struct!(ClusterProgress {
     version,
     declared,
     links_version,
+    is_unchecked,
     source_cluster,
     standby_link,
     source_error,

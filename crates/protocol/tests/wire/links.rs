@@ -111,7 +111,7 @@ fn progress() -> LinkProgress {
             origin: Some(Origin(1)),
             loss: 30,
             role: SourceRole::OwnStandby,
-            follows_back: Some(8),
+            follows_back: true,
             lacks_bucket: false,
             standby_link: Some(StandbyLink {
                 pairing: Pairing::With(4),
@@ -135,6 +135,7 @@ pub(crate) fn cluster_samples() -> [Message; 3] {
         version: 10,
         declared: 9,
         links_version: 10,
+        is_unchecked: true,
         standby_link: Some(StandbyLink {
             pairing: Pairing::With(4),
             declared: 8,

@@ -17,7 +17,7 @@ const TAKEOVER: Duration = Duration::from_millis(500);
 
 const MAY_DIFFER: &str = "the source is a standby of this cluster and may differ from it, so nothing is merged; if `annulus link list` at the source \
     shows a difference, run `annulus link repair` there: `--keep source` drops its own writes and deletes, and `--keep both` brings them here; \
-    if it has two links from this cluster for one bucket, remove one first";
+    if either cluster has two links from the other for one bucket, remove the older one first";
 const SOURCE_UNKNOWN: &str = "the source is a standby that has not yet reached the cluster that it follows; that may be this one, and it may differ \
     from it, so nothing is merged; `annulus link list` at the source says why its link is failing";
 
@@ -61,7 +61,9 @@ pub(super) fn standby_link(link: &Link, pairing: Pairing) -> StandbyLink {
 /// Notes which of the source's links makes it a standby of this side. A link that is no standby remembers that when it is gone, until
 /// an operator declares it again.
 pub(super) fn hear_standby_link(known: &mut Option<StandbyLink>, link: &Link, theirs: &[SourceLink]) {
-    let back = theirs.iter().find(|back| back.is_standby && back.leads_back);
+    // Of two such links, the later one usually replaces the other.
+    let backs = theirs.iter().filter(|back| back.is_standby && back.leads_back);
+    let back = backs.max_by_key(|back| back.created);
     let is_declared_again = known.is_some_and(|known| known.declared != link.declared);
     if back.is_some() || link.role == LinkRole::Standby || is_declared_again {
         *known = back.map(|back| standby_link(link, Pairing::With(back.created)));

@@ -202,7 +202,7 @@ impl Runner {
         let is_ordered = self.check.as_ref().is_some_and(|check| check.aim != Aim::Guard);
         let demand = if !has_present_state || self.check.is_none() {
             Demand::Nothing
-        } else if catalog.is_sole_standby(&self.link) && (is_ordered || !self.link.is_followed_back(&self.progress)) {
+        } else if catalog.is_sole_standby(&self.link) && (is_ordered || !self.progress.source.follows_back) {
             Demand::Equal
         } else if self.link.role == LinkRole::Standby {
             Demand::BothIntact

@@ -39,8 +39,7 @@ impl Runner {
             back.pairing
                 .is_none_or(|pairing| pairing == Pairing::With(self.link.created))
         };
-        let follows_back = facts.links.iter().any(|back| back.leads_back && is_running(back));
-        source.follows_back = follows_back.then_some(self.link.declared);
+        source.follows_back = facts.links.iter().any(|back| back.leads_back && is_running(back));
         (source.origin, source.loss) = (Some(facts.origin), facts.losses.last);
         hear_standby_link(&mut source.standby_link, &self.link, &facts.links);
         let basis = &mut self.progress.checks.basis;

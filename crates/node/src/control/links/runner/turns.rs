@@ -13,7 +13,7 @@ use crate::control::links::{Runs, Tools};
 pub(crate) struct Turn {
     /// The address that answers now.
     pub(crate) address: usize,
-    /// What the whole link knows. The part may have rested while that was so.
+    /// What the whole link knows. It counts only for a part that knows of no standby link itself.
     pub(crate) standby_link: Option<StandbyLink>,
     /// The source may hold the request for so long at most.
     pub(crate) longest_wait: Duration,
@@ -39,7 +39,7 @@ impl Runner {
             self.address = turn.address;
         }
         let source = &mut self.progress.source;
-        source.standby_link = turn.standby_link.or(source.standby_link);
+        source.standby_link = source.standby_link.or(turn.standby_link);
         (self.turns.is_granted, self.turns.last) = (true, Some(turn));
         self.resume_if_due(tools);
         self.turns.is_granted = false;

@@ -62,9 +62,8 @@ impl Runner {
         self.hear(followed);
         if errand != Errand::Review && followed.facts.is_none() {
             // A removed link has a token too.
-            let follows_back =
+            self.progress.source.follows_back =
                 followed.witnessed.is_some() && control.catalog.is_followed_by(&self.link, &followed.cluster);
-            self.progress.source.follows_back = follows_back.then_some(self.link.declared);
         }
         match (errand, &followed.page) {
             (Errand::Follow, _) if is_checking && !self.is_token_judged => {}
