@@ -220,13 +220,15 @@ fn a_directory_that_has_had_a_link_is_closed_to_earlier_versions() {
     let format =
         |cluster: &Cluster| std::fs::read_to_string(cluster.path().join("n1/data/identity")).unwrap()[..8].to_owned();
     source.write("b/k", "v");
+    assert_eq!([format(&source), format(&follower)], ["format 4"; 2]);
     follower.follow("l", "b", &source, json!({}));
     follower.await_value("b/k", Some("v"));
+    eventually("the source's format", || format(&source) == "format 5");
     follower.remove("/v1/links/l");
     follower.kill(0);
     follower.restart(0);
     follower.await_value("b/k", Some("v"));
-    assert_eq!([format(&source), format(&follower)], ["format 4", "format 5"]);
+    assert_eq!([format(&source), format(&follower)], ["format 5"; 2]);
 }
 
 #[test]
