@@ -8,7 +8,7 @@ use annulus_coordinator::{Agreed, Answer, BackupSurvey, BucketView, BucketsView,
 use annulus_protocol::Message;
 use annulus_ring::{Bucket, NodeId, Placement};
 
-use crate::catalog::{Catalog, default_config};
+use crate::catalog::{Catalog, Record, default_config};
 use crate::cluster::Cluster;
 use crate::control::bucket::bucket_view;
 use crate::control::links::inventory::with_listing;
@@ -172,8 +172,16 @@ fn reply_buckets(control: &mut Control<'_>, mut task: Task<BucketsWork>) {
             task.work,
         ),
         Purpose::Inventory(inventory) => {
-            let (buckets, agreed) = agreed_buckets(cluster, catalog, task.work);
-            Ok(Answer::Inventory(with_listing(catalog, inventory, buckets, agreed)))
+            let found = task.work.found.clone();
+            let (mut buckets, agreed) = agreed_buckets(cluster, catalog, task.work);
+            // A follower would declare a bucket that exists. So a deleted one does only if it has shown a key.
+            let listed = buckets.len();
+            buckets.retain(|view| !is_deleted(catalog, &view.bucket) || found.contains(&view.bucket));
+            let is_final = agreed > Agreed::TooFew && buckets.len() == listed;
+            let mut inventory = with_listing(catalog, inventory, buckets, agreed);
+            // Without this mark, the link's next request gets another listing.
+            inventory.mark.declarations = is_final.then(|| catalog.buckets().fingerprint());
+            Ok(Answer::Inventory(inventory))
         }
     };
     control.reply(task.requester, reply);
@@ -253,11 +261,14 @@ fn undeclared_buckets(control: &Control<'_>, after: Option<&Bucket>) -> BucketsP
 fn buckets_view(cluster: &Cluster, catalog: &Catalog, work: BucketsWork) -> BucketsView {
     let defaults = default_config(cluster.usual_placement());
     // A bucket that has moved lives on other nodes than the ones whose answers count. If it was deleted, it is listed only if it may have keys.
-    let is_gone = |bucket: &Bucket| {
-        let placement = || catalog.bucket_config(cluster, bucket).placement;
-        catalog.buckets().get(bucket).is_some() && are_quorums_in(cluster, placement(), &work.complete)
+    let has_answered = |bucket: &Bucket| {
+        are_quorums_in(
+            cluster,
+            catalog.bucket_config(cluster, bucket).placement,
+            &work.complete,
+        )
     };
-    let moved = moved_buckets(cluster).filter(|bucket| catalog.buckets().config(bucket).is_none() && !is_gone(bucket));
+    let moved = moved_buckets(cluster).filter(|bucket| !(is_deleted(catalog, bucket) && has_answered(bucket)));
     let undeclared = work
         .found
         .into_iter()
@@ -279,6 +290,10 @@ fn buckets_view(cluster: &Cluster, catalog: &Catalog, work: BucketsWork) -> Buck
         buckets: buckets.into_values().collect(),
         is_complete: are_quorums_in(cluster, cluster.usual_placement(), &work.complete),
     }
+}
+
+fn is_deleted(catalog: &Catalog, bucket: &Bucket) -> bool {
+    catalog.buckets().get(bucket).is_some_and(Record::is_removed)
 }
 
 /// The buckets that were split off from the usual placement, and have another shape in either ring of a change.

@@ -175,7 +175,7 @@ fn without_listing(control: &Control<'_>, work: InventoryWork) -> Result<Box<Inv
     }))
 }
 
-/// Completes an answer. Unless majorities agree, the link's next request gets another listing.
+/// Completes an answer.
 pub(crate) fn with_listing(
     catalog: &Catalog,
     mut inventory: Box<Inventory>,
@@ -198,7 +198,6 @@ pub(crate) fn with_listing(
         .map(|bucket| listed(bucket, true))
         .chain(deleted)
         .collect();
-    inventory.mark.declarations = (agreed > Agreed::TooFew).then(|| catalog.buckets().fingerprint());
     inventory.listing = Some(Listing { buckets, agreed });
     inventory
 }
