@@ -99,8 +99,10 @@ fn pace(started: Instant, rate: f64, requests: u64, clients: u32, permits: &Sema
         let due = ((started.elapsed().as_secs_f64() * rate) as u64 + 1).min(requests);
         permits.add_permits((due - given) as usize);
         given = due;
-        let next = Duration::from_secs_f64(given as f64 / rate).saturating_sub(started.elapsed());
-        thread::sleep(next.max(RESOLUTION));
+        if given < requests {
+            let next = Duration::try_from_secs_f64(given as f64 / rate).unwrap_or(Duration::MAX);
+            thread::sleep(next.saturating_sub(started.elapsed()).max(RESOLUTION));
+        }
     }
     // One more permit per client, so that each client wakes up and sees that there are no more requests.
     permits.add_permits(clients as usize);

@@ -76,7 +76,11 @@ impl Keys {
             Choice::Scattered(zipf) => xxh3_64(&zipf.next(random).to_le_bytes()) % self.count,
             Choice::Latest { skew } => {
                 let inserts = self.inserts();
-                let written = inserts.open.first().copied().unwrap_or(self.count + inserts.begun);
+                let written = inserts
+                    .open
+                    .first()
+                    .copied()
+                    .unwrap_or(self.count.saturating_add(inserts.begun));
                 drop(inserts);
                 written - Zipf::new(written, *skew).next(random)
             }
@@ -86,7 +90,7 @@ impl Keys {
     /// The index of a new key. [`Keys::next`] chooses neither it nor later ones before [`Keys::end_insert`].
     pub fn begin_insert(&self) -> u64 {
         let mut inserts = self.inserts();
-        let index = self.count + inserts.begun;
+        let index = self.count.saturating_add(inserts.begun);
         inserts.begun += 1;
         inserts.open.insert(index);
         index
