@@ -12,9 +12,9 @@ use annulus_ring::{Bucket, Layout, MAX_SPLITS, Placement, Regions, Ring, Shape, 
 use crate::catalog::Catalog;
 use crate::control::Control;
 use crate::control::bucket_config::shape_anywhere;
-use crate::control::ring_change::busy;
 use crate::control::ring_change::placing::{check_regions, invalid};
 use crate::control::ring_change::plan::{describe_moves, moves, with_absent};
+use crate::control::ring_change::{busy, machines};
 
 /// A bucket, and where its copies are to live.
 #[derive(Debug)]
@@ -119,7 +119,7 @@ pub(super) fn plan_moves(control: &Control<'_>, topology: &Topology, asked: Vec<
         let placement = if is_alone(control.catalog, &layout, from, &buckets) {
             from
         } else {
-            check_not_strong(control.catalog, &buckets)?;
+            check_not_strong(control.catalog, &layout, from, &buckets)?;
             let branch;
             (layout, branch) = layout.split_off(from, buckets.clone()).ok_or_else(no_splits_left)?;
             branch
@@ -139,13 +139,14 @@ pub(super) fn plan_moves(control: &Control<'_>, topology: &Topology, asked: Vec<
         .transpose()?;
     let before = divided.as_ref().unwrap_or(ring);
     let next = before.with_shapes(shapes).map_err(|error| invalid(error.to_string()))?;
-    let view = describe_moves(
+    let mut view = describe_moves(
         control.cluster,
         control.store,
         topology.epoch(),
         (before, &next),
         &bytes,
     );
+    view.warnings.extend(machines::warnings(control.cluster, &next));
     Ok(Planned { next, view })
 }
 
@@ -163,13 +164,17 @@ pub(super) fn is_alone(catalog: &Catalog, layout: &Layout, placement: Placement,
             .all(|(bucket, config)| layout.placement_of(bucket, config.placement).eventual() != placement.eventual())
 }
 
-/// The keys of a strong bucket share the logs of their groups with those of other buckets.
-fn check_not_strong(catalog: &Catalog, buckets: &BTreeSet<Bucket>) -> Result<(), Failure> {
+/// The keys of a strong bucket share the logs of their groups with those of other buckets. It may leave a branch from the time before it was strong.
+fn check_not_strong(
+    catalog: &Catalog,
+    layout: &Layout,
+    from: Placement,
+    buckets: &BTreeSet<Bucket>,
+) -> Result<(), Failure> {
     let is_strong = |bucket: &&Bucket| {
-        catalog
-            .buckets()
-            .config(bucket)
-            .is_some_and(|config| config.placement.is_strong())
+        let declared = catalog.buckets().config(bucket).map(|config| config.placement);
+        declared
+            .is_some_and(|declared| declared.is_strong() && layout.placement_of(bucket, declared).eventual() == from)
     };
     match buckets.iter().find(is_strong) {
         None => Ok(()),

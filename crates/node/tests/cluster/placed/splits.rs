@@ -401,6 +401,29 @@ fn deleted_buckets_are_not_listed_and_leave_splits_for_others() {
     );
 }
 
+#[test]
+fn a_bucket_that_has_moved_with_another_one_and_become_strong_can_be_deleted() {
+    let mut world = World::with(3, |settings| settings.strong_groups = 8);
+    let change = annulus_api::RingChange {
+        n: [("carts".to_owned(), 1), ("other".to_owned(), 1)].into(),
+        ..annulus_api::RingChange::default()
+    };
+    world.ask(id("n1"), Request::ChangeRing(change)).unwrap();
+    world.advance(30 * SECOND);
+    let strong = BucketSpec {
+        consistency: Some(annulus_coordinator::Consistency::Strong),
+        ..copies(3)
+    };
+    declare(&mut world, "carts", strong).unwrap();
+    world.advance(10 * SECOND);
+    world.ask(id("n1"), Request::DropBucket(carts())).unwrap();
+    world.advance(30 * SECOND);
+    assert_eq!(
+        [owner_count(&mut world, "carts"), owner_count(&mut world, "other")],
+        [3, 1]
+    );
+}
+
 fn patch_carts(world: &mut World, patch: BucketPatch) -> BucketView {
     match world.ask(id("n1"), Request::PatchBucket(carts(), Box::new(patch))) {
         Ok(Answer::Bucket(view)) => view,
