@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_ring::Ring;
+use annulus_membership::MemberState;
+use annulus_ring::{MachineName, Ring};
 
 use crate::cluster::Cluster;
 
@@ -18,7 +19,7 @@ impl Cluster {
         let mut risks = Vec::new();
         let mut add = |what: String, advice: String| risks.push(MachineRisk { what, advice });
         if ring.has_too_few_machines() {
-            let what = "there are fewer machines than copies, so the loss of one machine can lose acknowledged writes";
+            let what = "there are fewer machines than copies, in the cluster or in a region, so the loss of one machine can lose acknowledged writes";
             add(what.to_owned(), "add machines".to_owned());
         } else if let Some(machine) = ring.machine_with_half_of_the_nodes() {
             add(
@@ -42,9 +43,10 @@ impl Cluster {
                 );
             }
         }
-        for node in self.membership.members() {
+        let running = self.membership.members();
+        for node in &running {
             let name = &node.member.name;
-            if let (Some(machine), Some(member)) = (&node.member.machine, ring.member(node.member.id()))
+            if let (Some(machine), Some(member)) = (machine_of(node, &running), ring.member(node.member.id()))
                 && member.machine.as_ref() != Some(machine)
             {
                 add(
@@ -55,4 +57,18 @@ impl Cluster {
         }
         risks
     }
+}
+
+/// The machine that a node names. If it has not been restarted since it got one, that of its further nodes: `--instance 2` of `n1` is called
+/// `n1-2`, and has the same host.
+pub(crate) fn machine_of<'a>(node: &MemberState<'a>, all: &[MemberState<'a>]) -> Option<&'a MachineName> {
+    let host = |node: &MemberState<'a>| node.record.peer.rsplit_once(':').map(|(host, _)| host);
+    let is_further = |other: &&MemberState<'a>| {
+        let parts = other.member.name.as_str().rsplit_once('-');
+        let is_numbered =
+            |(first, number): (&str, &str)| first == node.member.name.as_str() && number.parse::<u8>().is_ok();
+        parts.is_some_and(is_numbered) && host(other) == host(node)
+    };
+    let mut nodes = std::iter::once(node).chain(all.iter().filter(is_further));
+    nodes.find_map(|node| node.member.machine.as_ref())
 }

@@ -13,6 +13,8 @@ use crate::outbox::Outbox;
 
 pub(crate) fn cluster_view(cluster: &Cluster) -> api::Cluster {
     let voters = cluster.topology().map(Topology::voters).unwrap_or_default();
+    // A node can get its machine by the change that is in progress.
+    let next_machine = |node| cluster.topology()?.final_ring().member(node)?.machine.as_ref();
     let nodes = cluster.shown_members().map(|(state, member)| api::Member {
         name: member.name.as_str().to_owned(),
         state: match state.liveness {
@@ -24,7 +26,11 @@ pub(crate) fn cluster_view(cluster: &Cluster) -> api::Cluster {
         peer: state.record.peer.clone(),
         region: member.region.clone(),
         zone: member.zone.clone(),
-        machine: member.machine.as_ref().map(ToString::to_string),
+        machine: member
+            .machine
+            .as_ref()
+            .or(next_machine(member.id()))
+            .map(ToString::to_string),
         capacity: member.capacity.as_f64(),
         votes: voters.contains(&state.record.id()),
         version: state.record.version.clone(),

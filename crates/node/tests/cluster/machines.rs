@@ -217,6 +217,42 @@ fn a_node_that_was_alone_on_its_machine_is_kept_apart_from_a_new_one() {
 }
 
 #[test]
+fn a_machine_that_is_lost_while_it_gets_a_second_node_is_lost_with_both() {
+    let mut world = World::formed(4);
+    join(&mut world, "n4-2", "m", |settings| settings.peer = "n4:9".to_owned());
+    world.kill(id("n3"));
+    world.advance(15 * SECOND);
+    let warnings = begin(&mut world, &add(&["machine:m"])).unwrap().warnings;
+    assert!(
+        warnings.last().unwrap().contains("until n3 can be reached"),
+        "{warnings:?}"
+    );
+    for node in ["n4", "n4-2"] {
+        world.kill(id(node));
+    }
+    world.start(id("n3"));
+    world.advance(20 * SECOND);
+    change(&mut world, &lose(&["machine:m"]));
+    assert_eq!(ring(&world).members().len(), 3);
+}
+
+#[test]
+fn a_move_to_a_region_with_one_machine_warns() {
+    let mut world = World::with(6, |settings| {
+        in_pairs(settings);
+        let is_far = ["n5", "n6"].contains(&settings.name.as_str());
+        settings.region = if is_far { "us" } else { "eu" }.to_owned();
+    });
+    let spec = api::RingChange {
+        regions: [("b".to_owned(), [("us".to_owned(), 2)].into())].into(),
+        ..api::RingChange::default()
+    };
+    let warnings = begin(&mut world, &spec).unwrap().warnings;
+    assert!(warnings[0].contains("fewer machines than copies"), "{warnings:?}");
+    assert!(kinds(&overview(&mut world, "n1")).contains(&"machine-risk".to_owned()));
+}
+
+#[test]
 fn a_machine_cannot_be_in_two_zones() {
     let mut world = World::with(6, in_pairs);
     join(&mut world, "x", "m1", |settings| settings.zone = "other".to_owned());

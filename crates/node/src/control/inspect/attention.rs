@@ -342,7 +342,7 @@ fn ring(overview: &api::Overview, facts: &Facts, items: &mut Items) {
         let advice = "`annulus ring add NAME` gives a node its share. Stop nodes that you have removed.";
         items.add(Note, "node-outside", &outside, what, advice);
     }
-    for MachineRisk { what, advice } in facts.machines.iter().filter(|_| facts.change.is_none()) {
+    for MachineRisk { what, advice } in &facts.machines {
         let [what, advice] = [what, advice].map(|text| sentence(&capitalised(text)));
         items.add(Warning, "machine-risk", &[], what, advice);
     }

@@ -216,7 +216,8 @@ fn overview(
         older: older.into_iter().map(|peer| cluster.name_of(peer)).collect(),
         late: late.iter().map(|node| cluster.name_of(*node)).collect(),
         unreached: unreached_names(cluster),
-        machines: (cluster.topology()).map_or_else(Vec::new, |topology| cluster.risks_of_machines(topology.ring())),
+        machines: (cluster.topology())
+            .map_or_else(Vec::new, |topology| cluster.risks_of_machines(topology.final_ring())),
         without_quorum: count_without_quorum(cluster),
         groups: control
             .data

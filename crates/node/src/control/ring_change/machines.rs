@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_api as api;
 use annulus_coordinator::Failure;
-use annulus_membership::MemberState;
 use annulus_ring::{MachineName, Member, NodeId, NodeName, Ring, Topology};
 
 use crate::cluster::Cluster;
+use crate::cluster::machines::machine_of;
 use crate::control::ring_change::plan::invalid;
 use crate::control::views::cluster_view;
 
@@ -46,20 +46,6 @@ pub(super) fn adopt_machines(
         }
     }
     warnings
-}
-
-/// The machine that a node names. If it has not been restarted since it got one, that of its further nodes: `--instance 2` of `n1` is called
-/// `n1-2`, and has the same host.
-fn machine_of<'a>(node: &MemberState<'a>, all: &[MemberState<'a>]) -> Option<&'a MachineName> {
-    let host = |node: &MemberState<'a>| node.record.peer.rsplit_once(':').map(|(host, _)| host);
-    let is_further = |other: &&MemberState<'a>| {
-        let parts = other.member.name.as_str().rsplit_once('-');
-        let is_numbered =
-            |(first, number): (&str, &str)| first == node.member.name.as_str() && number.parse::<u8>().is_ok();
-        parts.is_some_and(is_numbered) && host(other) == host(node)
-    };
-    let mut nodes = std::iter::once(node).chain(all.iter().filter(is_further));
-    nodes.find_map(|node| node.member.machine.as_ref())
 }
 
 pub(super) fn warnings(cluster: &Cluster, next: &Ring) -> impl Iterator<Item = String> {

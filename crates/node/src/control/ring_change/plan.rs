@@ -316,6 +316,7 @@ fn declare_lost(
     if begins_removal && topology.ring().pin().among(&left) != *topology.ring().pin() {
         warnings.push("the ring is no longer pinned to regions in which no node remains".to_owned());
     }
+    warnings.extend(machines::warnings(cluster, next.final_ring()));
     let view = describe_plan(
         cluster,
         control.store,
@@ -360,12 +361,17 @@ pub(super) fn with_absent(
     let absent = topology
         .members()
         .into_iter()
-        .filter(|member| !cluster.is_reachable(*member));
+        .filter(|member| !cluster.is_reachable(*member) && !topology.is_lost(*member));
     let absent: BTreeSet<NodeId> = absent.collect();
-    if !absent.is_empty() && view.warnings.is_empty() && !topology.goes_on_without(&absent) {
+    // One that leaves has a warning of its own.
+    let unnamed: Vec<&NodeId> = absent
+        .iter()
+        .filter(|node| topology.final_ring().member(**node).is_some())
+        .collect();
+    if !unnamed.is_empty() && !topology.goes_on_without(&absent) {
         view.warnings.push(format!(
             "the change waits until {} can be reached",
-            cluster.names_of(&absent)
+            cluster.names_of(unnamed)
         ));
     }
     let ring = topology.ring();

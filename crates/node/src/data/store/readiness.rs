@@ -109,8 +109,8 @@ impl Store {
             0 => Ok(()),
             count => Err(Failure::NotReady {
                 reason: format!(
-                    "it has restarted, and must catch up with another owner of each of its partitions before it coordinates \
-                     writes ({count} are left); this finishes by itself"
+                    "it has restarted or the ring has changed, so it must catch up with another owner of each of its partitions before it \
+                     coordinates writes ({count} are left); this finishes by itself once the owners can be reached"
                 ),
             }),
         }
