@@ -4,7 +4,7 @@ use std::io::{self, PipeReader};
 use std::path::Path;
 use std::process::{Child, Command};
 
-/// A command that runs in the background. Dropping this ends it.
+/// A command that runs in the background. It pauses if its output fills the pipe before [`Ahead::finish`]. Dropping this ends it, but not its children.
 pub(crate) struct Ahead {
     shown: String,
     process: Child,

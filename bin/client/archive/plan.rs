@@ -266,7 +266,7 @@ impl Archived<'_> {
     }
 
     /// Checks that the cluster has the regions of a new declaration, and that it does not move or reinterpret keys that exist.
-    /// `listed` has the bucket's present shape. It can have moved without a declaration.
+    /// `listed` gives the bucket's present shape, because a bucket can move without a declaration.
     async fn check_can_declare(
         &self,
         client: &Client,

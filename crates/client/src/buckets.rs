@@ -27,7 +27,8 @@ impl Client {
     /// [`set_bucket`](Self::set_bucket).
     ///
     /// # Errors
-    /// The status is 409 if the bucket contains keys and `n` or their type would change, or if `conflicts` is left out and is not `siblings`.
+    /// The status is 409 if the bucket contains keys and their type or `consistency` would change, or if `conflicts`, `n` or `regions` is left out and
+    /// is not the default.
     pub async fn declare_bucket(&self, name: &str, bucket: &Bucket) -> Result<(), Error> {
         let operation = format!("declare bucket {name}");
         path::writable(&operation, name)?;

@@ -96,7 +96,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The status is 409 if the bucket contains keys, and `n` or their type would change.
+    /// The status is 409 if the bucket contains keys, and their type or `consistency` would change.
     pub async fn set_bucket(&self, name: &str, patch: &BucketPatch) -> Result<Bucket, Error> {
         let operation = format!("set bucket {name}");
         path::writable(&operation, name)?;

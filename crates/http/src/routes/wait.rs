@@ -74,7 +74,7 @@ pub(super) async fn until_changed<S: Service>(
             break;
         };
         if let Err(Failure::FeedTokenTooOld { .. }) = reply {
-            // The client knows nothing of this token.
+            // The token is internal, so the client could not act on this failure.
             request.since = present(connection, &request).await?;
             response = answer().await?;
             continue;

@@ -53,8 +53,8 @@ impl Catalog {
             || (due.is_some() && due != progress.checks.basis.equal_as && cluster.all_nodes_support_checks())
     }
 
-    /// If the bucket must equal the link's source, because nothing else writes to it and the source does not follow it: the version since which
-    /// that is so. It is that of the link's declaration, or of the removal of another link.
+    /// The version since which the bucket must equal the link's source: that of the link's declaration, or of the last removal of another link.
+    /// `None` if something else writes to the bucket, or the source follows it.
     pub(crate) fn equal_as(&self, link: &BucketLink, progress: &LinkProgress) -> Option<u64> {
         let others = self.links().removed_from(&link.bucket);
         let records = others.filter_map(|other| self.links().records().get(&other.name));

@@ -101,8 +101,9 @@ impl Catalog {
         let keeps_both = order.is_some_and(|order| order.task == LinkTask::Repair(Keep::Both));
         let is_equal = |compared: Compared| {
             // Each new bucket makes a link for all buckets copy again. An order ends only after all buckets were copied.
-            let is_last_change = |version| (self.links().version()..=compared.order).contains(&version);
-            let has_compared = !compared.is_copying || order.is_some_and(|order| is_last_change(order.version));
+            let is_current_and_finished = |version| version >= self.links().version() && version <= compared.order;
+            let has_compared =
+                !compared.is_copying || order.is_some_and(|order| is_current_and_finished(order.version));
             has_compared && !compared.differs && !compared.is_unchecked
         };
         link.role == LinkRole::Standby && !keeps_both && !compared.is_some_and(is_equal)

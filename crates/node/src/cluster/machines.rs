@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_membership::MemberState;
+use annulus_membership::{Liveness, MemberState};
 use annulus_ring::{MachineName, Ring};
 
 use crate::cluster::Cluster;
@@ -43,7 +43,9 @@ impl Cluster {
                 );
             }
         }
-        let running = self.membership.members();
+        // A node that was removed and stopped is still a member.
+        let mut running = self.membership.members();
+        running.retain(|node| node.liveness != Liveness::Down || ring.member(node.member.id()).is_some());
         for node in &running {
             let name = &node.member.name;
             if let (Some(machine), Some(member)) = (machine_of(node, &running), ring.member(node.member.id()))

@@ -174,7 +174,7 @@ fn reply_buckets(control: &mut Control<'_>, mut task: Task<BucketsWork>) {
         Purpose::Inventory(inventory) => {
             let found = task.work.found.clone();
             let (mut buckets, agreed) = agreed_buckets(cluster, catalog, task.work);
-            // A follower would declare a bucket that exists. So a deleted one does only if it has shown a key.
+            // A follower declares each bucket that exists. So a deleted one counts as existing only if a node has found a key in it.
             let listed = buckets.len();
             buckets.retain(|view| !is_deleted(catalog, &view.bucket) || found.contains(&view.bucket));
             let is_final = agreed > Agreed::TooFew && buckets.len() == listed;

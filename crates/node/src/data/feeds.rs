@@ -47,7 +47,8 @@ const PACE: Duration = Duration::from_millis(5);
 const DELAY_PER_CLIENT: Duration = Duration::from_micros(500);
 const LONGEST_DELAY: Duration = Duration::from_millis(20);
 
-/// In the last stages of a change of the ring, a waiting request is answered after this time. Only then can a reader learn where new owners could go on.
+/// In the last stages of a change of the ring, a waiting request is answered after this time. The reader needs a token that names the new owners
+/// before the old ones leave.
 const WHILE_OWNERS_CHANGE: Duration = Duration::from_millis(500);
 
 /// A node refuses to keep more waiting requests.

@@ -237,6 +237,23 @@ fn a_machine_that_is_lost_while_it_gets_a_second_node_is_lost_with_both() {
 }
 
 #[test]
+fn a_node_gives_up_its_machine_once_its_further_node_has_stopped() {
+    let mut world = World::formed(4);
+    join(&mut world, "n4-2", "m", |settings| settings.peer = "n4:9".to_owned());
+    change(&mut world, &add(&["machine:m"]));
+    change(&mut world, &remove(&["n4-2"]));
+    let spec = api::RingChange {
+        set: [set_machine("n4", "")].into(),
+        ..api::RingChange::default()
+    };
+    let warnings = change(&mut world, &spec).warnings;
+    assert!(warnings[0].starts_with("node n4 runs on machine m"), "{warnings:?}");
+    world.kill(id("n4-2"));
+    world.advance(60 * SECOND);
+    assert_eq!(kinds(&overview(&mut world, "n1")), [""; 0]);
+}
+
+#[test]
 fn a_move_to_a_region_with_one_machine_warns() {
     let mut world = World::with(6, |settings| {
         in_pairs(settings);

@@ -24,8 +24,9 @@ use crate::control::ring_change::{RingChanges, Wish, busy, check_voters};
 /// A declaration that waits for the end of a change looks at the time once a second. It gives up so long before its deadline, or its client would do so first.
 const ANSWER_BEFORE: Duration = Duration::from_millis(1500);
 
-/// A deleted bucket that has moved with others needs a split to get the default shape again. After so many, it keeps its shape: the rest are for buckets with keys.
-const SPLITS_FOR_DELETES: usize = MAX_SPLITS as usize / 4;
+/// A deleted bucket that has moved with others needs a split to get the default shape again. Once the cluster has split this often, the bucket
+/// keeps its shape. The other splits are reserved for buckets with keys.
+const NO_SPLIT_TO_DELETE_AFTER: usize = MAX_SPLITS as usize / 4;
 
 const GROUPS_ARE_CLOSED: &str =
     "the groups that the bucket would get are closed; they open when all nodes are up, and none knows a bucket in them";
@@ -285,7 +286,7 @@ fn needs_of_removal(control: &Control<'_>, bucket: &Bucket) -> Result<Needs, Fai
     let layout = cluster.formed()?.topology.final_ring().layout();
     let branch = layout.placement_of(bucket, cluster.usual_placement());
     let needs_split = !is_alone(control.catalog, layout, branch, &only_this);
-    if needs_split && usize::from(layout.partitions().splits()) >= SPLITS_FOR_DELETES {
+    if needs_split && usize::from(layout.partitions().splits()) >= NO_SPLIT_TO_DELETE_AFTER {
         return Ok(Needs::Nothing);
     }
     needs_of_return(control, bucket, cluster.replicas())

@@ -363,15 +363,15 @@ pub(super) fn with_absent(
         .into_iter()
         .filter(|member| !cluster.is_reachable(*member) && !topology.is_lost(*member));
     let absent: BTreeSet<NodeId> = absent.collect();
-    // One that leaves has a warning of its own.
-    let unnamed: Vec<&NodeId> = absent
+    // `leave` has already warned of an absent node that is being removed.
+    let staying: Vec<&NodeId> = absent
         .iter()
         .filter(|node| topology.final_ring().member(**node).is_some())
         .collect();
-    if !unnamed.is_empty() && !topology.goes_on_without(&absent) {
+    if !staying.is_empty() && !topology.goes_on_without(&absent) {
         view.warnings.push(format!(
             "the change waits until {} can be reached",
-            cluster.names_of(unnamed)
+            cluster.names_of(staying)
         ));
     }
     let ring = topology.ring();

@@ -40,7 +40,7 @@ pub(crate) struct ChangesWork {
     pub(super) conflicts: ConflictPolicy,
     /// Where the page begins. `None` if the client has no position yet.
     pub(super) position: Option<FeedPosition>,
-    /// The sources answer at this time, even if there was no change.
+    /// The sources answer by this time, even if there was no change.
     wait_until: Instant,
     pub(super) sources: Sources,
     pub(super) answers: BTreeMap<NodeId, Pulled>,

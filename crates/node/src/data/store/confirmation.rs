@@ -219,7 +219,7 @@ impl Store {
         !self.is_recovering(partition) && (knows_enough() || (mode == Mode::Sloppy && is_alone()))
     }
 
-    /// The number of its partitions for which this node refuses even sloppy writes, because it has restarted.
+    /// The number of its partitions for which this node refuses even sloppy writes, because it has restarted or the ring has changed.
     pub(super) fn count_not_coordinated(&self, cluster: &Cluster) -> usize {
         let refuses = |partition| cluster.owns(partition) && !self.may_coordinate(cluster, partition, Mode::Sloppy);
         self.confirmation

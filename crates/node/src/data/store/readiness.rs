@@ -103,7 +103,7 @@ impl Store {
         self.check_coordinates(cluster)
     }
 
-    /// Fails while this node refuses to coordinate writes to any of its partitions, because it has restarted.
+    /// Fails while this node refuses to coordinate writes to any of its partitions, because it has restarted or the ring has changed.
     fn check_coordinates(&self, cluster: &Cluster) -> Result<(), Failure> {
         match self.count_not_coordinated(cluster) {
             0 => Ok(()),
