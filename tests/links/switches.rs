@@ -224,6 +224,12 @@ fn links_in_both_directions_are_replaced_by_links_for_all_buckets() {
     standby.follow("single", "b", &primary, json!({"standby": true}));
     primary.follow("single", "b", &standby, json!({}));
     primary.await_following("single");
+    // The first attempt is taken back.
+    standby.follow_all(&primary);
+    std::thread::sleep(Duration::from_secs(3));
+    standby.command("link remove dr");
+    std::thread::sleep(Duration::from_secs(3));
+    primary.await_following("single");
     standby.follow_all(&primary);
     primary.follow("dr", "*", &standby, json!({}));
     primary.await_error("dr", "remove the older one");
@@ -254,6 +260,50 @@ fn a_standby_is_compared_again_after_another_link_has_written_to_it() {
     standby.command("link remove test");
     is_cut.store(false, Ordering::Relaxed);
     standby.await_error("dr", "differs from its source");
+}
+
+#[test]
+fn a_new_link_does_not_believe_a_lone_node_that_has_missed_a_drill() {
+    let (primary, mut standby) = (Cluster::start(1), Cluster::start(3));
+    primary.write("b/k", "v");
+    standby.follow("dr", "b", &primary, json!({"standby": true}));
+    standby.await_following("dr");
+    standby.kill(1);
+    standby.command("link promote dr --drill");
+    standby.remove("/v1/kv/b/k");
+    standby.follow("dr", "b", &primary, json!({"standby": true}));
+    standby.await_error("dr", "differs from its source");
+    for node in [0, 2] {
+        standby.kill(node);
+    }
+    standby.launch(1);
+    primary.follow("move", "b", &standby, json!({"from": [standby.http(1)]}));
+    primary.await_error("move", "may differ from it");
+    for node in [0, 2] {
+        standby.launch(node);
+    }
+    standby.await_ready(2);
+    assert_still_waits(&standby, &primary, "may differ from it");
+}
+
+#[test]
+fn a_verification_that_has_found_a_difference_is_no_proof() {
+    let (standby, primary) = (Cluster::start(1), Cluster::start(1));
+    let is_cut = Arc::new(AtomicBool::new(false));
+    let cut = Arc::clone(&is_cut);
+    let line = proxy(&standby, move |_| !cut.load(Ordering::Relaxed));
+    standby.write("b/k", "v");
+    primary.follow("move", "*", &standby, json!({"from": [line]}));
+    primary.await_value("b/k", Some("v"));
+    primary.await_following("move");
+    is_cut.store(true, Ordering::Relaxed);
+    primary.await_error("move", "");
+    standby.remove("/v1/kv/b/k");
+    standby.follow_all(&primary);
+    standby.command_ending(1, "link verify dr");
+    primary.command("link remove move");
+    primary.follow("move", "*", &standby, json!({}));
+    assert_still_waits(&standby, &primary, "may differ from it");
 }
 
 #[test]

@@ -153,7 +153,8 @@ pub struct SourceLink {
     pub leads_back: bool,
     /// Whether it has ever reached its source. Until then, it cannot know whether it leads back.
     pub knows_source: bool,
-    /// For a standby: whether its bucket may have writes or deletes of its own that no operator has told it to keep.
+    /// For a standby: whether its bucket may have writes or deletes of its own that no operator has told it to keep. For any link: whether
+    /// the node may have missed that it has become such a standby.
     pub may_differ: bool,
     /// For a link that is no standby, if its source is or was a standby of this bucket.
     pub pairing: Option<Pairing>,

@@ -12,20 +12,15 @@ use crate::catalog::origins::{origins_in, source_origins};
 use crate::catalog::{BucketLink, Catalog, ClusterLink};
 use crate::cluster::Cluster;
 
-/// What a link has reported about the comparison with its source.
-struct Compared {
-    differs: bool,
-    is_copying: bool,
-    is_unchecked: bool,
-    /// The version of the last order that is finished.
-    order: u64,
-}
-
 impl Catalog {
     /// The links for all buckets. `leads_back` gets the ID of a link's source.
-    pub(crate) fn shown_cluster_links(&self, leads_back: impl Fn(&str) -> bool) -> impl Iterator<Item = SourceLink> {
+    pub(crate) fn shown_cluster_links(
+        &self,
+        cluster: &Cluster,
+        leads_back: impl Fn(&str) -> bool,
+    ) -> impl Iterator<Item = SourceLink> {
         let for_all = self.links().for_all().iter();
-        for_all.map(move |link| self.shown_cluster_link(link, &leads_back))
+        for_all.map(move |link| self.shown_cluster_link(cluster, link, &leads_back))
     }
 
     /// The links that concern a bucket, as the bucket of this origin sees them.
@@ -37,23 +32,23 @@ impl Catalog {
         single.chain(parts).collect()
     }
 
-    fn shown_cluster_link(&self, link: &ClusterLink, leads_back: impl Fn(&str) -> bool) -> SourceLink {
+    fn shown_cluster_link(
+        &self,
+        cluster: &Cluster,
+        link: &ClusterLink,
+        leads_back: impl Fn(&str) -> bool,
+    ) -> SourceLink {
         let report = self.links().reports().of_cluster(&link.name, link.created);
         let source_cluster = report.and_then(|report| report.source_cluster.as_deref());
         let current =
             report.filter(|report| report.declared == link.declared && report.links_version >= self.links().version());
-        let compared = current.map(|report| Compared {
-            differs: report.differs,
-            is_copying: report.is_copying,
-            is_unchecked: report.is_unchecked,
-            order: report.order,
-        });
+        let is_equal = current.is_some_and(|report| !(report.differs || report.is_copying || report.is_unchecked));
         SourceLink {
             created: link.created,
             is_standby: link.role == LinkRole::Standby,
             leads_back: source_cluster.is_some_and(leads_back),
             knows_source: source_cluster.is_some(),
-            may_differ: self.may_differ(link, compared),
+            may_differ: self.may_differ(cluster, link, is_equal),
             pairing: pairing(link, report.and_then(|report| report.standby_link)),
         }
     }
@@ -61,7 +56,7 @@ impl Catalog {
     /// A part is compared by itself, and can wait for the standby link of its bucket while the whole link runs.
     fn shown_part(&self, cluster: &Cluster, link: &ClusterLink, bucket: &Bucket, asker: Origin) -> SourceLink {
         let is_asker = |source: &str| origins_in(Some(source), bucket).any(|origin| origin == asker);
-        let (whole, part) = (self.shown_cluster_link(link, is_asker), link.part(bucket));
+        let (whole, part) = (self.shown_cluster_link(cluster, link, is_asker), link.part(bucket));
         let progress = self.links().progress_of(&part);
         let has_begun = progress.is_some_and(|progress| progress.source_cluster.is_some());
         let pairing = pairing(link, progress.and_then(|progress| progress.source.standby_link)).or(whole.pairing);
@@ -86,27 +81,25 @@ impl Catalog {
     }
 
     fn may_bucket_differ(&self, cluster: &Cluster, link: &BucketLink) -> bool {
-        let compared = self.links().progress_of(link).map(|progress| Compared {
-            differs: progress.checks.difference.is_some(),
-            is_copying: self.is_copying(cluster, link, progress),
-            is_unchecked: self.is_unchecked(link, progress),
-            order: progress.checks.order,
+        let is_equal = self.links().progress_of(link).is_some_and(|progress| {
+            let differs = progress.checks.difference.is_some();
+            !(differs || self.is_copying(cluster, link, progress) || self.is_unchecked(link, progress))
         });
-        self.may_differ(link, compared)
+        self.may_differ(cluster, link, is_equal)
     }
 
     /// See [`SourceLink::may_differ`].
-    fn may_differ(&self, link: &Link, compared: Option<Compared>) -> bool {
+    fn may_differ(&self, cluster: &Cluster, link: &Link, is_equal: bool) -> bool {
         let order = link.order.filter(|order| order.version > link.declared);
         let keeps_both = order.is_some_and(|order| order.task == LinkTask::Repair(Keep::Both));
-        let is_equal = |compared: Compared| {
-            // Each new bucket makes a link for all buckets copy again. An order ends only after all buckets were copied.
-            let is_current_and_finished = |version| version >= self.links().version() && version <= compared.order;
-            let has_compared =
-                !compared.is_copying || order.is_some_and(|order| is_current_and_finished(order.version));
-            has_compared && !compared.differs && !compared.is_unchecked
-        };
-        link.role == LinkRole::Standby && !keeps_both && !compared.is_some_and(is_equal)
+        (link.role == LinkRole::Standby && !keeps_both && !is_equal) || self.may_lack_link_changes(cluster)
+    }
+
+    /// Each change of a link is stored by a majority.
+    fn may_lack_link_changes(&self, cluster: &Cluster) -> bool {
+        let records = self.links().records();
+        let is_known = |node| node == cluster.me() || (cluster.is_reachable(node) && records.has_all_of(node));
+        cluster.count_members(is_known) < cluster.majority_to_declare()
     }
 }
 

@@ -169,7 +169,7 @@ fn without_listing(control: &Control<'_>, work: InventoryWork) -> Result<Box<Inv
         accounts: lacks_accounts.then(|| encoded_all(accounts, AccessRecord::encode).into()),
         links: control
             .catalog
-            .shown_cluster_links(|source| source == work.receiver)
+            .shown_cluster_links(control.cluster, |source| source == work.receiver)
             .collect(),
         lacks_consumers: work.lacks_consumers,
     }))
@@ -216,7 +216,7 @@ fn circumstances(control: &Control<'_>) -> u64 {
         .filter(|state| *state == LinkState::Following)
         .count();
     let answered = catalog
-        .shown_cluster_links(|_| true)
+        .shown_cluster_links(cluster, |_| true)
         .filter(|link| link.leads_back)
         .count();
     let numbers = [

@@ -18,6 +18,8 @@ const TAKEOVER: Duration = Duration::from_millis(500);
 const MAY_DIFFER: &str = "the source is a standby of this cluster and may differ from it, so nothing is merged; if `annulus link list` at the source \
     shows a difference, run `annulus link repair` there: `--keep source` drops its own writes and deletes, and `--keep both` brings them here; \
     if either cluster has two links from the other for one bucket, remove the older one first";
+const SOURCE_UNSURE: &str = "the source follows this cluster, and too few of its nodes can be reached to know whether it is a standby that differs, \
+    so nothing is merged; start its other nodes";
 const SOURCE_UNKNOWN: &str = "the source is a standby that has not yet reached the cluster that it follows; that may be this one, and it may differ \
     from it, so nothing is merged; `annulus link list` at the source says why its link is failing";
 
@@ -103,6 +105,8 @@ pub(super) fn check_source_links(
         Some(Pairing::Awaited(created)) if !standbys().any(|back| back.created == created || back.leads_back) => {
             return stop("was a standby, and has been promoted or unlinked while it may have differed");
         }
+        // An earlier standby link remains, so the source has taken no writes.
+        Some(Pairing::With(created)) if standbys().any(|back| back.leads_back && back.created < created) => {}
         Some(Pairing::With(_) | Pairing::Removed) if is_gone && !planted(Mutant::UnlinkedStandbyFollowed) => {
             return stop("was a standby of this bucket, and has removed that link");
         }
@@ -110,6 +114,13 @@ pub(super) fn check_source_links(
     }
     if !(is_new || is_gone) {
         return Ok(());
+    }
+    if theirs
+        .into_iter()
+        .flatten()
+        .any(|back| back.leads_back && !back.is_standby && back.may_differ)
+    {
+        return Err(SOURCE_UNSURE.to_owned());
     }
     let own = standbys().find(|back| back.leads_back);
     let differs =
