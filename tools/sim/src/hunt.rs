@@ -18,7 +18,7 @@ use crate::strong::Work;
 /// Each planted bug must be found within this many seeds.
 pub const SEEDS: u64 = 200;
 
-/// For bugs whose search takes long: the seed that has found each one last. It is tried first.
+/// For bugs that the first seeds do not find: the seed that has found each one last. It is tried first.
 const LAST_FOUND: &str = include_str!("hunt.txt");
 
 /// The result for one planted bug.
