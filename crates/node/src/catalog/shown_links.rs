@@ -95,7 +95,7 @@ impl Catalog {
         (link.role == LinkRole::Standby && !keeps_both && !is_equal) || self.may_lack_link_changes(cluster)
     }
 
-    /// Each change of a link is stored by a majority.
+    /// Whether this node may have missed a change of a link. A majority stores each one, so it must know all that a majority knows.
     fn may_lack_link_changes(&self, cluster: &Cluster) -> bool {
         let records = self.links().records();
         let is_known = |node| node == cluster.me() || (cluster.is_reachable(node) && records.has_all_of(node));

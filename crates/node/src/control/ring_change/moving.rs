@@ -164,7 +164,8 @@ pub(super) fn is_alone(catalog: &Catalog, layout: &Layout, placement: Placement,
             .all(|(bucket, config)| layout.placement_of(bucket, config.placement).eventual() != placement.eventual())
 }
 
-/// The keys of a strong bucket share the logs of their groups with those of other buckets. It may leave a branch from the time before it was strong.
+/// The keys of a strong bucket share the logs of their groups with those of other buckets. So it cannot be split off, except from a
+/// branch that it used before it became strong.
 fn check_not_strong(
     catalog: &Catalog,
     layout: &Layout,

@@ -509,7 +509,7 @@ fn page(cx: &Context<'_>, work: &mut ListWork) -> Page {
 }
 
 /// Like a read that finds no value, an empty listing needs `r` nodes if this one may have an old disk. The bucket may have become strong since.
-/// A request that names a quorum is not meant for a strong bucket.
+/// A request that names `r` or `sloppy` is exempt, because strong buckets refuse these.
 fn check_emptiness(cluster: &Cluster, work: &ListWork, page: &Page) -> Result<(), Failure> {
     let is_empty = page.keys.is_empty() && page.next.is_none();
     let is_unsure = work.answered.len() < usize::from(work.required) && !cluster.is_epoch_confirmed();
