@@ -315,6 +315,91 @@ fn a_stopped_link_does_not_follow_an_emptied_standby_that_is_used_for_a_third_cl
 }
 
 #[test]
+fn a_link_goes_on_waiting_when_its_emptied_standby_gets_a_second_source() {
+    // A link for all buckets does not see its source's links for single ones.
+    for (bucket, why) in [
+        ("b", "it has other sources too"),
+        ("*", "if the source has other sources"),
+    ] {
+        let ((old, new), third) = (emptied_standby(bucket, bucket), Cluster::start(1));
+        old.follow("other", "b", &third, json!({"standby": true}));
+        old.await_following("move");
+        assert_still_waits(&old, &new, why);
+        old.command("link remove other");
+        old.command("link repair move --keep source");
+        new.await_following("move");
+        assert_eq!(new.get(0, "/v1/kv/b/k").text(), "v");
+    }
+}
+
+#[test]
+fn a_new_link_waits_for_a_hub_that_was_emptied_before_its_first_link() {
+    for bucket in ["b", "*"] {
+        let [hub, primary, third] = [(); 3].map(|()| Cluster::start(1));
+        hub.write("b/k", "v");
+        third.write("b/other", "v");
+        primary.follow("move", "b", &hub, json!({}));
+        primary.await_value("b/k", Some("v"));
+        primary.await_following("move");
+        primary.command("link remove move");
+        hub.remove("/v1/kv/b/k");
+        for (name, source) in [("other", &third), ("move", &primary)] {
+            hub.follow(name, bucket, source, json!({"standby": true}));
+            hub.await_following(name);
+        }
+        primary.follow("move", "*", &hub, json!({}));
+        assert_still_waits(&hub, &primary, "it has other sources too");
+        hub.command("link repair move --keep both");
+        primary.await_value("b/k", None);
+    }
+}
+
+#[test]
+fn sources_follow_a_hub_that_has_always_been_their_standby() {
+    for bucket in ["b", "*"] {
+        let [hub, north, south] = [(); 3].map(|()| Cluster::start(1));
+        // North comes twice: neither declaring a link again, nor removing and adding the one back, makes it wait.
+        for (name, shop) in [("north", &north), ("south", &south), ("north", &north)] {
+            shop.write(&format!("b/{name}"), "v");
+            hub.follow(name, bucket, shop, json!({"standby": true}));
+            hub.await_following(name);
+        }
+        for (shop, of_other) in [(&north, "b/south"), (&south, "b/north"), (&north, "b/south")] {
+            shop.follow("hub", bucket, &hub, json!({}));
+            shop.await_following("hub");
+            shop.await_value(of_other, Some("v"));
+            shop.command("link remove hub");
+        }
+    }
+}
+
+#[test]
+fn a_new_link_does_not_believe_a_lone_node_that_knows_no_link_back() {
+    for bucket in ["b", "*"] {
+        let (primary, mut standby) = (Cluster::start(1), Cluster::start(3));
+        primary.write("b/k", "v");
+        standby.follow("dr", bucket, &primary, json!({"standby": true}));
+        standby.await_following("dr");
+        standby.command("link remove dr");
+        standby.remove("/v1/kv/b/k?w=all");
+        standby.kill(1);
+        standby.follow("dr", bucket, &primary, json!({"standby": true}));
+        standby.await_error("dr", "differs from its source");
+        for node in [0, 2] {
+            standby.kill(node);
+        }
+        standby.launch(1);
+        primary.follow("move", bucket, &standby, json!({"from": [standby.http(1)]}));
+        primary.await_error("move", "too few of its nodes");
+        for node in [0, 2] {
+            standby.launch(node);
+        }
+        standby.await_ready(2);
+        assert_still_waits(&standby, &primary, "may differ from it");
+    }
+}
+
+#[test]
 fn a_new_link_waits_for_a_standby_with_two_links_from_it() {
     let (old, new) = emptied_primary("*");
     old.follow("move", "*", &new, json!({"standby": true}));
@@ -367,6 +452,19 @@ fn adding_a_failing_link_says_so_and_fails_only_with_check() {
     );
     follower.command_ending(1, &format!("{add} --check"));
     assert_eq!(follower.link("l")["link"], "l");
+}
+
+#[test]
+fn a_new_link_does_not_fail_because_its_source_has_just_changed_a_link() {
+    let (source, follower) = (Cluster::start(3), Cluster::start(1));
+    follower.write("b/k", "v");
+    for round in 0..4 {
+        source.follow("other", "c", &follower, json!({}));
+        follower.command(&format!(
+            "link add l{round} --bucket b --from {} --check",
+            source.urls()
+        ));
+    }
 }
 
 #[test]

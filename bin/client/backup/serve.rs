@@ -178,6 +178,7 @@ impl Source {
             losses: generation.facts.losses(),
             is_declared: self.declarations.contains_key(request.bucket.as_str()),
             links: Vec::new(),
+            may_lack_links: false,
             reach: Reach::default(),
             knows_token: page.is_ok(),
             is_unanimous: true,

@@ -65,6 +65,8 @@ impl Repair {
             return Ok(link);
         }
         let is_back = |back: &&Link| source.leads_back(back) && back.name != temporary;
+        // The repair may have ended the wait of a new link back.
+        let links = source.client.links().await?;
         let brought = match links.iter().find(is_back) {
             Some(back) => drain(&source, &back.name).await,
             None => self.bring_home(client, &link, &source, &temporary).await,

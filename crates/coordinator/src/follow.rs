@@ -132,6 +132,8 @@ pub struct SourceFacts {
     pub is_declared: bool,
     /// The links of its bucket.
     pub links: Vec<SourceLink>,
+    /// Whether the node that answers may have missed a link, because it reaches no majority, or a region is away.
+    pub may_lack_links: bool,
     /// How far its bucket has got the writes of other origins.
     pub reach: Reach,
     /// Whether it is sure that it has not been restored since the request's token, although it cannot continue there.
@@ -153,11 +155,23 @@ pub struct SourceLink {
     pub leads_back: bool,
     /// Whether it has ever reached its source. Until then, it cannot know whether it leads back.
     pub knows_source: bool,
-    /// For a standby: whether its bucket may have writes or deletes of its own that no operator has told it to keep. For any link: whether
-    /// the node may have missed that it has become such a standby.
-    pub may_differ: bool,
+    /// Whether its bucket may have writes or deletes that nobody expects of a standby.
+    pub divergence: Divergence,
     /// For a link that is no standby, if its source is or was a standby of this bucket.
     pub pairing: Option<Pairing>,
+}
+
+/// Whether a standby may have writes or deletes of its own, which a new link from it would bring to its source. The greatest is the worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Divergence {
+    /// A comparison has found none, an operator keeps them, or the link is no standby.
+    #[default]
+    Harmless,
+    /// It has several sources, so it equals none of them. But it has refused writes since its first link, so its clients can have deleted
+    /// only values that they wrote.
+    OnlyOwnValues,
+    /// It may, or the node that answers cannot know.
+    Possible,
 }
 
 /// What a link knows of the standby link in the other direction.
@@ -379,6 +393,7 @@ impl SourceFacts {
             self.knows_token,
             self.is_unanimous,
             self.is_past_barrier,
+            self.may_lack_links,
         ];
         out.extend(flags.map(u8::from));
         put_varint(out, self.links.len().min(MAX_FACTS) as u64);
@@ -398,6 +413,7 @@ impl SourceFacts {
             knows_token: flag(reader)?,
             is_unanimous: flag(reader)?,
             is_past_barrier: flag(reader)?,
+            may_lack_links: flag(reader)?,
             links: facts(reader, SourceLink::decode)?,
             reach: Reach(facts(reader, |reader| {
                 Ok((Origin(reader.varint("origin")?), reader.varint("time")?))
@@ -409,16 +425,9 @@ impl SourceFacts {
 impl SourceLink {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.created);
-        out.extend(
-            [
-                self.is_standby,
-                self.leads_back,
-                self.knows_source,
-                self.may_differ,
-                self.pairing.is_some(),
-            ]
-            .map(u8::from),
-        );
+        out.extend([self.is_standby, self.leads_back, self.knows_source].map(u8::from));
+        self.divergence.encode(out);
+        out.push(u8::from(self.pairing.is_some()));
         if let Some(pairing) = self.pairing {
             pairing.encode(out);
         }
@@ -430,9 +439,33 @@ impl SourceLink {
             is_standby: flag(reader)?,
             leads_back: flag(reader)?,
             knows_source: flag(reader)?,
-            may_differ: flag(reader)?,
+            divergence: Divergence::decode(reader)?,
             pairing: flag(reader)?.then(|| Pairing::decode(reader)).transpose()?,
         })
+    }
+}
+
+impl Divergence {
+    /// Appends the encoding to `out`.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.push(match self {
+            Divergence::Harmless => 0,
+            Divergence::Possible => 1,
+            Divergence::OnlyOwnValues => 2,
+        });
+    }
+
+    /// Decodes a divergence.
+    ///
+    /// # Errors
+    /// If the bytes are not one.
+    pub fn decode(reader: &mut Reader) -> Result<Divergence, DecodeError> {
+        match reader.u8("divergence")? {
+            0 => Ok(Divergence::Harmless),
+            1 => Ok(Divergence::Possible),
+            2 => Ok(Divergence::OnlyOwnValues),
+            _ => Err(reader.malformed("divergence")),
+        }
     }
 }
 

@@ -94,6 +94,8 @@ pub struct Inventory {
     pub accounts: Option<Bytes>,
     /// The source's own links for all buckets.
     pub links: Vec<SourceLink>,
+    /// See [`SourceFacts::may_lack_links`](crate::SourceFacts::may_lack_links).
+    pub may_lack_links: bool,
     /// Whether it has no room for some consumer of the link.
     pub lacks_consumers: bool,
 }
@@ -269,6 +271,7 @@ impl Inventory {
         });
         put_optional(out, self.accounts.as_ref());
         put_all(out, self.links.iter(), |out, link| link.encode(out));
+        put_u8(out, u8::from(self.may_lack_links));
         put_u8(out, u8::from(self.lacks_consumers));
         body
     }
@@ -288,6 +291,7 @@ impl Inventory {
             })?,
             accounts: optional(reader, Reader::bytes)?,
             links: all(reader, SourceLink::decode)?,
+            may_lack_links: flag(reader)?,
             lacks_consumers: flag(reader)?,
         };
         reader.finish("answer")?;

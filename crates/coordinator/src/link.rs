@@ -107,6 +107,9 @@ pub struct Link {
     pub accounts: bool,
     /// Whether clients may write.
     pub role: LinkRole,
+    /// For a standby: the version since which its buckets have refused writes without a break, by this link or earlier ones. `None` if a node
+    /// of protocol 10 has declared it.
+    pub standby_since: Option<u64>,
     /// For a source with certificates.
     pub credentials: SourceCredentials,
     /// The version of its record when an operator declared it last. A promotion or an order does not change it.

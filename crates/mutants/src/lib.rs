@@ -217,6 +217,10 @@ mutants! {
     UnlinkedStandbyFollowed,
     /// A new link follows a standby of its own bucket, although that was emptied.
     DifferingStandbyFollowed,
+    /// A standby with several sources passes for one that equals each of them.
+    HubBelieved,
+    /// A new link believes a node that is cut off, and has never heard that its bucket is a standby.
+    LoneSourceBelieved,
     /// A node serves without its peers, although it was told that its disk is an old copy.
     RestoredServesAlone,
     /// The leader of a group answers a read without asking whether it still leads.

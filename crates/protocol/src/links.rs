@@ -1,7 +1,7 @@
 //! What the nodes of a cluster tell each other about its links to other clusters.
 
 use annulus_causality::{Origin, Reach};
-use annulus_coordinator::{Link, LinkCounts, LinkName, Pairing, Verified};
+use annulus_coordinator::{Divergence, Link, LinkCounts, LinkName, Pairing, Verified};
 use annulus_ring::{Bucket, NodeId};
 use bytes::Bytes;
 
@@ -121,8 +121,8 @@ pub struct ClusterProgress {
     pub declared: u64,
     /// The last change of any link that the report has taken into account.
     pub links_version: u64,
-    /// Whether some bucket has no other source, and is not compared with this one.
-    pub is_unchecked: bool,
+    /// How the buckets that are not compared with the source may differ from it.
+    pub unchecked: Divergence,
     /// The ID of the source's cluster, once it has answered.
     pub source_cluster: Option<String>,
     /// See [`KnownSource::standby_link`].

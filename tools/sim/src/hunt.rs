@@ -270,6 +270,8 @@ fn scope(mutant: Mutant) -> Scope {
         | Mutant::DrainedEarly
         | Mutant::PartsNotAwaited
         | Mutant::DifferingStandbyFollowed
+        | Mutant::HubBelieved
+        | Mutant::LoneSourceBelieved
         | Mutant::UnlinkedStandbyFollowed => Some(Shape::Standby),
         _ => None,
     };

@@ -63,21 +63,6 @@ impl Catalog {
         (self.is_sole_standby(link) && !progress.source.follows_back).then(|| removals.fold(link.declared, u64::max))
     }
 
-    /// Whether a standby is not compared with its source, although it has no other one.
-    pub(crate) fn is_unchecked(&self, link: &BucketLink, progress: &LinkProgress) -> bool {
-        let is_other_source = |other: &LinkProgress| {
-            other.source_cluster.is_some()
-                && (&other.source_cluster, &other.source_bucket) != (&progress.source_cluster, &progress.source_bucket)
-        };
-        let links = self.links().of_bucket(&link.bucket);
-        link.role == LinkRole::Standby
-            && self.equal_as(link, progress).is_none()
-            && !links
-                .filter_map(|link| self.links().progress_of(link))
-                .any(is_other_source)
-            && !planted(Mutant::StandbyNotCompared)
-    }
-
     pub(crate) fn is_sole_standby(&self, link: &BucketLink) -> bool {
         link.role == LinkRole::Standby
             && self.links().of_bucket(&link.bucket).count() == 1

@@ -1,12 +1,16 @@
 //! This cluster's links, as a cluster that follows it sees them.
 //!
-//! **The rule.** A standby with one source [may differ](SourceLink::may_differ) from it, unless a comparison has shown that it does not, and
-//! nothing else has written to it since. Otherwise a difference that nobody has looked for would pass for none.
+//! **The rule.** A standby [may differ](Divergence::Possible) from its source unless a comparison has shown that it does not, and nothing else
+//! has written to it since. Otherwise a difference that nobody has looked for would pass for none. A standby with several sources cannot be
+//! compared, so it says [what its history rules out](Divergence::OnlyOwnValues).
+
+use std::collections::BTreeSet;
 
 use annulus_causality::{Keep, Origin};
-use annulus_coordinator::{Link, LinkRole, LinkTask, Pairing, SourceLink};
-use annulus_protocol::StandbyLink;
-use annulus_ring::Bucket;
+use annulus_coordinator::{Divergence, Link, LinkRole, LinkTask, Pairing, SourceLink};
+use annulus_mutants::{Mutant, planted};
+use annulus_protocol::{LinkProgress, StandbyLink};
+use annulus_ring::{Bucket, NodeId, Topology};
 
 use crate::catalog::origins::{origins_in, source_origins};
 use crate::catalog::{BucketLink, Catalog, ClusterLink};
@@ -42,13 +46,14 @@ impl Catalog {
         let source_cluster = report.and_then(|report| report.source_cluster.as_deref());
         let current =
             report.filter(|report| report.declared == link.declared && report.links_version >= self.links().version());
-        let is_equal = current.is_some_and(|report| !(report.differs || report.is_copying || report.is_unchecked));
+        let in_order = current.filter(|report| !(report.differs || report.is_copying));
+        let found = in_order.map_or(Divergence::Possible, |report| report.unchecked);
         SourceLink {
             created: link.created,
             is_standby: link.role == LinkRole::Standby,
             leads_back: source_cluster.is_some_and(leads_back),
             knows_source: source_cluster.is_some(),
-            may_differ: self.may_differ(cluster, link, is_equal),
+            divergence: self.divergence(cluster, link, found),
             pairing: pairing(link, report.and_then(|report| report.standby_link)),
         }
     }
@@ -62,7 +67,7 @@ impl Catalog {
         let pairing = pairing(link, progress.and_then(|progress| progress.source.standby_link)).or(whole.pairing);
         SourceLink {
             leads_back: whole.leads_back && (whole.is_standby || has_begun || pairing.is_some()),
-            may_differ: progress.map_or(whole.may_differ, |_| self.may_bucket_differ(cluster, &part)),
+            divergence: progress.map_or(whole.divergence, |_| self.bucket_divergence(cluster, &part)),
             pairing,
             ..whole
         }
@@ -75,31 +80,80 @@ impl Catalog {
             is_standby: link.role == LinkRole::Standby,
             leads_back: progress.is_some_and(|progress| source_origins(progress).any(|origin| origin == asker)),
             knows_source: progress.is_some_and(|progress| progress.source_cluster.is_some()),
-            may_differ: self.may_bucket_differ(cluster, link),
+            divergence: self.bucket_divergence(cluster, link),
             pairing: pairing(link, progress.and_then(|progress| progress.source.standby_link)),
         }
     }
 
-    fn may_bucket_differ(&self, cluster: &Cluster, link: &BucketLink) -> bool {
-        let is_equal = self.links().progress_of(link).is_some_and(|progress| {
-            let differs = progress.checks.difference.is_some();
-            !(differs || self.is_copying(cluster, link, progress) || self.is_unchecked(link, progress))
-        });
-        self.may_differ(cluster, link, is_equal)
+    fn bucket_divergence(&self, cluster: &Cluster, link: &BucketLink) -> Divergence {
+        let is_in_order = |progress: &&LinkProgress| {
+            progress.checks.difference.is_none() && !self.is_copying(cluster, link, progress)
+        };
+        let in_order = self.links().progress_of(link).filter(is_in_order);
+        let found = in_order.map_or(Divergence::Possible, |progress| self.unchecked(link, progress));
+        self.divergence(cluster, link, found)
     }
 
-    /// See [`SourceLink::may_differ`].
-    fn may_differ(&self, cluster: &Cluster, link: &Link, is_equal: bool) -> bool {
+    /// `found` is what the link's reports show.
+    fn divergence(&self, cluster: &Cluster, link: &Link, found: Divergence) -> Divergence {
         let order = link.order.filter(|order| order.version > link.declared);
-        let keeps_both = order.is_some_and(|order| order.task == LinkTask::Repair(Keep::Both));
-        (link.role == LinkRole::Standby && !keeps_both && !is_equal) || self.may_lack_link_changes(cluster)
+        if link.role != LinkRole::Standby {
+            Divergence::Harmless
+        } else if self.may_lack_link_changes(cluster) {
+            Divergence::Possible
+        } else if order.is_some_and(|order| order.task == LinkTask::Repair(Keep::Both)) {
+            Divergence::Harmless
+        } else {
+            found
+        }
     }
 
-    /// Whether this node may have missed a change of a link. A majority stores each one, so it must know all that a majority knows.
-    fn may_lack_link_changes(&self, cluster: &Cluster) -> bool {
+    /// How a standby may differ from its source without its link noticing that.
+    pub(crate) fn unchecked(&self, link: &BucketLink, progress: &LinkProgress) -> Divergence {
+        if link.role != LinkRole::Standby
+            || self.equal_as(link, progress).is_some()
+            || planted(Mutant::StandbyNotCompared)
+        {
+            Divergence::Harmless
+        } else if !self.has_other_source(progress) {
+            Divergence::Possible
+        } else if planted(Mutant::HubBelieved) {
+            Divergence::Harmless
+        } else if self.is_standby_since_first_link(&link.bucket) {
+            Divergence::OnlyOwnValues
+        } else {
+            Divergence::Possible
+        }
+    }
+
+    fn has_other_source(&self, progress: &LinkProgress) -> bool {
+        let links = self.links().of_bucket(&progress.bucket);
+        links.filter_map(|link| self.links().progress_of(link)).any(|other| {
+            other.source_cluster.is_some()
+                && (&other.source_cluster, &other.source_bucket) != (&progress.source_cluster, &progress.source_bucket)
+        })
+    }
+
+    fn is_standby_since_first_link(&self, bucket: &Bucket) -> bool {
+        let since = self
+            .links()
+            .of_bucket(bucket)
+            .filter_map(|link| link.standby_since)
+            .min();
+        let reports = self.links().reports().of_bucket(bucket);
+        let mut answered = reports.filter(|link| link.source_cluster.is_some());
+        since.is_some_and(|since| answered.all(|link| link.created >= since))
+    }
+
+    /// Whether this node may have missed a change of a link. A majority stores each one, but a region that is cut off counts only its own nodes.
+    pub(crate) fn may_lack_link_changes(&self, cluster: &Cluster) -> bool {
         let records = self.links().records();
-        let is_known = |node| node == cluster.me() || (cluster.is_reachable(node) && records.has_all_of(node));
-        cluster.count_members(is_known) < cluster.majority_to_declare()
+        let has_all_of = |node| records.has_all_of(node) || records.is_just_ahead_of(node);
+        let is_known = |node: &NodeId| *node == cluster.me() || (cluster.is_reachable(*node) && has_all_of(*node));
+        let members = cluster.topology().map(Topology::members).unwrap_or_default();
+        let (known, unknown): (Vec<NodeId>, Vec<NodeId>) = members.into_iter().partition(is_known);
+        let regions: BTreeSet<&str> = known.iter().map(|node| cluster.region_of(*node)).collect();
+        known.len() <= unknown.len() || unknown.iter().any(|node| !regions.contains(cluster.region_of(*node)))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Merges, stores and compares the records of one kind.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
 
 use annulus_protocol::Message;
@@ -65,6 +65,9 @@ pub(crate) trait Record: Clone {
     }
 }
 
+/// More than a script changes between two heartbeats.
+const EARLIER_FINGERPRINTS: usize = 64;
+
 /// All records of one kind that this node knows.
 #[derive(Debug)]
 pub(crate) struct Table<R: Record> {
@@ -72,6 +75,8 @@ pub(crate) struct Table<R: Record> {
     /// The number of records that are removals, by [`Record::max_removed`].
     removed: BTreeMap<usize, usize>,
     fingerprint: u64,
+    /// The fingerprints before the last changes, the latest first.
+    earlier: VecDeque<u64>,
     /// The fingerprints that peers have sent last.
     of_peers: BTreeMap<NodeId, u64>,
 }
@@ -82,6 +87,7 @@ impl<R: Record> Default for Table<R> {
             records: BTreeMap::new(),
             removed: BTreeMap::new(),
             fingerprint: 0,
+            earlier: VecDeque::new(),
             of_peers: BTreeMap::new(),
         }
     }
@@ -132,6 +138,13 @@ impl<R: Record> Table<R> {
         self.of_peers.get(&peer).is_some_and(|&theirs| self.covers(theirs))
     }
 
+    /// Whether the peer's last heartbeat showed what this node had a few changes ago.
+    pub(super) fn is_just_ahead_of(&self, peer: NodeId) -> bool {
+        self.of_peers
+            .get(&peer)
+            .is_some_and(|theirs| self.earlier.contains(theirs))
+    }
+
     /// Notes a peer's fingerprint. Returns whether the peer may lack records.
     pub(super) fn compare(&mut self, peer: NodeId, fingerprint: u64) -> bool {
         self.of_peers.insert(peer, fingerprint);
@@ -145,6 +158,8 @@ impl<R: Record> Table<R> {
     pub(super) fn merge(&mut self, records: Vec<R>) -> bool {
         let has_changed = records.into_iter().fold(false, |any, record| self.join(record) | any);
         if has_changed {
+            self.earlier.push_front(self.fingerprint);
+            self.earlier.truncate(EARLIER_FINGERPRINTS);
             self.fingerprint = R::fingerprint(self);
         }
         has_changed

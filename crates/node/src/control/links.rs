@@ -5,6 +5,7 @@
 mod cluster_runner;
 pub(crate) mod inventory;
 pub(crate) mod operator;
+mod pairing;
 mod runner;
 mod source;
 pub(crate) mod view;

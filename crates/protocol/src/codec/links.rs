@@ -5,8 +5,8 @@ use annulus_causality::{
     put_varint,
 };
 use annulus_coordinator::{
-    Covers, Link, LinkCounts, LinkName, LinkOrder, LinkRole, LinkTask, LogEnd, Losses, Pairing, SourceCredentials,
-    Verified,
+    Covers, Divergence, Link, LinkCounts, LinkName, LinkOrder, LinkRole, LinkTask, LogEnd, Losses, Pairing,
+    SourceCredentials, Verified,
 };
 use annulus_ring::Bucket;
 
@@ -17,7 +17,7 @@ use crate::links::{
     SourceRole, StandbyLink,
 };
 
-wire_by_itself!(Export, Pairing);
+wire_by_itself!(Divergence, Export, Pairing);
 
 impl Wire for Origin {
     fn put(&self, out: &mut Vec<u8>, _: u16) {
@@ -183,7 +183,8 @@ wire_struct!(Link {
     credentials,
     declared since 11,
     order since 11,
-    accounts since 11
+    accounts since 11,
+    standby_since since 11
 });
 wire_struct!(LinkRecord {
     name,
@@ -226,7 +227,7 @@ wire_struct!(ClusterProgress {
     version,
     declared,
     links_version,
-    is_unchecked,
+    unchecked,
     source_cluster,
     standby_link,
     source_error,

@@ -6,9 +6,10 @@ use annulus_causality::{
     Actor, CausalContext, ConflictPolicy, Dot, Export, Keep, Object, Origin, Reach, Reader, Timestamp, Version,
 };
 use annulus_coordinator::{
-    Agreed, Asked, Confirmed, Covers, Durability, FollowRequest, Followed, FollowedPage, Follower, HeldKeys, Inventory,
-    InventoryRequest, InventoryWish, Link, LinkCounts, LinkName, LinkOrder, LinkRole, LinkTask, ListedBucket, Listing,
-    LogEnd, Losses, Mark, Mode, NoPage, Pairing, SharedSettings, SourceCredentials, SourceFacts, SourceLink, Verified,
+    Agreed, Asked, Confirmed, Covers, Divergence, Durability, FollowRequest, Followed, FollowedPage, Follower,
+    HeldKeys, Inventory, InventoryRequest, InventoryWish, Link, LinkCounts, LinkName, LinkOrder, LinkRole, LinkTask,
+    ListedBucket, Listing, LogEnd, Losses, Mark, Mode, NoPage, Pairing, SharedSettings, SourceCredentials, SourceFacts,
+    SourceLink, Verified,
 };
 use annulus_protocol::{
     CheckBasis, ClusterProgress, KnownSource, LinkChecks, LinkPosition, LinkProgress, LinkRecord, Message,
@@ -46,6 +47,7 @@ fn record() -> LinkRecord {
             },
             accounts: false,
             role: LinkRole::Standby,
+            standby_since: Some(8),
             credentials: SourceCredentials {
                 token: Some("token".to_owned()),
                 authority: None,
@@ -135,7 +137,7 @@ pub(crate) fn cluster_samples() -> [Message; 3] {
         version: 10,
         declared: 9,
         links_version: 10,
-        is_unchecked: true,
+        unchecked: Divergence::Possible,
         standby_link: Some(StandbyLink {
             pairing: Pairing::With(4),
             declared: 8,
@@ -216,9 +218,10 @@ fn inventories_match_the_golden_files() {
             is_standby: true,
             leads_back: false,
             knows_source: false,
-            may_differ: true,
+            divergence: Divergence::Possible,
             pairing: None,
         }],
+        may_lack_links: false,
         lacks_consumers: true,
     };
     let (asked, answered) = (request.encode(), inventory.encode());
@@ -264,6 +267,7 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
         from,
         accounts: false,
         role,
+        standby_since: None,
         credentials: SourceCredentials { token, authority },
         declared: 0,
         order: None,
@@ -415,13 +419,14 @@ fn the_second_version_of_these_bodies_matches_its_golden_files() {
                 is_standby: false,
                 leads_back: true,
                 knows_source: true,
-                may_differ: false,
+                divergence: Divergence::OnlyOwnValues,
                 pairing: Some(Pairing::With(7)),
             }],
             reach: Reach(vec![(Origin(3), 1_600_000_000_000)]),
             knows_token: true,
             is_unanimous: false,
             is_past_barrier: true,
+            may_lack_links: true,
         }),
     };
     bodies.push(("facts", followed.encode()));

@@ -171,6 +171,7 @@ fn without_listing(control: &Control<'_>, work: InventoryWork) -> Result<Box<Inv
             .catalog
             .shown_cluster_links(control.cluster, |source| source == work.receiver)
             .collect(),
+        may_lack_links: control.catalog.may_lack_link_changes(control.cluster),
         lacks_consumers: work.lacks_consumers,
     }))
 }

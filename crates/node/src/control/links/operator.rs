@@ -78,6 +78,7 @@ fn put_link(control: &mut Control<'_>, name: LinkName, spec: LinkSpec) -> Result
         covers: spec.covers,
         accounts: spec.accounts.unwrap_or(false),
         role: LinkRole::Active,
+        standby_since: None,
         credentials: spec.credentials,
         declared: 0,
         order: None,
@@ -120,12 +121,25 @@ fn put_link(control: &mut Control<'_>, name: LinkName, spec: LinkSpec) -> Result
         Some(false) => promoted(link.role),
         None => link.role,
     };
+    let earlier = standby_since(control.catalog, &link.covers);
     next_link_record(control, name, |declared| {
+        link.standby_since = earlier.or(Some(declared));
         Some(Link {
             declared,
             ..with_role(link, role)
         })
     })
+}
+
+/// See [`Link::standby_since`].
+fn standby_since(catalog: &Catalog, covers: &Covers) -> Option<u64> {
+    let links = catalog
+        .links()
+        .records()
+        .iter()
+        .filter_map(|record| record.link.as_ref());
+    let covering = links.filter(|link| link.covers == Covers::Cluster || link.covers.bucket() == covers.bucket());
+    covering.filter_map(|link| link.standby_since).min()
 }
 
 fn promote_link(control: &mut Control<'_>, name: LinkName) -> Result<LinkRecord, Failure> {
@@ -228,7 +242,13 @@ fn check_not_own_address(cluster: &Cluster, from: &[String]) -> Result<(), Failu
 /// An order ends with the role that it was given for.
 fn with_role(link: Link, role: LinkRole) -> Link {
     let order = link.order.filter(|_| role == link.role);
-    Link { role, order, ..link }
+    let standby_since = link.standby_since.filter(|_| role == LinkRole::Standby);
+    Link {
+        role,
+        standby_since,
+        order,
+        ..link
+    }
 }
 
 fn promoted(role: LinkRole) -> LinkRole {

@@ -124,6 +124,7 @@ fn source_facts(
             .get(bucket)
             .is_some_and(|record| !record.is_removed()),
         links: cx.catalog.shown_links(cluster, bucket, receiver),
+        may_lack_links: cx.catalog.may_lack_link_changes(cluster),
         reach: cx.catalog.links().reach_of(bucket),
         knows_token: match (&request.since, page) {
             (Since::Token(token), None) => is_place_known || cx.store.knows_token(cluster, bucket, token),

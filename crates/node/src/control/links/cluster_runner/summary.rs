@@ -164,16 +164,18 @@ impl ClusterRunner {
         let differs = self
             .runners()
             .any(|runner| runner.progress().checks.difference.is_some());
-        let is_unchecked = self
+        let unchecked = self
             .runners()
-            .any(|runner| catalog.is_unchecked(runner.link(), runner.progress()));
+            .map(|runner| catalog.unchecked(runner.link(), runner.progress()))
+            .max()
+            .unwrap_or_default();
         let buckets = self
             .runners()
             .filter(|runner| !self.declarations.is_deleted(runner.bucket()))
             .count() as u64;
         let warning = self.warning(control);
         let progress = &mut self.progress;
-        (progress.links_version, progress.is_unchecked) = (catalog.links().version(), is_unchecked);
+        (progress.links_version, progress.unchecked) = (catalog.links().version(), unchecked);
         (progress.error, progress.warning, progress.differs) = (error, warning, differs);
         progress.is_copying = is_copying || !self.declarations.are_done() || (!has_all_parts && is_unsure);
         progress.current_at_ms = progress.current_at_ms.max(current_at_ms);

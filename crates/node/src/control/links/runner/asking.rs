@@ -198,7 +198,10 @@ impl Runner {
         let question = Question {
             errand,
             sent: tools.control.cluster.clocks(),
-            is_bucket_empty: since.is_none() && held.keys.is_empty() && held.until.is_none(),
+            is_bucket_empty: errand == Errand::Follow
+                && since.is_none()
+                && held.keys.is_empty()
+                && held.until.is_none(),
             since: since.clone(),
             held: held.keys.clone(),
             checked_loss: self.progress.checks.basis.source_loss,
@@ -264,7 +267,7 @@ impl Runner {
         };
         self.progress.is_source_promoted = followed.is_promoted;
         self.progress.is_source_behind = followed.is_behind;
-        match self.judge(&mut tools.control, errand, &followed) {
+        match self.judge(&mut tools.control, &question, &followed) {
             Verdict::Apply => self.on_page(tools, *question, followed),
             // A source that never goes on must not be asked without a pause.
             Verdict::AskAgain => self.pause(tools.control.cluster, None),

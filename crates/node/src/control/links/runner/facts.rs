@@ -7,8 +7,9 @@ use annulus_protocol::{LinkPosition, SourceRole};
 use crate::catalog::Catalog;
 use crate::catalog::origins::{consumer_prefix, origin, source_origins};
 use crate::cluster::Cluster;
+use crate::control::links::pairing::{Encounter, has_earlier_values, hear_standby_link, standby_link};
 use crate::control::links::runner::Runner;
-use crate::control::links::source::{check_source_links, hear_standby_link, standby_link};
+use crate::control::links::runner::asking::Question;
 
 /// A link remembers the reach of so many origins.
 const MAX_ORIGINS: usize = 128;
@@ -67,17 +68,27 @@ impl Runner {
         }
     }
 
-    /// See [`check_source_links`].
-    pub(super) fn check_source_links(&mut self, catalog: &Catalog, followed: &Followed) -> Result<(), String> {
+    /// See [`Encounter::check`].
+    pub(super) fn check_source_links(
+        &mut self,
+        catalog: &Catalog,
+        question: &Question,
+        followed: &Followed,
+    ) -> Result<(), String> {
         if followed.facts.is_none() && self.has_source_left(catalog, &followed.cluster) {
             self.progress.source.standby_link = Some(standby_link(&self.link, Pairing::Removed));
         }
-        check_source_links(
-            &mut self.progress.source.standby_link,
-            self.progress.source_cluster.is_none(),
-            (&self.link.name, &self.link),
-            followed.facts.as_ref().map(|facts| &facts.links[..]),
-        )
+        let facts = followed.facts.as_ref();
+        let source = (followed.cluster.as_str(), &self.link.source_bucket);
+        let encounter = Encounter {
+            name: &self.link.name,
+            link: &self.link,
+            is_new: self.progress.source_cluster.is_none(),
+            theirs: facts.map(|facts| &facts.links[..]),
+            needs_more_nodes: facts.is_some_and(|facts| facts.may_lack_links) && !question.is_bucket_empty,
+            has_earlier_values: &|back| has_earlier_values(catalog, &self.link.bucket, source, back),
+        };
+        encounter.check(&mut self.progress.source.standby_link)
     }
 
     /// A source of the first version does not name its links. But a link that is removed deletes its consumer here.

@@ -8,6 +8,7 @@ use crate::catalog::Catalog;
 use crate::catalog::origins::is_strong_origin;
 use crate::control::Control;
 use crate::control::links::runner::applying::has_value;
+use crate::control::links::runner::asking::Question;
 use crate::control::links::runner::{Errand, Runner};
 use crate::control::links::source::check_identity;
 
@@ -21,14 +22,15 @@ pub(super) enum Verdict {
 }
 
 impl Runner {
-    pub(super) fn judge(&mut self, control: &mut Control<'_>, errand: Errand, followed: &Followed) -> Verdict {
+    pub(super) fn judge(&mut self, control: &mut Control<'_>, question: &Question, followed: &Followed) -> Verdict {
+        let errand = question.errand;
         let fits = check_identity(
             control.cluster,
             self.progress.source_cluster.as_deref(),
             &followed.cluster,
         )
         .and_then(|()| misfit(control, &self.progress, followed).map_or(Ok(()), Err));
-        if let Err(reason) = fits.and_then(|()| self.check_source_links(control.catalog, followed)) {
+        if let Err(reason) = fits.and_then(|()| self.check_source_links(control.catalog, question, followed)) {
             return Verdict::Refuse(reason);
         }
         if self.progress.source_cluster.replace(followed.cluster.clone()).is_none()
