@@ -332,8 +332,12 @@ impl Run<'_> {
     }
 
     fn insist(&mut self, cluster: usize, request: &Request) -> Stage {
+        self.insist_at((cluster, 0), request)
+    }
+
+    fn insist_at(&mut self, (cluster, node): (usize, usize), request: &Request) -> Stage {
         self.wait_until("an operator's request succeeds", |run| {
-            matches!(run.ask(cluster, 0, request.clone()), Some(Ok(_)))
+            matches!(run.ask(cluster, node, request.clone()), Some(Ok(_)))
         })
     }
 
@@ -383,20 +387,25 @@ fn link_name(source: usize, bucket: &str) -> LinkName {
 }
 
 fn link(source: usize, bucket: &str, is_standby: Option<bool>) -> Request {
+    link_into(bucket, (source, bucket), is_standby)
+}
+
+/// Makes a bucket follow one that may have another name.
+fn link_into(bucket: &str, (source, source_bucket): (usize, &str), is_standby: Option<bool>) -> Request {
     let spec = LinkSpec {
         from: (0..3).map(|node| clusters::address(source, node)).collect(),
         covers: match bucket {
             ALL => Covers::Cluster,
             one => Covers::Bucket {
                 bucket: named(one),
-                source_bucket: named(one),
+                source_bucket: named(source_bucket),
             },
         },
         accounts: (bucket == ALL).then_some(true),
         is_standby,
         credentials: SourceCredentials::default(),
     };
-    Request::Links(Box::new(LinkRequest::Put(link_name(source, bucket), spec)))
+    Request::Links(Box::new(LinkRequest::Put(link_name(source, source_bucket), spec)))
 }
 
 fn promotion(bucket: &str) -> Request {

@@ -6,7 +6,7 @@ use annulus_coordinator::{Answer, BucketPatch, Level, LinkTask, Operation, Optio
 use super::clients::{self, Bucket, Fate, KEYS, Write};
 use super::mishaps::self_and_peers;
 use super::promises::{self, broken};
-use super::{ALL, Run, Stage, is_following, link, link_name, named, order, promotion, removal};
+use super::{ALL, Run, Stage, is_following, link, link_into, link_name, named, order, promotion, removal};
 use crate::faults;
 use crate::oracles::Violation;
 use crate::plan::linked::Mishap;
@@ -18,6 +18,17 @@ const KEEPS_BOTH: &str = "a repair keeps both sides";
 const STAYS_DELETED: &str = "a repair brings back no deleted key";
 const SWITCH: &str = "a switch loses nothing";
 const UNLINKED: &str = "an unlinked old primary deletes nothing";
+
+/// Why an emptied standby does not show that it differs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Disguise {
+    Nothing,
+    /// It has not reached its source.
+    CutLine,
+    SecondSource,
+    /// One of its nodes has not heard that it is a standby.
+    LoneNode,
+}
 
 impl Run<'_> {
     pub(super) fn check_standby(&mut self) -> Stage {
@@ -272,21 +283,40 @@ impl Run<'_> {
         keys.iter().try_for_each(|key| self.delete((values, *key)))?;
         self.advance(5 * SECOND);
         self.check_has(UNLINKED, &keys)?;
-        // The operator uses it as a standby again, and prepares the next switch.
-        let is_cut = (self.plan.seed / 16).is_multiple_of(2);
-        if is_cut {
-            self.clusters.set_cut((1, 0), true);
+        self.reuse_old_primary()?;
+        self.check_has(UNLINKED, &keys)
+    }
+
+    /// The operator makes the emptied cluster a standby again, and prepares the next switch.
+    fn reuse_old_primary(&mut self) -> Stage {
+        use Disguise::{CutLine, LoneNode, Nothing, SecondSource};
+        // The remainders by 3 and by powers of two decide other things.
+        let disguise = [CutLine, SecondSource, LoneNode, Nothing, CutLine][self.plan.seed as usize % 5];
+        match disguise {
+            Nothing => {}
+            CutLine => self.clusters.set_cut((1, 0), true),
+            SecondSource => self.insist(0, &link_into(self.clients.buckets[0].0, (1, "spare"), Some(true)))?,
+            LoneNode => faults::cut(self.clusters.world(0), self_and_peers(self.plan.nodes, 0)),
         }
-        self.change_links(0, |bucket| link(1, bucket, Some(true)))?;
-        self.await_links(0, "the emptied standby", |link| {
-            is_cut || link.differs || is_following(link)
-        })?;
+        for bucket in self.linked_buckets() {
+            self.insist_at((0, 1), &link(1, bucket, Some(true)))?;
+        }
+        if disguise == LoneNode {
+            // Some keys may have lost their majority, so the link may never catch up.
+            self.advance(10 * SECOND);
+        } else {
+            self.await_links(0, "the emptied standby", |link| {
+                disguise == CutLine || link.differs || is_following(link)
+            })?;
+        }
         self.change_links(1, |bucket| link(0, bucket, None))?;
-        if is_cut {
-            self.advance(5 * SECOND);
-            self.clusters.set_cut((1, 0), false);
+        self.advance(5 * SECOND);
+        match disguise {
+            Nothing | SecondSource => return Ok(()),
+            CutLine => self.clusters.set_cut((1, 0), false),
+            LoneNode => faults::mend(self.clusters.world(0), self_and_peers(self.plan.nodes, 0)),
         }
         self.advance(5 * SECOND);
-        self.check_has(UNLINKED, &keys)
+        Ok(())
     }
 }
