@@ -145,6 +145,8 @@ mutants! {
     CoverAssumed,
     /// A change feed leaves a key out because of a later write that is not in the log yet.
     BusyKeySkipped,
+    /// A repeated request for changes leaves the deadline of the first one behind.
+    DeadlineOutlivesRequest,
     /// A backup makes a point although its source has not heard from a majority.
     PointWithoutMajority,
     /// A backup joins a new snapshot with what it had before.

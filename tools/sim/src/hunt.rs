@@ -232,6 +232,7 @@ fn scope(mutant: Mutant) -> Scope {
             &["own-keys", "registers"],
             Some(5),
         ),
+        Mutant::DeadlineOutlivesRequest => (&["ring-change", "twice"], &["own-keys"], Some(5)),
         Mutant::UnboundedLanes => (&["slow-disk"], &["batches"], Some(3)),
         Mutant::BusyKeySkipped => (&["slow-disk"], &["hot", "registers"], Some(3)),
         Mutant::PointWithoutMajority => (
@@ -277,7 +278,11 @@ fn scope(mutant: Mutant) -> Scope {
     };
     let is_about_feeds = matches!(
         mutant,
-        Mutant::TrimmedLogRead | Mutant::CoverAssumed | Mutant::StreamedKeysForgotten | Mutant::BusyKeySkipped
+        Mutant::TrimmedLogRead
+            | Mutant::CoverAssumed
+            | Mutant::StreamedKeysForgotten
+            | Mutant::BusyKeySkipped
+            | Mutant::DeadlineOutlivesRequest
     );
     let is_about_regions = matches!(
         mutant,

@@ -5,6 +5,7 @@ use annulus_node::{Input, Node, Now, Settings};
 use annulus_ring::NodeId;
 
 use crate::disk::Disk;
+use crate::oracles::rest::Rest;
 use crate::queue::{MILLISECOND, Nanos, SECOND};
 
 /// The wall-clock time at which every run begins: 2027-01-15.
@@ -44,6 +45,7 @@ pub(crate) struct Process {
     pub(crate) is_leaving: bool,
     /// When the scheduled timer event is due.
     pub(crate) timer_at: Option<Nanos>,
+    pub(crate) rest: Rest,
     /// When the node was last told the free space of its disk.
     pub(crate) looked_at_disk: Option<Nanos>,
     pub(crate) clock: Clock,

@@ -16,6 +16,7 @@ use rand::{RngExt, SeedableRng};
 use crate::connection::{Connection, Generation};
 use crate::disk::{Disk, Mark};
 use crate::losses::Losses;
+use crate::oracles::rest::{self, Rest};
 use crate::oracles::{Violation, Watch};
 use crate::plan::Plan;
 use crate::plan::regions::PlannedRegions;
@@ -227,6 +228,7 @@ impl World {
                 is_declared_lost: false,
                 is_leaving: false,
                 timer_at: None,
+                rest: Rest::default(),
                 looked_at_disk: None,
                 clock: Clock {
                     drift_ppm: plan.drift_ppm.get(index).copied().unwrap_or(0),
@@ -372,6 +374,7 @@ impl World {
         process.is_leaving = false;
         process.held.clear();
         process.timer_at = None;
+        process.rest = Rest::default();
         process.looked_at_disk = None;
         self.counts.restarts += u64::from(process.starts > 1);
         self.trace
@@ -528,9 +531,17 @@ impl World {
         let now = process.now(self.now).monotonic;
         let Some(state) = &process.node else { return };
         if state.next_deadline().is_some_and(|at| at <= now) {
-            self.drive(node, |state, now| state.on_deadline(now))
+            self.drive(node, |state, now| state.on_deadline(now));
         } else {
-            self.after(node)
+            self.after(node);
+        }
+        let process = &mut self.processes[node];
+        let is_still_due = process.timer_at.is_some_and(|at| at <= self.now + MICROSECOND);
+        if let Err(detail) = process.rest.after_timer(is_still_due) {
+            self.violated(rest::PROMISE, format!("n{}: {detail}", node + 1));
+            // The rest of the run would take minutes.
+            self.kill(node, Death::Killed);
+            self.start(node);
         }
     }
 

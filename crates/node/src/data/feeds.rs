@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_coordinator::{ChangesRequest, Values};
+use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Message, Pull, PullFrom, Pulled, Refusal};
 use annulus_ring::{NodeId, Stage, Topology};
 use annulus_storage::LogPosition;
@@ -186,8 +187,7 @@ impl Feeds {
                     Some(Stage::WritingBoth | Stage::ReadingNew) => deadline.min(now + WHILE_OWNERS_CHANGE),
                     _ => deadline,
                 };
-                self.deadlines.insert((deadline, asker));
-                self.waiting.insert(asker, Waiting { pull, deadline });
+                self.keep(asker, Waiting { pull, deadline });
             }
             Err(refusal) => self.answer(cx.store, asker, Err(refusal)),
         }
@@ -200,8 +200,7 @@ impl Feeds {
         }
         if let Some((_, mut waiting)) = self.take(asker) {
             waiting.deadline = cluster.now();
-            self.deadlines.insert((waiting.deadline, asker));
-            self.waiting.insert(asker, waiting);
+            self.keep(asker, waiting);
         }
     }
 
@@ -274,6 +273,15 @@ impl Feeds {
             }
         }
         concerned
+    }
+
+    /// A request that arrives twice replaces itself. Its first deadline must go too, or that would stay due for ever.
+    fn keep(&mut self, asker: Asker, waiting: Waiting) {
+        if !planted(Mutant::DeadlineOutlivesRequest) {
+            self.take(asker);
+        }
+        self.deadlines.insert((waiting.deadline, asker));
+        self.waiting.insert(asker, waiting);
     }
 
     fn take(&mut self, asker: Asker) -> Option<(Asker, Waiting)> {

@@ -15,6 +15,7 @@ pub(crate) mod owners;
 pub(crate) mod points;
 pub(crate) mod present;
 pub(crate) mod regions;
+pub(crate) mod rest;
 pub(crate) mod staleness;
 pub(crate) mod typed;
 pub(crate) mod undo;
