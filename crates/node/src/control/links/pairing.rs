@@ -15,14 +15,14 @@ use crate::catalog::Catalog;
 use crate::catalog::origins::origins_in;
 
 const MAY_DIFFER: &str = "the source is a standby of this cluster and may differ from it, so nothing is merged; if `annulus link list` at the source \
-    shows a difference, run `annulus link repair` there: `--keep source` drops its own writes and deletes, and `--keep both` brings them here; \
-    if either cluster has two links from the other for one bucket, remove the older one first; if the source has other sources, it \
-    shows no difference until these links are removed";
+    shows a difference, run `annulus link repair NAME` there: `--keep source` drops its own writes and deletes, and `--keep both` brings them here; \
+    if either cluster has two links from the other for one bucket, remove the older one first; if the source has other sources, replace it by an \
+    empty cluster instead";
 const HUB_MAY_DIFFER: &str = "the source is a standby of this cluster and may differ from it, so nothing is merged; it has other sources too, so no \
-    comparison shows whether its clients have deleted keys; wait until its nodes are up and its link is following; if that does not help, remove \
-    its other links and run `annulus link repair --keep source` there, or bring all its writes and deletes here with `--keep both`";
+    comparison shows whether its clients have deleted keys; if it has never taken writes, wait until its nodes are up and its link is following; \
+    otherwise replace its bucket by a new one, or bring all its writes and deletes here: run `annulus link repair NAME --keep both` there";
 const SOURCE_UNSURE: &str = "the source may be a standby of this cluster that differs from it, and too few of its nodes can be reached to know, \
-    so nothing is merged; it needs a majority, and a node in each region; start its other nodes, or declare them lost";
+    so nothing is merged; it needs a majority, and a node in each region; `annulus status` at the source names the nodes to start";
 const SOURCE_UNKNOWN: &str = "the source is a standby that has not yet reached the cluster that it follows; that may be this one, and it may differ \
     from it, so nothing is merged; `annulus link list` at the source says why its link is failing";
 
