@@ -58,6 +58,8 @@ pub(crate) struct Clients {
     sessions: BTreeMap<(&'static str, u32), (u64, String)>,
     /// The smallest number of copies in any ring so far, and in any region.
     pub(crate) fewest_copies: (u8, u8),
+    /// When a node last used two rings with different numbers of copies.
+    pub(crate) resized_at: Option<Nanos>,
     /// Whether copies may move to other regions. Meanwhile, writes with a local level also need owners there.
     pub(crate) copies_move: bool,
     /// Whether buckets without regions may get several. From their declaration on, their default level is a local one.
@@ -329,6 +331,12 @@ impl Clients {
                 }
                 let (anywhere, in_region) = self.fewest_copies;
                 let fewest = if written.region.is_some() { in_region } else { anywhere };
+                // Three of four new owners are a quorum together with two of three old ones.
+                let is_resized = self.resized_at >= Some(operation.start_us * MICROSECOND);
+                let of_smaller_ring = options.w.unwrap_or(Level::Quorum).required(fewest);
+                let fewest = of_smaller_ring
+                    .filter(|_| is_resized && !self.buckets_move)
+                    .unwrap_or(fewest);
                 check_written(number, written, &options, (fewest, self.buckets_move)).map_err(answers)?;
                 if options.durability != Some(Durability::Memory) {
                     self.staleness.written(&key, number, at, written);

@@ -78,6 +78,12 @@ impl World {
     /// If a node uses a new topology, notes which nodes it declares lost. The promises no longer cover writes that only they have.
     pub(crate) fn note_topology(&mut self, node: usize) {
         let topology = self.processes[node].node.as_ref().and_then(Node::topology);
+        if topology.is_some_and(|it| {
+            it.other_ring()
+                .is_some_and(|other| other.copies() != it.ring().copies())
+        }) {
+            self.resized_at = Some(self.now);
+        }
         let Some(topology) = topology.filter(|topology| topology.epoch() > self.epoch.0) else {
             return;
         };

@@ -547,6 +547,7 @@ impl Run<'_> {
     /// Processes the replies that have arrived.
     fn collect(&mut self) {
         self.clients.fewest_copies = (self.world.fewest_copies, self.world.fewest_in_region);
+        self.clients.resized_at = self.world.resized_at;
         if !self.world.answers.is_empty() {
             self.clients.copies_while_moving = self.copies_while_moving();
         }

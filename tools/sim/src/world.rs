@@ -168,6 +168,8 @@ pub(crate) struct World {
     pub(crate) fewest_copies: u8,
     /// The smallest number of copies of a bucket in any region so far.
     pub(crate) fewest_in_region: u8,
+    /// When a node last used two rings with different numbers of copies.
+    pub(crate) resized_at: Option<Nanos>,
     /// No messages are lost or duplicated at random.
     pub(crate) is_calm: bool,
 }
@@ -204,6 +206,7 @@ impl World {
             movable: plan.movable(),
             fewest_copies: u8::MAX,
             fewest_in_region: u8::MAX,
+            resized_at: None,
             is_calm: true,
         };
         for index in 0..count {
