@@ -4,6 +4,7 @@ mod all_buckets;
 mod bad_input;
 mod differences;
 mod first_year;
+mod former_sources;
 mod played_source;
 mod strong_buckets;
 mod switches;

@@ -12,7 +12,7 @@ use crate::support::{Cluster, eventually};
 use crate::yesterday::copy_directory;
 
 impl Cluster {
-    fn await_difference(&self, name: &str) {
+    pub(super) fn await_difference(&self, name: &str) {
         eventually("the link to differ", || self.link(name)["differs"] == true);
         assert_eq!(self.link(name)["state"], "failing");
     }
@@ -33,7 +33,7 @@ impl Cluster {
         keys.filter(is_its).take(count).collect()
     }
 
-    fn increment_all(&self, keys: usize, by: u64) {
+    pub(super) fn increment_all(&self, keys: usize, by: u64) {
         for key in 0..keys {
             let path = format!("/v1/kv/stock/{key}?op=increment&by={by}");
             eventually("the increment", || {
@@ -44,7 +44,7 @@ impl Cluster {
         }
     }
 
-    fn counts(&self, keys: usize) -> Vec<String> {
+    pub(super) fn counts(&self, keys: usize) -> Vec<String> {
         (0..keys)
             .map(|key| self.get(0, &format!("/v1/kv/stock/{key}")).text())
             .collect()

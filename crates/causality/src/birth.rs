@@ -13,6 +13,13 @@ pub struct Origin(pub u64);
 impl Origin {
     /// No bucket has this origin. So an export for it has the values of all versions.
     pub const NOBODY: Origin = Origin(u64::MAX);
+    /// No bucket has this one either. See [`Replaced::withdraw`].
+    pub(crate) const WITHDRAWN: Origin = Origin(u64::MAX - 1);
+
+    /// Whether this is `bucket`, or the origin of [copies](Birth::of_copy) of its versions.
+    pub(crate) fn stems_from(self, bucket: Origin) -> bool {
+        self.0 % COPY_DISTANCE == bucket.0 % COPY_DISTANCE
+    }
 }
 
 /// Where a version was written, and its dot there. It stays the same on every hop.
@@ -139,7 +146,9 @@ pub struct Replaced {
     /// the set compact.
     ///
     /// The entry of [`Origin::NOBODY`] is different, and is not exported. It has this cluster's dots of the versions that a repair has
-    /// [revived](Replaced::revive), and the [times](Replaced::delete_until) that deletes have covered.
+    /// [revived](Replaced::revive) or [kept](Replaced::keep), and the [times](Replaced::delete_until) that deletes have covered.
+    ///
+    /// The entry of [`Origin::WITHDRAWN`] has the dots and births that a repair has [withdrawn](Replaced::withdraw). It is exported, but not merged.
     pub(crate) births: Births,
     /// Covers the births that were replaced outside their origin. It has whole ranges, to stay small, so intersect it with `births`.
     ///
@@ -206,9 +215,47 @@ impl Replaced {
         self.births.contains(Birth { origin, dot })
     }
 
+    /// Lets the version with this dot go, although its birth lives on. No other cluster removes it, and a link can bring it again.
+    pub(crate) fn withdraw(&mut self, dot: Dot, birth: Birth) {
+        let marks = self.births.0.entry(Origin::WITHDRAWN).or_default();
+        marks.extend([dot, mark(birth.origin, birth.dot)]);
+    }
+
+    /// The marks of all [withdrawals](Replaced::withdraw).
+    pub(crate) fn withdrawals(&self) -> Option<&CausalContext> {
+        self.births.0.get(&Origin::WITHDRAWN)
+    }
+
+    /// Whether a repair has removed some version that lives on elsewhere. Without this record, that would look like a delete.
+    pub fn has_withdrawals(&self) -> bool {
+        self.withdrawals().is_some()
+    }
+
+    pub(crate) fn is_withdrawn(&self, dot: Dot) -> bool {
+        self.withdrawals().is_some_and(|marks| marks.contains(dot))
+    }
+
+    /// A link may have brought this birth again since, under another dot.
+    pub(crate) fn has_ever_withdrawn(&self, birth: Birth) -> bool {
+        self.is_withdrawn(mark(birth.origin, birth.dot))
+    }
+
+    /// Notes that an operator wants the version with this dot, although a source has withdrawn it.
+    pub(crate) fn keep(&mut self, dot: Dot) {
+        let (origin, dot) = (Origin::NOBODY, mark(Origin::WITHDRAWN, dot));
+        self.births.insert(Birth { origin, dot });
+    }
+
+    pub(crate) fn is_kept(&self, dot: Dot) -> bool {
+        let (origin, dot) = (Origin::NOBODY, mark(Origin::WITHDRAWN, dot));
+        self.births.contains(Birth { origin, dot })
+    }
+
     /// Tells the receiver of an export that these births live again.
     pub(crate) fn announce_revived(&mut self, revived: &Births) {
         self.births.remove(revived);
+        // A receiver that has them as dead would otherwise pass that on as a client's delete.
+        self.abroad.remove(revived);
         self.take(Origin::NOBODY);
         for dots in revived.0.values() {
             self.abroad.add(Origin::NOBODY, dots);
@@ -246,6 +293,12 @@ impl Replaced {
         let abroad = Births::decode(reader)?;
         Ok(Self { births, abroad })
     }
+}
+
+/// A dot that no write has, and that stands for this dot of this origin. So one entry can name the births of several origins.
+fn mark(origin: Origin, mut dot: Dot) -> Dot {
+    dot.actor.node ^= origin.0;
+    dot
 }
 
 /// An actor that writes nothing. Its counters stand for an origin's milliseconds, so that times are stored and joined like dots.

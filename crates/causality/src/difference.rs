@@ -4,6 +4,9 @@
 //! nothing by itself, because it also covers writes that were lost before it was closed. The link knows when it can believe closed spans,
 //! and says so in a [`Caution`]. ADR 37 has the reasons.
 
+mod repair;
+mod third;
+
 use std::collections::BTreeSet;
 
 use annulus_mutants::{Mutant, planted};
@@ -25,6 +28,8 @@ pub struct Caution {
     pub demand: Demand,
     /// Whether clients cannot write to the bucket.
     pub is_standby: bool,
+    /// Whether the bucket has no other link.
+    pub is_only_link: bool,
     /// Whose closed spans prove nothing.
     pub doubt: Doubt,
     /// Whether the link has a reason to doubt its source, and does not only verify it.
@@ -82,6 +87,8 @@ pub enum Keep {
 /// Why a key may not be merged. If there are several reasons, the least one counts, because it is the most certain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Difference {
+    /// The source lacks a third cluster's version that a repair has revived here. Dropping it would pass its old delete on.
+    Undroppable,
     /// A client has written the key here, and the source will not learn of that.
     WrittenHere,
     /// The source neither has a write that is here, nor knows it as replaced.
@@ -90,9 +97,11 @@ pub enum Difference {
     LostHere,
     /// A repair at the source has brought back a version that is dead here.
     Revived,
+    /// A repair at the source has withdrawn a third cluster's version that is here.
+    Withdrawn,
     /// Both sides have totals of a counter that may include the same increments.
     Uncountable,
-    /// Only a closed span says that the source has replaced a version that is here.
+    /// Only a closed span says that the source has replaced a version that is here. Or its delete may be one that a repair has undone.
     Unproven,
 }
 
@@ -113,6 +122,11 @@ impl Caution {
     /// Whether the coordinator must first ask other owners. They may have a version that it lacks, and that the merge would remove.
     pub fn needs_other_owners(&self) -> bool {
         self.doubt != Doubt::default() || self.keep.is_some()
+    }
+
+    /// Whether the link may be meeting this key for the first time, or is checking it.
+    fn is_wary(&self) -> bool {
+        self.demand > Demand::Nothing || self.keep.is_some() || self.is_source_doubted
     }
 }
 
@@ -169,7 +183,19 @@ impl Object {
             receiver,
         };
         let (only_here, only_there) = (sides.only_here(), sides.only_there());
-        let reasons = only_here.iter().map(|stray| stray.why);
+        let reasons = only_here.iter().map(
+            |&Stray {
+                 birth,
+                 version: (dot, version),
+                 why,
+             }| {
+                if sides.is_undroppable(dot, birth, version) {
+                    Difference::Undroppable
+                } else {
+                    why
+                }
+            },
+        );
         let mut decided = Admitted::default();
         match (
             reasons.chain(only_there.iter().map(|stray| stray.why)).min(),
@@ -177,7 +203,7 @@ impl Object {
         ) {
             (None, _) => return Ok(self.with_deleted(export.into(), receiver)),
             (Some(why), None) => return Err(why),
-            (_, Some(Keep::Source)) => sides.keep_source(&only_here, &only_there, &mut decided),
+            (_, Some(Keep::Source)) => sides.keep_source(&only_here, &only_there, &mut decided)?,
             (_, Some(Keep::Both)) => sides.keep_both(&only_here, &only_there, &mut decided)?,
         }
         decided.export = export.join(decided.export);
@@ -196,10 +222,14 @@ impl<'a> Sides<'a> {
         } = *self;
         let own = receiver.origin;
         let expired = self.here.ineffective(receiver.wall_ms, receiver.policy);
-        let may_count_twice = self.may_count_twice();
+        let own_count_twice = caution.is_wary() && self.may_count_twice(|total| total.origin.is_none());
+        let third_count_twice = self.may_count_twice(|total| self.may_share_import(self.birth_of(total)));
         let is_hiding = self.hides_value_of_source(&expired);
         let gone_back = self.origins_gone_back();
-        let why = |birth: Birth, version: &Version| {
+        let why = |dot: Dot, birth: Birth, version: &Version| {
+            if self.may_repeat_undone_delete(dot, birth) {
+                return Some(Difference::Unproven);
+            }
             if there.has_dead(own, birth) {
                 let is_proven = there.replaced.is_abroad(birth) || !there.replaced.births.is_closed(birth);
                 let is_doubted = caution.doubt.concerns(birth.origin) || gone_back.contains(&birth.origin);
@@ -209,14 +239,19 @@ impl<'a> Sides<'a> {
             let is_expected = caution.demand == Demand::Equal
                 || (caution.demand > Demand::Nothing && caution.source == Some(birth.origin))
                 || caution.past_there.includes(birth, version);
-            if may_count_twice && birth.origin == own {
-                return Some(Difference::Uncountable);
-            }
-            is_expected.then_some(if birth.origin == own {
-                Difference::WrittenHere
+            let is_withdrawn = self.is_third(birth.origin) && there.has_withdrawn(birth);
+            let is_kept = self.here.replaced().is_some_and(|replaced| replaced.is_kept(dot));
+            if (own_count_twice && birth.origin == own) || (third_count_twice && self.may_share_import(birth)) {
+                Some(Difference::Uncountable)
+            } else if !is_expected && (!is_withdrawn || is_kept) {
+                None
+            } else if birth.origin == own {
+                Some(Difference::WrittenHere)
+            } else if is_withdrawn {
+                Some(Difference::Withdrawn)
             } else {
-                Difference::LostThere
-            })
+                Some(Difference::LostThere)
+            }
         };
         let strays = self.here.born(own).filter_map(|(dot, birth, version)| {
             let deducted = version.deducted();
@@ -231,11 +266,20 @@ impl<'a> Sides<'a> {
             let may_matter = applies_there || (is_hidden_stray && receiver.policy == ConflictPolicy::LastWriteWins);
             let is_harmless = expired.contains(dot) && !may_matter && (!is_hiding || there.has_dead(own, birth));
             let is_settled = is_harmless || there.has_live(own, birth) || there.has_copy_of(birth);
-            let why = if is_settled { None } else { why(birth, version) }?;
+            let why = if is_settled { None } else { why(dot, birth, version) }?;
             let version = (dot, version);
             Some(Stray { birth, version, why })
         });
         strays.collect()
+    }
+
+    fn is_held(&self, birth: Birth) -> bool {
+        self.here.born(self.receiver.origin).any(|(_, held, _)| held == birth)
+    }
+
+    fn birth_of(&self, total: &Total) -> Birth {
+        let (origin, dot) = (total.origin.unwrap_or(self.receiver.origin), total.last);
+        Birth { origin, dot }
     }
 
     fn totals_there(&self) -> impl Iterator<Item = Total> {
@@ -284,19 +328,15 @@ impl<'a> Sides<'a> {
     }
 
     /// Whether both sides have counted before they were linked, and one of them began with a reset. That is how an import writes counters, so it
-    /// may have the increments of the other side.
-    fn may_count_twice(&self) -> bool {
-        let (caution, own, wall_ms) = (self.caution, self.receiver.origin, self.receiver.wall_ms);
-        let is_wary = caution.demand > Demand::Nothing || caution.keep.is_some() || caution.is_source_doubted;
-        if self.receiver.policy != ConflictPolicy::Counter || !is_wary {
+    /// may have the increments of the other side. `is_ours` chooses the totals of this side.
+    fn may_count_twice(&self, is_ours: impl Fn(&Total) -> bool) -> bool {
+        let (own, wall_ms) = (self.receiver.origin, self.receiver.wall_ms);
+        if self.receiver.policy != ConflictPolicy::Counter || !self.here.totals().any(|held| is_ours(&held.total)) {
             return false;
         }
         let is_unknown_there = |total: &Total| {
-            let birth = Birth {
-                origin: own,
-                dot: total.last,
-            };
-            total.origin.is_none() && !self.there.has_live(own, birth) && !self.there.has_dead(own, birth)
+            let birth = self.birth_of(total);
+            is_ours(total) && !self.there.has_live(own, birth) && !self.there.has_dead(own, birth)
         };
         let is_unknown_here = |total: &Total| {
             let is_known = |origin| {
@@ -410,114 +450,4 @@ impl<'a> Sides<'a> {
             .map(|birth| birth.origin)
             .collect()
     }
-
-    fn keep_source(&self, only_here: &[Stray<(Dot, &Version)>], only_there: &[Stray<()>], decided: &mut Admitted) {
-        let own = self.receiver.origin;
-        // A deduction that has had no effect so far would hide a total that comes back.
-        let deductions = self.here.born(own).filter(|(_, birth, version)| {
-            let is_expected = self.caution.demand == Demand::Equal || self.caution.source == Some(birth.origin);
-            version.is_deduction() && is_expected && !self.there.has_live(own, *birth)
-        });
-        let strays = only_here.iter().map(|stray| stray.version);
-        for (dot, version) in strays.chain(deductions.map(|(dot, _, version)| (dot, version))) {
-            decided.dropped.insert(dot);
-            // Not abroad: if the origin finds the version again, it keeps it.
-            let dead = &mut decided.export.replaced.births;
-            version.birth().into_iter().for_each(|birth| dead.insert(birth));
-        }
-        let births = only_there.iter().map(|stray| stray.birth);
-        decided.revived = births
-            .filter(|birth| birth.origin == own || self.here.has_replaced(*birth))
-            .collect();
-        // A write that the source has lost may have replaced any of its versions. One that a later write of the same node follows stays dead.
-        let staying = self.here.born(own).filter(|(dot, ..)| !decided.dropped.contains(*dot));
-        let writers: BTreeSet<_> = staying.map(|(_, birth, _)| writer(birth)).collect();
-        let dead_here = self.live_there().map(|(birth, _)| birth).filter(|birth| {
-            (birth.origin == own || self.here.has_replaced(*birth)) && !writers.contains(&writer(*birth))
-        });
-        decided.revived.extend(dead_here);
-    }
-
-    /// Versions that their origin has not lost stay as they are, because the source can take them.
-    fn keep_both(
-        &self,
-        only_here: &[Stray<(Dot, &Version)>],
-        only_there: &[Stray<()>],
-        decided: &mut Admitted,
-    ) -> Result<(), Difference> {
-        if only_here.iter().any(|stray| stray.why == Difference::Uncountable) {
-            return Err(Difference::Uncountable);
-        }
-        let is_lost = |stray: &&Stray<(Dot, &Version)>| {
-            stray.why == Difference::Unproven
-                || self.caution.source == Some(stray.birth.origin)
-                || self.caution.past_there.includes(stray.birth, stray.version.1)
-        };
-        for &Stray {
-            birth,
-            version: (dot, version),
-            why,
-        } in only_here.iter().filter(is_lost)
-        {
-            let is_uncountable = |total| self.may_overlap(birth, why) || self.has_deduction_of(&total);
-            if self.receiver.policy == ConflictPolicy::Counter && Total::of(dot, version).is_some_and(is_uncountable) {
-                return Err(Difference::Uncountable);
-            }
-            let mut copy = version.clone();
-            copy.birth = None;
-            decided.export.versions.push((birth.of_copy(), copy));
-            decided.export.replaced.pass_on(birth);
-            decided.dropped.insert(dot);
-        }
-        // A follower of `4bfe135` takes deductions for expired values, and removes them.
-        let applies_here = |birth: Birth| {
-            let deleted = self
-                .live_there()
-                .filter(|(live, _)| *live == birth)
-                .find_map(|(_, version)| version.deducted());
-            deleted.is_some_and(|deleted| self.here.totals().any(|held| held.total.includes(&deleted)))
-        };
-        for &Stray { birth, why, .. } in only_there {
-            match why {
-                Difference::LostThere if applies_here(birth) => _ = decided.revived.insert(birth),
-                Difference::LostThere => decided.export.replaced.pass_on(birth),
-                Difference::LostHere if birth.origin == self.receiver.origin => _ = decided.revived.insert(birth),
-                _ => {}
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether either side has deleted a part of this total. The deduction would not apply to a copy.
-    fn has_deduction_of(&self, total: &Total) -> bool {
-        let there = self.there.versions.iter().map(|(_, version)| version);
-        let versions = self.here.versions().iter().map(|(_, version)| version).chain(there);
-        versions
-            .filter_map(Version::deducted)
-            .any(|deleted| total.includes(&deleted))
-    }
-
-    /// Whether a total of the source may include increments of a lost one. A node adds only to its own totals, and to those of its earlier
-    /// incarnations only once they are closed.
-    fn may_overlap(&self, lost: Birth, why: Difference) -> bool {
-        let is_held = |birth| self.here.born(self.receiver.origin).any(|(_, held, _)| held == birth);
-        let overlaps = |birth: Birth| {
-            let original = birth.of_original();
-            if writer(original) == writer(lost) {
-                // Another follower has brought it back, and may have been ahead of this one.
-                return !is_held(birth) && !is_held(original) && !self.is_proven_dead_here(original);
-            }
-            writer(birth) == writer(lost) && (why == Difference::Unproven || self.here.has_replaced(birth))
-        };
-        let mut totals = self.live_there().filter(|(_, version)| !version.is_deduction());
-        // An import may have brought the lost increments back.
-        let is_reset = |birth: Birth, version| Total::of(birth.dot, version).is_some_and(|total| total.is_reset());
-        totals.any(|(birth, version)| overlaps(birth) || (is_reset(birth, version) && !is_held(birth)))
-            && !planted(Mutant::LostTotalCountsTwice)
-    }
-}
-
-/// The bucket and the node that have written a version.
-fn writer(birth: Birth) -> (Origin, u64) {
-    (birth.origin, birth.dot.actor.node)
 }

@@ -32,6 +32,8 @@ pub struct Admitted {
     pub(crate) export: Export,
     /// The dots of versions here that must go.
     pub(crate) dropped: CausalContext,
+    /// Says which of them are only [withdrawn](Replaced::withdraw), and which versions are [kept](Replaced::keep).
+    pub(crate) marks: Replaced,
     /// The versions of the export that must be added, although they are dead here or were born here.
     pub(crate) revived: BTreeSet<Birth>,
     /// The versions of the export that a client has [deleted here while they were lost](Object::cover_lost).
@@ -116,10 +118,15 @@ impl Object {
         let Admitted {
             export,
             dropped,
+            marks,
             revived,
             deleted,
         } = export.into();
-        let mut object = self.clone().join(self.removals(own, &export).covering(&dropped));
+        let mut removals = self.removals(own, &export).covering(&dropped);
+        if !marks.is_empty() {
+            removals.replaced.get_or_insert_default().union(&marks);
+        }
+        let mut object = self.clone().join(removals);
         let staying = object.versions.len();
         let held: BTreeSet<Birth> = object
             .versions
@@ -168,10 +175,10 @@ impl Object {
     fn removals(&self, own: Origin, export: &Export) -> Object {
         let mut replaced = export.replaced.clone();
         replaced.take(Origin::NOBODY);
+        replaced.take(Origin::WITHDRAWN);
         let mut dots = replaced.take(own);
         for (dot, birth, version) in self.born(own) {
-            let is_revived = self.replaced().is_some_and(|replaced| replaced.is_revived(dot));
-            if export.has_copy_of(birth) || (is_revived && export.has_dead(own, birth)) {
+            if export.has_copy_of(birth) || (self.is_revived(dot) && export.has_dead(own, birth)) {
                 dots.insert(dot);
                 version
                     .birth()
@@ -260,13 +267,19 @@ impl Object {
         self.replaced().is_some_and(|replaced| replaced.births.contains(birth))
     }
 
+    pub(crate) fn is_revived(&self, dot: Dot) -> bool {
+        self.replaced().is_some_and(|replaced| replaced.is_revived(dot))
+    }
+
     /// Finishes a join or a write. `removed` are the versions from other clusters that it has removed by their dots.
     ///
     /// Two coordinators may have stored one birth under two dots. So a birth is dead once any of its copies is removed, and then all of them go.
-    /// The exception is a copy whose incarnation `is_closed`: if it was on a lost disk, closing has removed it, and no client.
+    /// One exception is a copy whose incarnation `is_closed`: if it was on a lost disk, closing has removed it, and no client. The other is
+    /// one that a repair has withdrawn.
     #[cold]
-    pub(crate) fn reconcile_births(&mut self, removed: Vec<(Dot, Birth)>, is_closed: impl Fn(Dot) -> bool) {
+    pub(crate) fn reconcile_births(&mut self, mut removed: Vec<(Dot, Birth)>, is_closed: impl Fn(Dot) -> bool) {
         let mut replaced = self.replaced.take().unwrap_or_default();
+        removed.retain(|(dot, _)| !replaced.is_withdrawn(*dot));
         // A revived version goes only with another revived copy of it.
         let revived = removed.iter().filter(|(dot, _)| replaced.is_revived(*dot));
         let dead_again: BTreeSet<Birth> = revived.map(|(_, birth)| *birth).collect();
@@ -302,6 +315,16 @@ impl Export {
         &self.echoed
     }
 
+    /// See [`Replaced::has_withdrawals`].
+    pub fn has_withdrawals(&self) -> bool {
+        self.replaced.has_withdrawals()
+    }
+
+    /// Whether the sender lacks this version because a repair has withdrawn it.
+    pub(crate) fn has_withdrawn(&self, birth: Birth) -> bool {
+        self.replaced.has_ever_withdrawn(birth) && !self.has_value(birth)
+    }
+
     /// Only what it says about versions that are gone.
     #[must_use]
     pub fn without_values(self) -> Export {
@@ -318,7 +341,9 @@ impl Export {
     }
 
     /// What two owners of the key know together.
-    pub fn join(mut self, other: Export) -> Export {
+    pub fn join(mut self, mut other: Export) -> Export {
+        self.catch_up_with_withdrawals(&other);
+        other.catch_up_with_withdrawals(&self);
         self.replaced.union(&other.replaced);
         self.echoed.union(&other.echoed);
         self.versions.extend(other.versions);
@@ -327,6 +352,14 @@ impl Export {
         self.versions.sort_by_key(|(birth, _)| *birth);
         self.versions.dedup_by_key(|(birth, _)| *birth);
         self
+    }
+
+    /// Removes what another owner has withdrawn. If this owner knows of that already, it has got the version again.
+    fn catch_up_with_withdrawals(&mut self, other: &Export) {
+        let is_known = |theirs: &CausalContext| self.replaced.withdrawals().is_some_and(|mine| theirs.is_subset(mine));
+        if !other.replaced.withdrawals().is_none_or(is_known) {
+            self.versions.retain(|(birth, _)| !other.has_withdrawn(*birth));
+        }
     }
 
     /// Marks the superseded totals of a counter as dead. A receiver of `4bfe135` would add them up.

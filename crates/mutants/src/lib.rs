@@ -223,6 +223,8 @@ mutants! {
     HubBelieved,
     /// A new link believes a node that is cut off, and has never heard that its bucket is a standby.
     LoneSourceBelieved,
+    /// A repair that keeps the source declares the values of a hub's former source dead.
+    RepairDeletesForThirdCluster,
     /// A node serves without its peers, although it was told that its disk is an old copy.
     RestoredServesAlone,
     /// The leader of a group answers a read without asking whether it still leads.

@@ -13,6 +13,7 @@ use crate::version;
 
 const SOURCE: Origin = Origin(1);
 const FOLLOWER: Origin = Origin(2);
+const THIRD: Origin = Origin(3);
 const SKEW_MS: u64 = MAX_SKEW.as_millis() as u64;
 
 /// One key on one node. Each value is its own timestamp.
@@ -169,6 +170,39 @@ proptest! {
     }
 
     #[test]
+    fn no_repair_of_a_hub_takes_a_value_from_its_sources(steps in vec((0..6u8, 0..2usize, any::<u8>()), 0..40)) {
+        let (mut hub, mut shops) = (Side::new(FOLLOWER), [SOURCE, THIRD].map(Side::new));
+        let (mut live, mut states) = (BTreeSet::new(), Vec::new());
+        for (number, (kind, shop, choice)) in (1..).zip(steps) {
+            states.push(hub.object.clone());
+            let shop = &mut shops[shop];
+            match kind {
+                0 => {
+                    let replaced = shop.write(number, choice);
+                    live.retain(|value| !replaced.contains(value));
+                    live.extend(shop.values().take(&number));
+                }
+                1 | 2 => hub.follow(shop, Demand::Nothing, None).unwrap(),
+                3 => shop.follow(&hub, Demand::Nothing, None).unwrap(),
+                4 => hub.object = states[usize::from(choice) % states.len()].clone().join(hub.object),
+                // A repair would undo a delete that this shop has not got yet.
+                _ if !shop.values().is_subset(&live) => {}
+                _ => {
+                    hub.follow(shop, Demand::Equal, Some(Keep::Source)).unwrap();
+                    prop_assert_eq!(hub.values(), shop.values());
+                }
+            }
+        }
+        for shop in &shops {
+            hub.follow(shop, Demand::Nothing, None).unwrap();
+        }
+        for shop in &mut shops {
+            shop.follow(&hub, Demand::Nothing, None).unwrap();
+            prop_assert_eq!([&hub.values(), &shop.values()], [&live, &live]);
+        }
+    }
+
+    #[test]
     fn keeping_both_brings_each_value_home_once(steps in vec((0..8u8, any::<u8>()), 0..40)) {
         let History { mut source, mut follower, replaced, .. } = history(steps)?;
         let before = follower.values();
@@ -210,7 +244,7 @@ fn an_expired_write_that_hides_the_value_of_the_source_is_a_difference() {
 
 #[test]
 fn a_copy_from_a_follower_that_was_behind_ends_at_the_one_that_has_seen_the_delete() {
-    let (mut source, mut behind, mut ahead) = (Side::new(SOURCE), Side::new(FOLLOWER), Side::new(Origin(3)));
+    let (mut source, mut behind, mut ahead) = (Side::new(SOURCE), Side::new(FOLLOWER), Side::new(THIRD));
     source.write(1, 1);
     behind.follow(&source, Demand::Nothing, None).unwrap();
     ahead.follow(&source, Demand::Nothing, None).unwrap();
@@ -297,4 +331,74 @@ fn a_delete_that_a_restore_has_undone_removes_no_copy() {
     follower.follow(&source, Demand::Equal, Some(Keep::Both)).unwrap();
     source.follow(&follower, Demand::Nothing, None).unwrap();
     assert_eq!([source.values(), follower.values()], [[1].into(), [1].into()]);
+}
+
+#[test]
+fn a_repair_for_another_source_does_not_repeat_the_delete_of_a_drill() {
+    let [mut source, mut hub, other] = [SOURCE, FOLLOWER, THIRD].map(Side::new);
+    source.write(1, 1);
+    hub.follow(&source, Demand::Nothing, None).unwrap();
+    hub.write(2, u8::MAX);
+    hub.follow(&source, Demand::Equal, Some(Keep::Source)).unwrap();
+    for keep in [None, Some(Keep::Source)] {
+        assert_eq!(hub.follow(&other, Demand::Equal, keep), Err(Difference::Undroppable));
+    }
+}
+
+#[test]
+fn an_echo_of_a_repair_does_not_remove_what_a_later_one_has_brought_back() {
+    let [mut primary, mut old_primary, mut other] = [SOURCE, FOLLOWER, THIRD].map(Side::new);
+    old_primary.write(1, 1);
+    primary.follow(&old_primary, Demand::Nothing, None).unwrap();
+    for source in [other.clone(), primary] {
+        old_primary.follow(&source, Demand::Equal, Some(Keep::Source)).unwrap();
+        other.follow(&old_primary, Demand::Nothing, None).unwrap();
+    }
+    old_primary.follow(&other, Demand::Nothing, None).unwrap();
+    assert_eq!(old_primary.values(), [1].into());
+}
+
+#[test]
+fn a_new_source_does_not_repeat_the_delete_of_a_drill() {
+    let [mut source, mut hub, mut other] = [SOURCE, FOLLOWER, THIRD].map(Side::new);
+    source.write(1, 1);
+    hub.follow(&source, Demand::Nothing, None).unwrap();
+    hub.write(2, u8::MAX);
+    other.follow(&hub, Demand::Nothing, None).unwrap();
+    hub.follow(&source, Demand::Equal, Some(Keep::Source)).unwrap();
+    assert_eq!(hub.follow(&other, Demand::BothIntact, None), Err(Difference::Unproven));
+    hub.follow(&other, Demand::BothIntact, Some(Keep::Both)).unwrap();
+    source.follow(&hub, Demand::Nothing, None).unwrap();
+    assert_eq!(source.values(), [1].into());
+}
+
+#[test]
+fn the_operator_of_a_follower_decides_about_a_withdrawn_value() {
+    for (keep, left) in [(Keep::Source, 0), (Keep::Both, 1)] {
+        let [mut source, mut hub, other, mut follower] = [SOURCE, FOLLOWER, THIRD, Origin(4)].map(Side::new);
+        source.write(1, 1);
+        hub.follow(&source, Demand::Nothing, None).unwrap();
+        follower.follow(&hub, Demand::Nothing, None).unwrap();
+        hub.follow(&other, Demand::Equal, Some(Keep::Source)).unwrap();
+        assert_eq!(follower.follow(&hub, Demand::Nothing, None), Err(Difference::Withdrawn));
+        follower.follow(&hub, Demand::SourceIntact, Some(keep)).unwrap();
+        follower.follow(&hub, Demand::SourceIntact, None).unwrap();
+        assert_eq!(follower.values().len(), left);
+    }
+}
+
+#[test]
+fn the_owner_that_is_ahead_says_whether_a_value_is_withdrawn() {
+    let [mut source, mut hub, other] = [SOURCE, FOLLOWER, THIRD].map(Side::new);
+    source.write(1, 1);
+    let mut exports = Vec::new();
+    for next in [&source, &other, &source, &other] {
+        hub.follow(next, Demand::Equal, Some(Keep::Source)).unwrap();
+        let ahead = hub.object.clone().export(FOLLOWER, Origin::NOBODY);
+        exports.push(ahead.clone());
+        for behind in &exports {
+            assert_eq!(behind.clone().join(ahead.clone()).versions(), ahead.versions());
+            assert_eq!(ahead.clone().join(behind.clone()).versions(), ahead.versions());
+        }
+    }
 }

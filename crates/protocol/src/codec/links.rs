@@ -60,6 +60,7 @@ wire_struct!(Caution {
     source,
     demand,
     is_standby,
+    is_only_link,
     doubt,
     is_source_doubted,
     past_there,
@@ -91,6 +92,8 @@ wire_enum!(Difference {
     3 => Uncountable,
     4 => Unproven,
     5 => Revived,
+    6 => Withdrawn,
+    7 => Undroppable,
 });
 
 wire_enum!(LinkTask {

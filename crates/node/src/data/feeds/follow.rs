@@ -77,6 +77,12 @@ pub(super) fn changes_reply(
     let mut page = page_or_why_not(page)?.map(|page| followed_page(page, waited.unwrap_or_default()));
     let bucket = &request.bucket;
     let conflicts = cx.catalog.bucket_config(cluster, bucket).conflicts;
+    if let (Ok(page), None) = (&page, follower)
+        && page.keys.iter().any(|(_, export)| export.has_withdrawals())
+    {
+        let reason = "a repair has dropped values of this bucket, and a follower of an earlier version would keep them unnoticed; upgrade it".to_owned();
+        return Err(Failure::NotReady { reason });
+    }
     if let (Ok(page), None, ConflictPolicy::Counter) = (&mut page, follower, conflicts) {
         (page.keys.iter_mut()).for_each(|(_, export)| export.drop_superseded_totals());
     }

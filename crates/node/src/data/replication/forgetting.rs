@@ -80,6 +80,7 @@ impl Cutoff {
     fn covers(&self, deletion: Deletion, replaced: &Replaced) -> bool {
         deletion.batch < self.batch
             && deletion.wall_ms < self.wall_ms
+            && !replaced.has_withdrawals()
             && match &self.informed {
                 Informed::All => true,
                 Informed::Only(origins) => replaced.origins_abroad().all(|origin| origins.contains(&origin)),

@@ -163,12 +163,15 @@ impl Runner {
                 Difference::LostThere => "the source has lost a write that this bucket has",
                 Difference::LostHere => "the source has a value that this bucket has lost, or has deleted long ago",
                 Difference::Revived => "a repair at the source has brought back a value that is deleted here",
+                Difference::Withdrawn => "a repair at the source has dropped a third cluster's value that this bucket has",
+                Difference::Undroppable => "the source lacks a third cluster's value that an earlier repair has brought back here",
                 Difference::Uncountable => "both sides may have counted the same increments, after a loss or an import, so they cannot be added up",
                 Difference::Unproven => "the source has lost or deleted a value that this bucket has, and cannot prove which",
             };
             let (keep, effect) = match why {
                 Difference::Uncountable => ("source", "resolves them"),
                 Difference::LostThere if can_keep_both => ("both", "brings them back to the source; `--keep source` would drop their last copies"),
+                Difference::Undroppable => ("source", "leaves them, because that would be a delete, which links can bring to other clusters; if none needs these values, delete the keys here in a drill, and repair again"),
                 _ => ("…", "resolves them"),
             };
             format!(
@@ -236,6 +239,7 @@ impl Runner {
             source: self.progress.source.origin,
             demand,
             is_standby: self.link.role == LinkRole::Standby,
+            is_only_link: catalog.links().of_bucket(&self.link.bucket).count() == 1,
             doubt: Doubt::About(doubted),
             is_source_doubted: false,
             past_there,

@@ -1,0 +1,141 @@
+//! Resolves the differences of a key as an operator has ordered.
+
+use std::collections::BTreeSet;
+
+use annulus_mutants::{Mutant, planted};
+
+use super::{Demand, Difference, Sides, Stray};
+use crate::birth::{Birth, Origin};
+use crate::dot::Dot;
+use crate::linked::Admitted;
+use crate::object::ConflictPolicy;
+use crate::total::Total;
+use crate::version::Version;
+
+impl Sides<'_> {
+    pub(super) fn keep_source(
+        &self,
+        only_here: &[Stray<(Dot, &Version)>],
+        only_there: &[Stray<()>],
+        decided: &mut Admitted,
+    ) -> Result<(), Difference> {
+        let own = self.receiver.origin;
+        // A deduction that has had no effect so far would hide a total that comes back.
+        let deductions = self.here.born(own).filter(|(_, birth, version)| {
+            let is_expected = self.caution.demand == Demand::Equal
+                || self.caution.source == Some(birth.origin)
+                || self.there.has_withdrawn(*birth);
+            version.is_deduction() && is_expected && !self.there.has_live(own, *birth)
+        });
+        let strays = only_here.iter().map(|stray| stray.version);
+        for (dot, version) in strays.chain(deductions.map(|(dot, _, version)| (dot, version))) {
+            decided.dropped.insert(dot);
+            let Some(birth) = version.birth() else { continue };
+            if self.is_undroppable(dot, birth, version) {
+                return Err(Difference::Undroppable);
+            } else if self.lives_elsewhere(birth, version) && !planted(Mutant::RepairDeletesForThirdCluster) {
+                decided.marks.withdraw(dot, birth);
+            } else {
+                // Not abroad: if the origin finds the version again, it keeps it.
+                decided.export.replaced.births.insert(birth);
+            }
+        }
+        let births = only_there.iter().map(|stray| stray.birth);
+        decided.revived = births
+            .filter(|birth| birth.origin == own || self.here.has_replaced(*birth))
+            .collect();
+        // A write that the source has lost may have replaced any of its versions. One that a later write of the same node follows stays dead.
+        let staying = self.here.born(own).filter(|(dot, ..)| !decided.dropped.contains(*dot));
+        let writers: BTreeSet<_> = staying.map(|(_, birth, _)| writer(birth)).collect();
+        let dead_here = self.live_there().map(|(birth, _)| birth).filter(|birth| {
+            (birth.origin == own || self.here.has_replaced(*birth)) && !writers.contains(&writer(*birth))
+        });
+        decided.revived.extend(dead_here);
+        Ok(())
+    }
+
+    /// Versions that their origin has not lost stay as they are, because the source can take them.
+    pub(super) fn keep_both(
+        &self,
+        only_here: &[Stray<(Dot, &Version)>],
+        only_there: &[Stray<()>],
+        decided: &mut Admitted,
+    ) -> Result<(), Difference> {
+        if only_here.iter().any(|stray| stray.why == Difference::Uncountable) {
+            return Err(Difference::Uncountable);
+        }
+        let is_lost = |stray: &&Stray<(Dot, &Version)>| {
+            stray.why == Difference::Unproven
+                || self.caution.source == Some(stray.birth.origin)
+                || self.is_past_there(stray.birth, stray.version.1)
+        };
+        for &Stray {
+            birth,
+            version: (dot, version),
+            why,
+        } in only_here.iter().filter(is_lost)
+        {
+            let is_uncountable = |total| self.may_overlap(birth, why) || self.has_deduction_of(&total);
+            if self.receiver.policy == ConflictPolicy::Counter && Total::of(dot, version).is_some_and(is_uncountable) {
+                return Err(Difference::Uncountable);
+            }
+            let mut copy = version.clone();
+            copy.birth = None;
+            decided.export.versions.push((birth.of_copy(), copy));
+            decided.export.replaced.pass_on(birth);
+            decided.dropped.insert(dot);
+        }
+        for stray in only_here.iter().filter(|stray| stray.why == Difference::Withdrawn) {
+            decided.marks.keep(stray.version.0);
+        }
+        // A follower of `4bfe135` takes deductions for expired values, and removes them.
+        let applies_here = |birth: Birth| {
+            let deleted = self
+                .live_there()
+                .filter(|(live, _)| *live == birth)
+                .find_map(|(_, version)| version.deducted());
+            deleted.is_some_and(|deleted| self.here.totals().any(|held| held.total.includes(&deleted)))
+        };
+        for &Stray { birth, why, .. } in only_there {
+            match why {
+                Difference::LostThere if applies_here(birth) => _ = decided.revived.insert(birth),
+                Difference::LostThere => decided.export.replaced.pass_on(birth),
+                Difference::LostHere if birth.origin == self.receiver.origin => _ = decided.revived.insert(birth),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether either side has deleted a part of this total. The deduction would not apply to a copy.
+    fn has_deduction_of(&self, total: &Total) -> bool {
+        let there = self.there.versions.iter().map(|(_, version)| version);
+        let versions = self.here.versions().iter().map(|(_, version)| version).chain(there);
+        versions
+            .filter_map(Version::deducted)
+            .any(|deleted| total.includes(&deleted))
+    }
+
+    /// Whether a total of the source may include increments of a lost one. A node adds only to its own totals, and to those of its earlier
+    /// incarnations only once they are closed.
+    fn may_overlap(&self, lost: Birth, why: Difference) -> bool {
+        let overlaps = |birth: Birth| {
+            let original = birth.of_original();
+            if writer(original) == writer(lost) {
+                // Another follower has brought it back, and may have been ahead of this one.
+                return !self.is_held(birth) && !self.is_held(original) && !self.is_proven_dead_here(original);
+            }
+            writer(birth) == writer(lost) && (why == Difference::Unproven || self.here.has_replaced(birth))
+        };
+        let mut totals = self.live_there().filter(|(_, version)| !version.is_deduction());
+        // An import may have brought the lost increments back.
+        let is_reset = |birth: Birth, version| Total::of(birth.dot, version).is_some_and(|total| total.is_reset());
+        totals.any(|(birth, version)| overlaps(birth) || (is_reset(birth, version) && !self.is_held(birth)))
+            && !planted(Mutant::LostTotalCountsTwice)
+    }
+}
+
+/// The bucket and the node that have written a version.
+fn writer(birth: Birth) -> (Origin, u64) {
+    (birth.origin, birth.dot.actor.node)
+}

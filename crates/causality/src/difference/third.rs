@@ -1,0 +1,54 @@
+//! Judges the versions that neither the bucket nor its source has written. A source may lack them without having lost or deleted them.
+
+use super::{Demand, Sides};
+use crate::birth::{Birth, Origin};
+use crate::dot::Dot;
+use crate::version::Version;
+
+impl Sides<'_> {
+    pub(super) fn is_third(&self, origin: Origin) -> bool {
+        let mut both = self.caution.source.into_iter().chain([self.receiver.origin]);
+        !both.any(|side| origin.stems_from(side))
+    }
+
+    /// Whether the source has had a version that it lacks now, and may have forgotten its delete.
+    pub(super) fn is_past_there(&self, birth: Birth, version: &Version) -> bool {
+        self.caution.past_there.includes(birth, version) && !self.there.has_withdrawn(birth)
+    }
+
+    /// Whether a version that the source lacks is a third cluster's, and nothing says that it was deleted. A repair must not declare it dead,
+    /// because that would spread to the clusters that need it.
+    pub(super) fn lives_elsewhere(&self, birth: Birth, version: &Version) -> bool {
+        self.is_third(birth.origin)
+            && !self.is_past_there(birth, version)
+            && !self.there.has_dead(self.receiver.origin, birth)
+    }
+
+    /// See [`Difference::Undroppable`](super::Difference::Undroppable).
+    pub(super) fn is_undroppable(&self, dot: Dot, birth: Birth, version: &Version) -> bool {
+        self.here.is_revived(dot) && self.lives_elsewhere(birth, version)
+    }
+
+    /// Whether a standby's source may only be repeating the delete of a drill, which it has heard of before a repair undid it here.
+    pub(super) fn may_repeat_undone_delete(&self, dot: Dot, birth: Birth) -> bool {
+        self.caution.demand >= Demand::BothIntact
+            && self.here.is_revived(dot)
+            && self.is_third(birth.origin)
+            && self.there.replaced.is_abroad(birth)
+    }
+
+    /// Whether one of the source and this version's origin may have replaced the other, and imported its data. The sources of a hub count apart.
+    pub(super) fn may_share_import(&self, birth: Birth) -> bool {
+        let may_be_new_source = self.caution.is_only_link && self.caution.is_wary();
+        self.is_third(birth.origin) && (may_be_new_source || self.there.has_withdrawn(birth) || self.brings_withdrawn())
+    }
+
+    /// Whether the source still has a version that a repair has withdrawn here, and that has not returned since.
+    fn brings_withdrawn(&self) -> bool {
+        let Some(replaced) = self.here.replaced().filter(|replaced| replaced.has_withdrawals()) else {
+            return false;
+        };
+        self.live_there()
+            .any(|(birth, _)| replaced.has_ever_withdrawn(birth) && !self.is_held(birth))
+    }
+}
