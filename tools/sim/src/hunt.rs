@@ -273,6 +273,7 @@ fn scope(mutant: Mutant) -> Scope {
         | Mutant::DifferingStandbyFollowed
         | Mutant::HubBelieved
         | Mutant::LoneSourceBelieved
+        | Mutant::RepairDeletesForThirdCluster
         | Mutant::UnlinkedStandbyFollowed => Some(Shape::Standby),
         _ => None,
     };

@@ -18,6 +18,7 @@ const KEEPS_BOTH: &str = "a repair keeps both sides";
 const STAYS_DELETED: &str = "a repair brings back no deleted key";
 const SWITCH: &str = "a switch loses nothing";
 const UNLINKED: &str = "an unlinked old primary deletes nothing";
+const THIRD_SOURCE: &str = "a repair deletes nothing of another source";
 
 /// Why an emptied standby does not show that it differs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -74,6 +75,9 @@ impl Run<'_> {
         self.check_eventually(REPAIRED, |run| run.compare_stored(ALL))?;
         self.check_counted_once()?;
         self.check_still_deleted(&deleted)?;
+        if self.plan.seed % 7 < 2 {
+            self.repair_former_hub()?;
+        }
         self.switch()?;
         self.empty_old_primary()
     }
@@ -217,6 +221,34 @@ impl Run<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The standby gets a second source, and a repair drops its key. Twice, because the key must return with that source.
+    fn repair_former_hub(&mut self) -> Stage {
+        let (values, shop, key) = (self.clients.buckets[0], ("shop", ConflictPolicy::Siblings), u32::MAX);
+        let put = |key| clients::request(key, clients::any_write(shop.1), clients::strict());
+        self.insist(0, &put((shop, key)))?;
+        // A repair does not empty a bucket whose source has no key.
+        self.insist(0, &put((values, KEYS)))?;
+        for _ in 0..2 {
+            self.insist(1, &link_into(values.0, (0, shop.0), Some(true)))?;
+            self.await_key((values, key), true)?;
+            self.insist(1, &removal(0, shop.0))?;
+            self.order_all(1, LinkTask::Verify)?;
+            self.order_all(1, LinkTask::Repair(Keep::Source))?;
+            self.await_key((values, key), false)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the standby has a key of its second source, or lacks it.
+    fn await_key(&mut self, key: (Bucket, u32), is_wanted: bool) -> Stage {
+        self.check_eventually(THIRD_SOURCE, |run| {
+            match run.ask(1, 0, clients::request(key, Operation::Get, clients::strict())) {
+                Some(Ok(Answer::Found(found))) if found.versions.is_empty() != is_wanted => Ok(()),
+                reply => Err(format!("the standby answers {reply:?}")),
+            }
+        })
     }
 
     /// Does what `annulus link switch` does, while each node of the source has writes that the others lack, and get late.
