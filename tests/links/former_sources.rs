@@ -1,4 +1,4 @@
-//! `link repair --keep source` drops what other sources have brought. That is no delete, so these values stay everywhere else.
+//! `link repair --keep source` withdraws what other sources have brought. That is no delete, so these values stay everywhere else.
 
 use serde_json::json;
 
@@ -46,6 +46,10 @@ fn the_followers_of_a_standby_whose_source_was_rebuilt_count_nothing_twice() {
         cluster.command(&format!("link repair {name} --keep source"));
         assert_eq!([rebuilt.counts(1), cluster.counts(1)], [["100"]; 2]);
     }
+    old.increment_all(1, 2);
+    standby.follow("old", "stock", &old, json!({"standby": true}));
+    standby.await_difference("old");
+    assert_eq!(standby.counts(1), ["100"]);
 }
 
 #[test]
@@ -61,6 +65,10 @@ fn the_standby_of_a_repaired_hub_keeps_the_dropped_keys_and_stops() {
     hub.command("link repair north --keep source");
     standby.await_difference("dr");
     assert_eq!(standby.get(0, "/v1/kv/b/south").text(), "v");
+    // With a link of its own, it would hear of a delete.
+    standby.follow("south", "b", &south, json!({"standby": true}));
+    standby.await_following("dr");
+    standby.command("link remove south");
     standby.command("link repair dr --keep source");
     assert_eq!(standby.contents("b"), north.contents("b"));
 }

@@ -148,7 +148,7 @@ pub struct Replaced {
     /// The entry of [`Origin::NOBODY`] is different, and is not exported. It has this cluster's dots of the versions that a repair has
     /// [revived](Replaced::revive) or [kept](Replaced::keep), and the [times](Replaced::delete_until) that deletes have covered.
     ///
-    /// The entry of [`Origin::WITHDRAWN`] has the dots and births that a repair has [withdrawn](Replaced::withdraw). It is exported, but not merged.
+    /// The entry of [`Origin::WITHDRAWN`] has the dots, births and origins of what a repair has [withdrawn](Replaced::withdraw). It is exported, but not merged.
     pub(crate) births: Births,
     /// Covers the births that were replaced outside their origin. It has whole ranges, to stay small, so intersect it with `births`.
     ///
@@ -218,7 +218,11 @@ impl Replaced {
     /// Lets the version with this dot go, although its birth lives on. No other cluster removes it, and a link can bring it again.
     pub(crate) fn withdraw(&mut self, dot: Dot, birth: Birth) {
         let marks = self.births.0.entry(Origin::WITHDRAWN).or_default();
-        marks.extend([dot, mark(birth.origin, birth.dot)]);
+        marks.extend([
+            dot,
+            mark(birth.origin, birth.dot),
+            Dot::new(time_actor(birth.origin), 1),
+        ]);
     }
 
     /// The marks of all [withdrawals](Replaced::withdraw).
@@ -238,6 +242,10 @@ impl Replaced {
     /// A link may have brought this birth again since, under another dot.
     pub(crate) fn has_ever_withdrawn(&self, birth: Birth) -> bool {
         self.is_withdrawn(mark(birth.origin, birth.dot))
+    }
+
+    pub(crate) fn has_ever_withdrawn_from(&self, origin: Origin) -> bool {
+        self.is_withdrawn(Dot::new(time_actor(origin), 1))
     }
 
     /// Notes that an operator wants the version with this dot, although a source has withdrawn it.

@@ -30,6 +30,8 @@ pub struct Caution {
     pub is_standby: bool,
     /// Whether the bucket has no other link.
     pub is_only_link: bool,
+    /// The origins that its other links read directly.
+    pub other_sources: Vec<Origin>,
     /// Whose closed spans prove nothing.
     pub doubt: Doubt,
     /// Whether the link has a reason to doubt its source, and does not only verify it.
@@ -97,8 +99,8 @@ pub enum Difference {
     LostHere,
     /// A repair at the source has brought back a version that is dead here.
     Revived,
-    /// A repair at the source has withdrawn a third cluster's version that is here.
-    Withdrawn,
+    /// The source lacks a third cluster's version that is here. It has never had it, or has lost or withdrawn it.
+    OfThirdCluster,
     /// Both sides have totals of a counter that may include the same increments.
     Uncountable,
     /// Only a closed span says that the source has replaced a version that is here. Or its delete may be one that a repair has undone.
@@ -239,16 +241,14 @@ impl<'a> Sides<'a> {
             let is_expected = caution.demand == Demand::Equal
                 || (caution.demand > Demand::Nothing && caution.source == Some(birth.origin))
                 || caution.past_there.includes(birth, version);
-            let is_withdrawn = self.is_third(birth.origin) && there.has_withdrawn(birth);
-            let is_kept = self.here.replaced().is_some_and(|replaced| replaced.is_kept(dot));
             if (own_count_twice && birth.origin == own) || (third_count_twice && self.may_share_import(birth)) {
                 Some(Difference::Uncountable)
-            } else if !is_expected && (!is_withdrawn || is_kept) {
+            } else if !is_expected && !self.is_orphaned(dot, birth) {
                 None
             } else if birth.origin == own {
                 Some(Difference::WrittenHere)
-            } else if is_withdrawn {
-                Some(Difference::Withdrawn)
+            } else if self.lives_elsewhere(birth, version) {
+                Some(Difference::OfThirdCluster)
             } else {
                 Some(Difference::LostThere)
             }

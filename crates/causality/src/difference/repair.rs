@@ -21,10 +21,10 @@ impl Sides<'_> {
     ) -> Result<(), Difference> {
         let own = self.receiver.origin;
         // A deduction that has had no effect so far would hide a total that comes back.
-        let deductions = self.here.born(own).filter(|(_, birth, version)| {
+        let deductions = self.here.born(own).filter(|(dot, birth, version)| {
             let is_expected = self.caution.demand == Demand::Equal
                 || self.caution.source == Some(birth.origin)
-                || self.there.has_withdrawn(*birth);
+                || self.is_orphaned(*dot, *birth);
             version.is_deduction() && is_expected && !self.there.has_live(own, *birth)
         });
         let strays = only_here.iter().map(|stray| stray.version);
@@ -85,7 +85,7 @@ impl Sides<'_> {
             decided.export.replaced.pass_on(birth);
             decided.dropped.insert(dot);
         }
-        for stray in only_here.iter().filter(|stray| stray.why == Difference::Withdrawn) {
+        for stray in only_here.iter().filter(|stray| self.there.has_withdrawn(stray.birth)) {
             decided.marks.keep(stray.version.0);
         }
         // A follower of `4bfe135` takes deductions for expired values, and removes them.

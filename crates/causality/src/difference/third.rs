@@ -43,12 +43,27 @@ impl Sides<'_> {
         self.is_third(birth.origin) && (may_be_new_source || self.there.has_withdrawn(birth) || self.brings_withdrawn())
     }
 
-    /// Whether the source still has a version that a repair has withdrawn here, and that has not returned since.
+    /// Whether the source has versions of an origin that a repair has withdrawn here, and that has not returned since.
     fn brings_withdrawn(&self) -> bool {
-        let Some(replaced) = self.here.replaced().filter(|replaced| replaced.has_withdrawals()) else {
+        let Some(replaced) = self.here.replaced() else {
             return false;
         };
+        let has_returned = |origin| {
+            self.here
+                .born(self.receiver.origin)
+                .any(|(_, held, _)| held.origin == origin)
+        };
         self.live_there()
-            .any(|(birth, _)| replaced.has_ever_withdrawn(birth) && !self.is_held(birth))
+            .any(|(birth, _)| replaced.has_ever_withdrawn_from(birth.origin) && !has_returned(birth.origin))
+    }
+
+    /// Whether the source has withdrawn a version, so that no link would bring its delete, and no operator has accepted that.
+    pub(super) fn is_orphaned(&self, dot: Dot, birth: Birth) -> bool {
+        let must_equal = self.caution.is_standby && self.caution.is_only_link;
+        let is_kept = || !must_equal && self.here.replaced().is_some_and(|replaced| replaced.is_kept(dot));
+        self.there.has_withdrawn(birth)
+            && self.is_third(birth.origin)
+            && !self.caution.other_sources.contains(&birth.origin)
+            && !is_kept()
     }
 }

@@ -380,7 +380,10 @@ fn the_operator_of_a_follower_decides_about_a_withdrawn_value() {
         hub.follow(&source, Demand::Nothing, None).unwrap();
         follower.follow(&hub, Demand::Nothing, None).unwrap();
         hub.follow(&other, Demand::Equal, Some(Keep::Source)).unwrap();
-        assert_eq!(follower.follow(&hub, Demand::Nothing, None), Err(Difference::Withdrawn));
+        assert_eq!(
+            follower.follow(&hub, Demand::Nothing, None),
+            Err(Difference::OfThirdCluster)
+        );
         follower.follow(&hub, Demand::SourceIntact, Some(keep)).unwrap();
         follower.follow(&hub, Demand::SourceIntact, None).unwrap();
         assert_eq!(follower.values().len(), left);

@@ -61,6 +61,7 @@ wire_struct!(Caution {
     demand,
     is_standby,
     is_only_link,
+    other_sources,
     doubt,
     is_source_doubted,
     past_there,
@@ -92,7 +93,7 @@ wire_enum!(Difference {
     3 => Uncountable,
     4 => Unproven,
     5 => Revived,
-    6 => Withdrawn,
+    6 => OfThirdCluster,
     7 => Undroppable,
 });
 

@@ -80,7 +80,7 @@ pub(super) fn changes_reply(
     if let (Ok(page), None) = (&page, follower)
         && page.keys.iter().any(|(_, export)| export.has_withdrawals())
     {
-        let reason = "a repair has dropped values of this bucket, and a follower of an earlier version would keep them unnoticed; upgrade it".to_owned();
+        let reason = "a repair has withdrawn values of this bucket, which an earlier version would not notice; upgrade the follower".to_owned();
         return Err(Failure::NotReady { reason });
     }
     if let (Ok(page), None, ConflictPolicy::Counter) = (&mut page, follower, conflicts) {

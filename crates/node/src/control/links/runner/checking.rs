@@ -163,7 +163,7 @@ impl Runner {
                 Difference::LostThere => "the source has lost a write that this bucket has",
                 Difference::LostHere => "the source has a value that this bucket has lost, or has deleted long ago",
                 Difference::Revived => "a repair at the source has brought back a value that is deleted here",
-                Difference::Withdrawn => "a repair at the source has dropped a third cluster's value that this bucket has",
+                Difference::OfThirdCluster => "the source lacks a third cluster's value, which it has lost, withdrawn or never had",
                 Difference::Undroppable => "the source lacks a third cluster's value that an earlier repair has brought back here",
                 Difference::Uncountable => "both sides may have counted the same increments, after a loss or an import, so they cannot be added up",
                 Difference::Unproven => "the source has lost or deleted a value that this bucket has, and cannot prove which",
@@ -171,7 +171,8 @@ impl Runner {
             let (keep, effect) = match why {
                 Difference::Uncountable => ("source", "resolves them"),
                 Difference::LostThere if can_keep_both => ("both", "brings them back to the source; `--keep source` would drop their last copies"),
-                Difference::Undroppable => ("source", "leaves them, because that would be a delete, which links can bring to other clusters; if none needs these values, delete the keys here in a drill, and repair again"),
+                Difference::Undroppable => ("source", "cannot drop such values; see \"Values of a third cluster\" in docs/links.md"),
+                Difference::OfThirdCluster => ("…", "resolves them; after a loss at the source, `--keep source` may drop their last copies"),
                 _ => ("…", "resolves them"),
             };
             format!(
@@ -214,10 +215,11 @@ impl Runner {
         };
         // What another link has found about its source also holds for what this one relays.
         let links = catalog.links().of_bucket(&self.link.bucket);
-        let others = links.filter_map(|link| catalog.links().progress_of(link));
-        let doubted = others.filter(|other| {
-            other.name != self.progress.name && other.checks.is_doubted && other.checks.difference.is_some()
-        });
+        let reports = links.filter_map(|link| catalog.links().progress_of(link));
+        let others: Vec<_> = reports.filter(|other| other.name != self.progress.name).collect();
+        let doubted = others
+            .iter()
+            .filter(|other| other.checks.is_doubted && other.checks.difference.is_some());
         let here = catalog.links().reach_of(&self.link.bucket);
         // A cluster forgets a delete only after `link_delete_lifetime`. So it matters only if the other one is far behind.
         let margin = u64::try_from((cluster.settings().link_delete_lifetime / 2).as_millis()).unwrap_or(u64::MAX);
@@ -240,6 +242,7 @@ impl Runner {
             demand,
             is_standby: self.link.role == LinkRole::Standby,
             is_only_link: catalog.links().of_bucket(&self.link.bucket).count() == 1,
+            other_sources: others.iter().filter_map(|other| other.source.origin).collect(),
             doubt: Doubt::About(doubted),
             is_source_doubted: false,
             past_there,
