@@ -47,6 +47,8 @@ pub(super) struct Runner {
     /// The same for the pages of checks, whose requests are larger.
     check_size: PageSize,
     check: Option<Check>,
+    /// The keys that the order has repaired so far. Its check may begin several times.
+    repaired: u64,
     /// The errand of the last request. Checks take turns with the changes, so that neither starves.
     last_errand: Errand,
     /// For a drain: the token that has the ends of the source's logs, and when it was asked for.
@@ -156,6 +158,7 @@ impl Runner {
             page_size: PageSize::FULL,
             check_size: PageSize::FULL,
             check: None,
+            repaired: 0,
             last_errand: Errand::Follow,
             barrier: None,
             failures: 0,

@@ -223,9 +223,7 @@ impl Runner {
         let merged = page.merging.remove(&number);
         match reply {
             Ok(Answer::Merged(effect)) => {
-                if let (Some(check), Some(_)) = (&mut self.check, page.caution.keep) {
-                    check.tally.repaired += u64::from(effect != MergeEffect::Known);
-                }
+                self.repaired += u64::from(page.caution.keep.is_some() && effect != MergeEffect::Known);
                 self.count(tools, effect);
             }
             Ok(Answer::NotMerged(why)) => page.refused.extend(merged.map(|(key, _)| (key, why))),

@@ -125,8 +125,7 @@ impl Runner {
         }
         if let Aim::Repair(_) = check.aim {
             // The result of a repair is what a verification finds after it.
-            let verification = self.check.insert(Check::new(Aim::Verify, check.basis, Pass::BEGINNING));
-            verification.tally.repaired = check.tally.repaired;
+            self.check = Some(Check::new(Aim::Verify, check.basis, Pass::BEGINNING));
             return;
         }
         if check.first.is_none() {
@@ -141,6 +140,7 @@ impl Runner {
         if check.aim == Aim::Verify && !self.progress.checks.lacks_values {
             self.progress.checks.verified = Some(Verified {
                 at_ms: control.cluster.wall_millis(),
+                repaired: std::mem::take(&mut self.repaired),
                 ..check.tally
             });
             self.finish_order();
