@@ -1,7 +1,11 @@
 //! One link for all buckets of a cluster.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use serde_json::{Value, json};
 
+use super::differences::proxy;
 use crate::support::{Cluster, eventually};
 use crate::yesterday::copy_directory;
 
@@ -336,4 +340,24 @@ fn one_verification_lets_a_bucket_go_on_that_was_failing_when_it_noticed_a_resto
     standby.command("link verify dr");
     source.write("b/later", "v");
     standby.await_value("b/later", Some("v"));
+}
+
+#[test]
+fn an_old_primary_keeps_the_settings_that_its_promoted_standby_has_missed() {
+    let (old, new) = (Cluster::start(1), Cluster::start(1));
+    old.command("bucket declare b --ttl 1h");
+    let is_cut = Arc::new(AtomicBool::new(false));
+    let cut = Arc::clone(&is_cut);
+    let line = proxy(&old, move |_| !cut.load(Ordering::Relaxed));
+    new.follow("dr", "*", &old, json!({"from": [line], "standby": true}));
+    new.await_following("dr");
+    is_cut.store(true, Ordering::Relaxed);
+    new.await_error("dr", "");
+    old.command("bucket set b --ttl 24h");
+    new.command("link promote dr");
+    old.follow("dr", "*", &new, json!({"standby": true}));
+    old.await_error("dr", "that the source lacks or has lost");
+    assert_eq!(old.declaration("b")["ttl"], "24h");
+    new.command("bucket set b --ttl 24h");
+    old.await_following("dr");
 }

@@ -36,6 +36,9 @@ pub(super) enum Rule {
         /// If the source takes writes: the [`ClusterLink::created`] of the link. Settings that were copied since then are not replaced by
         /// earlier ones, because such a source goes back only if it was restored.
         keeps_copies_since: Option<u64>,
+        /// If the source follows this cluster: when this one became its standby. The source may have been promoted without the last
+        /// changes from before then.
+        keeps_changes_until: Option<u64>,
     },
 }
 
@@ -46,6 +49,7 @@ impl Rule {
             (false, true) => Rule::Never,
             (true, false) if catalog.links().for_all().len() == 1 => Rule::Always {
                 keeps_copies_since: theirs.iter().all(|link| !link.is_standby).then_some(link.created),
+                keeps_changes_until: link.standby_since.filter(|_| theirs.iter().any(|back| back.leads_back)),
             },
             _ => Rule::IfLater,
         }
@@ -160,8 +164,8 @@ impl Declarations {
     pub(super) fn error(&self) -> Option<String> {
         if !self.disputed.is_empty() {
             return Some(format!(
-                "this cluster has settings that the source lacks or has lost, for {}; make the source equal with `annulus bucket set` or `delete`, \
-                 or drop all these settings with `annulus link repair --keep source`",
+                "this cluster has settings that the source lacks or has lost, for {}; make the source equal with `annulus bucket set` or `delete`; \
+                 `annulus link repair --keep source` drops these settings, and also all keys that the source lacks, so export those first",
                 some_names(&self.disputed)
             ));
         }
@@ -351,14 +355,23 @@ impl Declarations {
 
     /// Whether a declaration that differs is one that the source has never had, or a later copy than the source has now.
     fn is_disputed(&self, catalog: &Catalog, bucket: &Bucket) -> bool {
-        let (Rule::Always { keeps_copies_since }, Some(own)) = (self.rule, catalog.buckets().get(bucket)) else {
+        let (
+            Rule::Always {
+                keeps_copies_since,
+                keeps_changes_until,
+            },
+            Some(own),
+        ) = (self.rule, catalog.buckets().get(bucket))
+        else {
             return false;
         };
         let theirs = self.theirs.get(bucket).map_or(0, |listed| listed.authored);
         // A change of these settings here has no `authored`. A mark has one, but is no copy.
         let is_later_copy = keeps_copies_since.is_some_and(|since| own.version > since && own.authored > Some(theirs));
-        let is_only_here = theirs == 0 && own.config.is_some() && catalog.authored(bucket) > 0;
-        (is_only_here || (is_later_copy && !own.lacks_keys)) && !self.given_up.contains(bucket)
+        let authored = catalog.authored(bucket);
+        let was_missed =
+            own.config.is_some() && theirs < authored && (theirs == 0 || Some(authored) < keeps_changes_until);
+        (was_missed || (is_later_copy && !own.lacks_keys)) && !self.given_up.contains(bucket)
     }
 }
 
