@@ -346,6 +346,7 @@ fn one_verification_lets_a_bucket_go_on_that_was_failing_when_it_noticed_a_resto
 fn an_old_primary_keeps_the_settings_that_its_promoted_standby_has_missed() {
     let (old, new) = (Cluster::start(1), Cluster::start(1));
     old.command("bucket declare b --ttl 1h");
+    old.command("bucket declare gone --ttl 1h");
     let is_cut = Arc::new(AtomicBool::new(false));
     let cut = Arc::clone(&is_cut);
     let line = proxy(&old, move |_| !cut.load(Ordering::Relaxed));
@@ -354,10 +355,13 @@ fn an_old_primary_keeps_the_settings_that_its_promoted_standby_has_missed() {
     is_cut.store(true, Ordering::Relaxed);
     new.await_error("dr", "");
     old.command("bucket set b --ttl 24h");
+    old.command("bucket delete gone");
     new.command("link promote dr");
     old.follow("dr", "*", &new, json!({"standby": true}));
     old.await_error("dr", "that the source lacks or has lost");
     assert_eq!(old.declaration("b")["ttl"], "24h");
     new.command("bucket set b --ttl 24h");
+    old.await_error("dr", "has lost, for gone");
+    new.command("bucket set gone --reset ttl");
     old.await_following("dr");
 }

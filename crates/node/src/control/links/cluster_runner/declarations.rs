@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use annulus_causality::Instant;
+use annulus_causality::{ConflictPolicy, Instant};
 use annulus_coordinator::{
     BucketPatch, Consistency, Failure, LinkRole, ListedBucket, Patch, Reply, SharedSettings, SourceLink,
 };
@@ -369,9 +369,20 @@ impl Declarations {
         // A change of these settings here has no `authored`. A mark has one, but is no copy.
         let is_later_copy = keeps_copies_since.is_some_and(|since| own.version > since && own.authored > Some(theirs));
         let authored = catalog.authored(bucket);
-        let was_missed =
-            own.config.is_some() && theirs < authored && (theirs == 0 || Some(authored) < keeps_changes_until);
-        (was_missed || (is_later_copy && !own.lacks_keys)) && !self.given_up.contains(bucket)
+        let is_only_here = theirs == 0 && own.config.is_some() && authored > 0;
+        // Only an empty bucket becomes strong, and a deleted one has the defaults.
+        let affects_keys = self
+            .theirs
+            .get(bucket)
+            .and_then(|listed| listed.settings)
+            .is_none_or(|settings| {
+                !settings.is_strong
+                    && (own.config.is_some()
+                        || settings.ttl.is_some()
+                        || settings.conflicts != ConflictPolicy::default())
+            });
+        let was_missed = affects_keys && theirs < authored && Some(authored) < keeps_changes_until;
+        (is_only_here || was_missed || (is_later_copy && !own.lacks_keys)) && !self.given_up.contains(bucket)
     }
 }
 
