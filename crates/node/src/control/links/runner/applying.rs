@@ -224,6 +224,10 @@ impl Runner {
         match reply {
             Ok(Answer::Merged(effect)) => {
                 self.repaired += u64::from(page.caution.keep.is_some() && effect != MergeEffect::Known);
+                if let (Some(check), Some((key, _)), Errand::Follow) = (&mut self.check, &merged, page.question.errand)
+                {
+                    check.on_changed(key);
+                }
                 self.count(tools, effect);
             }
             Ok(Answer::NotMerged(why)) => page.refused.extend(merged.map(|(key, _)| (key, why))),

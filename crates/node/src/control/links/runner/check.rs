@@ -91,6 +91,8 @@ pub(super) struct Reviewed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
     Suspect,
+    /// A suspect of which the link has merged a change since the last look.
+    Changed,
     Different,
 }
 
@@ -188,6 +190,13 @@ impl Check {
         self.caught_up_at = asked;
     }
 
+    /// The link has merged a change of this key.
+    pub(super) fn on_changed(&mut self, key: &Key) {
+        if let Some(standing @ Standing::Suspect) = self.standings.get_mut(&hash(key)) {
+            *standing = Standing::Changed;
+        }
+    }
+
     /// Notes the keys that a page has not merged. `since` is the token with which the page was asked for, if it has the present state.
     pub(super) fn suspect(&mut self, now: Instant, since: Option<String>, mut keys: Vec<Key>) {
         keys.retain(|key| !self.standings.contains_key(&hash(key)));
@@ -252,14 +261,21 @@ impl Check {
             let (keys, since) = (rest, Some(reviewed.token));
             self.suspects.push_front(Suspects { keys, since, ..asked });
         }
-        let (mut open, mut certain) = (Vec::new(), Vec::new());
+        let (mut open, mut certain, mut anew) = (Vec::new(), Vec::new(), Vec::new());
         for key in std::mem::take(&mut asked.keys) {
+            let has_changed = self.standings.get(&hash(&key)) == Some(&Standing::Changed);
             match reviewed.refused.get(&key) {
                 None => _ = self.standings.remove(&hash(&key)),
+                // That change has explained the earlier closed span, and the link may yet read the one that explains this one.
+                Some(Difference::Unproven) if has_changed && reviewed.evidence == Evidence::WholeButAhead => {
+                    self.standings.remove(&hash(&key));
+                    anew.push(key);
+                }
                 Some(&why) if self.is_certain(now, asked.found, why, reviewed.evidence) => certain.push((key, why)),
                 Some(_) => open.push(key),
             }
         }
+        self.suspect(now, asked.since.clone(), anew);
         let is_undecided = !open.is_empty();
         if is_undecided {
             let (keys, since, due) = (open, asked.since.clone(), now + AGAIN);
@@ -304,5 +320,33 @@ impl Check {
             self.tally.keys.push(key.clone());
         }
         self.first.get_or_insert((key, why));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_verification_counts_no_key_whose_deletes_the_link_keeps_bringing() {
+        let key = Key::parse(b"k".to_vec()).expect("it is short");
+        let mut check = Check::new(Aim::Verify, CheckBasis::default(), Pass::Over);
+        let mut now = Instant::ZERO;
+        check.suspect(now, None, vec![key.clone()]);
+        for has_changed in [true, true, false] {
+            now = now + STARTUP_WAIT;
+            if has_changed {
+                check.on_changed(&key);
+            }
+            check.on_caught_up(now);
+            let reviewed = Reviewed {
+                token: String::new(),
+                next_key: None,
+                refused: [(key.clone(), Difference::Unproven)].into(),
+                evidence: Evidence::WholeButAhead,
+            };
+            check.on_reviewed(now, reviewed);
+            assert_eq!([check.is_different(&key), check.is_finished()], [!has_changed; 2]);
+        }
     }
 }
