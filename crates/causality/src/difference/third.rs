@@ -37,7 +37,7 @@ impl Sides<'_> {
             && self.there.replaced.is_abroad(birth)
     }
 
-    /// Whether one of the source and this version's origin may have replaced the other, and imported its data. The sources of a hub count apart.
+    /// Whether the source may have imported the data of this version's origin, or the other way round. The sources of a hub count apart.
     pub(super) fn may_share_import(&self, birth: Birth) -> bool {
         let may_be_new_source = self.caution.is_only_link && self.caution.is_wary();
         self.is_third(birth.origin) && (may_be_new_source || self.there.has_withdrawn(birth) || self.brings_withdrawn())
@@ -45,7 +45,7 @@ impl Sides<'_> {
 
     /// Whether the source has versions of an origin that a repair has withdrawn here, and that has not returned since.
     fn brings_withdrawn(&self) -> bool {
-        let Some(replaced) = self.here.replaced() else {
+        let Some(replaced) = self.here.replaced().filter(|replaced| replaced.has_withdrawals()) else {
             return false;
         };
         let has_returned = |origin| {
