@@ -324,6 +324,7 @@ impl Node {
         cx.store.track_writes_in_flight(cx.cluster);
         data.catch_up.compare_clocks(cx);
         cx.store.end_lone_recoveries(cx.cluster);
+        cx.store.date_doubt(cx.cluster);
         data.catch_up.note_needed_logs(cx.cluster, cx.store);
         cx.store.review_consumers(cx.cluster, cx.catalog);
         data.catch_up.trim_log_if_idle(cx.store, cx.outbox);

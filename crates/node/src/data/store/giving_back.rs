@@ -6,12 +6,15 @@ use annulus_ring::{NodeId, PartitionId, Stage, Topology};
 
 use crate::cluster::Cluster;
 use crate::data::store::Store;
+use crate::data::store::losses::Loss;
 
 /// Whether this node may have lost writes that the new owners of a change have copied from it.
 #[derive(Debug, Default)]
 pub(crate) struct Doubt {
     /// The last epoch in which this node has started or lost data.
     epoch: u64,
+    /// Whether it may have lost a later epoch with its disk, in which a change began. Only meeting all members rules that out.
+    may_have_lost_change: bool,
     /// The new owners that it has caught up with since.
     caught: BTreeSet<(PartitionId, NodeId)>,
 }
@@ -21,14 +24,34 @@ impl Store {
     pub(crate) fn doubt_data(&mut self, cluster: &Cluster) {
         self.doubt = Doubt {
             epoch: cluster.epoch(),
+            // An earlier run of this node may have noticed the loss.
+            may_have_lost_change: self.losses.pending == Some(Loss::Certain) || self.losses().certain > 0,
             caught: BTreeSet::new(),
         };
+    }
+
+    /// Call this regularly. Once no member has a later epoch, all further changes are from after the loss.
+    pub(crate) fn date_doubt(&mut self, cluster: &Cluster) {
+        let is_not_ahead = |node: &NodeId| {
+            let advertised = cluster.membership().advertised_by(*node);
+            *node == cluster.me() || advertised.is_some_and(|theirs| theirs.epoch <= cluster.epoch())
+        };
+        let has_met_all = || {
+            cluster
+                .members_if_all_reachable()
+                .is_some_and(|members| members.iter().all(is_not_ahead))
+        };
+        if self.doubt.may_have_lost_change && has_met_all() {
+            (self.doubt.epoch, self.doubt.may_have_lost_change) = (cluster.epoch(), false);
+        }
     }
 
     fn is_in_doubt(&self, cluster: &Cluster) -> bool {
         let change = cluster.topology().and_then(Topology::change);
         let copying = change.filter(|change| change.stage == Stage::Copying);
-        copying.is_some_and(|change| change.id <= self.doubt.epoch || !cluster.is_epoch_confirmed())
+        copying.is_some_and(|change| {
+            change.id <= self.doubt.epoch || self.doubt.may_have_lost_change || !cluster.is_epoch_confirmed()
+        })
     }
 
     /// This node has everything that a peer had of a partition.
