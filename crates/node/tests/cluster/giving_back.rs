@@ -4,7 +4,7 @@ use annulus_api as api;
 use annulus_coordinator::{Answer, Failure, Request};
 
 use crate::ring_changes::{KEYS, add, await_state, begin, change, join, latest, names, read_all, remove, write_all};
-use crate::testbed::{MINUTE, SECOND, World, id, strict};
+use crate::testbed::{MINUTE, SECOND, World, id, strict, values};
 
 /// Each key has one copy. `n4` has copied all keys of `n1`, and the change waits for `n5`, which is down.
 fn copied_from_n1() -> World {
@@ -13,16 +13,20 @@ fn copied_from_n1() -> World {
 
 fn copied_in(mut world: World) -> World {
     write_all(&mut world, id("n1"), "v");
-    join(&mut world, &["n4", "n5"]);
+    copy_to_n4(&mut world);
+    world
+}
+
+fn copy_to_n4(world: &mut World) {
+    join(world, &["n4", "n5"]);
     let spec = api::RingChange {
         replace: [("n1".to_owned(), "n4".to_owned()), ("n3".to_owned(), "n5".to_owned())].into(),
         ..api::RingChange::default()
     };
-    begin(&mut world, &spec).unwrap();
+    begin(world, &spec).unwrap();
     world.kill(id("n5"));
     world.advance(20 * SECOND);
-    assert_eq!(latest(&mut world).state, "copying");
-    world
+    assert_eq!(latest(world).state, "copying");
 }
 
 /// The nodes that the cancellation still waits for when it is answered.
@@ -236,4 +240,77 @@ fn a_recovery_does_not_take_back_a_replaced_node_that_is_dead() {
         assert_eq!(world.preference("k0").0, [id("n1")]);
         read_all(&mut world, "v");
     }
+}
+
+/// `n4` has copied all keys of `n1`, and their incarnation is closed. Then `n1` and `n2` lose their disks, while `n4` is down. Returns the keys
+/// of `n4`.
+fn last_copies_of_closed_writes(replicas: u8) -> (World, Vec<String>) {
+    let mut world = World::with(3, |settings| settings.replicas = replicas);
+    write_all(&mut world, id("n1"), "v");
+    let mut keys: Vec<String> = (0..KEYS).map(|number| format!("k{number}")).collect();
+    keys.retain(|key| world.preference(key).0.contains(&id("n1")));
+    world.kill(id("n1"));
+    world.start(id("n1"));
+    world.advance(20 * SECOND);
+    assert_eq!(world.metric(id("n1"), "incarnations_open"), 0);
+    copy_to_n4(&mut world);
+    world.kill(id("n4"));
+    for old in [id("n1"), id("n2")] {
+        world.kill(old);
+        world.wipe(old);
+    }
+    world.start(id("n1"));
+    world.start(id("n2"));
+    world.advance(20 * SECOND);
+    (world, keys)
+}
+
+#[test]
+fn old_owners_that_have_lost_their_disks_take_no_closed_write_for_deleted() {
+    for (replicas, is_cancelled) in [(1, false), (1, true), (2, false), (2, true)] {
+        let (mut world, keys) = last_copies_of_closed_writes(replicas);
+        // So `n2` gets the keys only after the stage has ended.
+        world.watch.deaf = vec![(id("n2"), "CaughtUp")];
+        world.start(id("n4"));
+        if is_cancelled {
+            cancel(&mut world).unwrap();
+        }
+        world.start(id("n5"));
+        world.advance(30 * SECOND);
+        world.watch.deaf.clear();
+        world.advance(2 * MINUTE);
+        assert_eq!(world.node(id("n2")).topology().unwrap().change(), None);
+        for key in keys {
+            let found = world.get(id("n2"), &key, strict()).unwrap();
+            assert_eq!(
+                values(&found),
+                ["v"],
+                "{key} with n={replicas}, cancelled: {is_cancelled}"
+            );
+        }
+    }
+}
+
+#[test]
+fn the_last_copies_return_to_an_old_owner_that_has_lost_the_change_with_its_disk() {
+    let mut world = World::with(3, |settings| settings.replicas = 1);
+    write_all(&mut world, id("n1"), "v");
+    world.watch.deaf = vec![(id("n3"), "Topology")];
+    copy_to_n4(&mut world);
+    ["n1", "n2", "n4"].into_iter().for_each(|node| world.kill(id(node)));
+    world.wipe(id("n1"));
+    world.kill(id("n3"));
+    world.start(id("n3"));
+    world.start(id("n1"));
+    world.advance(20 * SECOND);
+    assert!(world.ready(id("n1")) && world.node(id("n1")).topology().unwrap().change().is_none());
+    world.watch.deaf.clear();
+    world.start(id("n2"));
+    world.start(id("n5"));
+    world.advance(20 * SECOND);
+    assert!(cancel(&mut world).unwrap().contains(&"n4".to_owned()));
+    world.start(id("n4"));
+    world.advance(MINUTE);
+    world.kill(id("n4"));
+    read_all(&mut world, "v");
 }

@@ -447,6 +447,7 @@ impl CatchUp {
             contents,
         } = theirs;
         let is_equal = clock == *cx.store.replica.clock(partition);
+        adopt_closed(cx.cluster, cx.store, partition, &clock, contents);
         self.record_clock(cx.cluster, cx.store, peer, partition, clock);
         if is_equal {
             self.compare_contents(cx, peer, partition, contents);
@@ -486,7 +487,6 @@ impl CatchUp {
         partition: PartitionId,
         clock: CausalContext,
     ) {
-        adopt_closed(cluster, store, partition, &clock);
         let is_behind = !clock.is_subset(store.replica.clock(partition));
         let due = self.due_from(peer, cluster.now());
         let co_owner = self.peers.entry(peer).or_default();

@@ -403,10 +403,20 @@ fn close(cx: &mut Context<'_>, node: NodeId, below: u64, partitions: Vec<Partiti
     }
 }
 
-/// Adopts closed spans from a co-owner, in case this node missed [`ClosingStep::Close`]. This hides no missing
-/// write, because all owners reported the same dots before they were told to close.
-pub(super) fn adopt_closed(cluster: &Cluster, store: &mut Store, partition: PartitionId, theirs: &CausalContext) {
-    if store.has_complete_clock(cluster, partition) && theirs.spans().any(|span| span.is_closed()) {
+/// Adopts closed spans from a co-owner, in case this node missed [`ClosingStep::Close`].
+///
+/// Only equal `contents` show that this hides no write. This node may have lost its disk since the ballot, and recovered without that
+/// co-owner. If they differ, the spans arrive with a stream, together with their objects.
+pub(super) fn adopt_closed(
+    cluster: &Cluster,
+    store: &mut Store,
+    partition: PartitionId,
+    theirs: &CausalContext,
+    contents: u64,
+) {
+    let hides_nothing =
+        store.has_complete_clock(cluster, partition) && store.replica.contents_hash(partition) == contents;
+    if hides_nothing && theirs.spans().any(|span| span.is_closed()) {
         let closed = closed_and_finished(cluster, theirs);
         store.replica.close(partition, &closed);
     }
