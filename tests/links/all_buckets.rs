@@ -344,6 +344,16 @@ fn one_verification_lets_a_bucket_go_on_that_was_failing_when_it_noticed_a_resto
 
 #[test]
 fn an_old_primary_keeps_the_settings_that_its_promoted_standby_has_missed() {
+    fail_back_after("link promote dr");
+}
+
+#[test]
+fn an_old_primary_keeps_the_settings_that_its_unlinked_standby_has_missed() {
+    fail_back_after("link remove dr");
+}
+
+/// A standby misses two changes of settings, and becomes the primary by this command.
+fn fail_back_after(command: &str) {
     let (old, new) = (Cluster::start(1), Cluster::start(1));
     old.command("bucket declare b --ttl 1h");
     old.command("bucket declare gone --ttl 1h");
@@ -356,7 +366,7 @@ fn an_old_primary_keeps_the_settings_that_its_promoted_standby_has_missed() {
     new.await_error("dr", "");
     old.command("bucket set b --ttl 24h");
     old.command("bucket delete gone");
-    new.command("link promote dr");
+    new.command(command);
     old.follow("dr", "*", &new, json!({"standby": true}));
     old.await_error("dr", "that the source lacks or has lost");
     assert_eq!(old.declaration("b")["ttl"], "24h");

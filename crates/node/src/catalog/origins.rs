@@ -36,6 +36,24 @@ impl Catalog {
         consumers.any(|record| record.name.as_str().starts_with(LINK_CONSUMER_PREFIX))
     }
 
+    /// The version until which the cluster with this ID has followed this one. `u64::MAX` if it still has a consumer here.
+    pub(crate) fn followed_until(&self, cluster: &str) -> Option<u64> {
+        let prefix = cluster_prefix(cluster);
+        let records = self
+            .consumers()
+            .iter()
+            .filter(|record| record.name.as_str().starts_with(&prefix));
+        records
+            .map(|record| {
+                if record.consumer.is_some() {
+                    u64::MAX
+                } else {
+                    record.version
+                }
+            })
+            .max()
+    }
+
     /// Whether the source of a link, in `cluster`, has a consumer here, for a link in the other direction.
     pub(crate) fn is_followed_by(&self, link: &BucketLink, cluster: &str) -> bool {
         let prefix = consumer_prefix(cluster, &link.source_bucket);
@@ -91,7 +109,11 @@ pub(crate) fn origins_in<'a>(cluster: Option<&str>, bucket: &'a Bucket) -> impl 
 /// How the names of a bucket's links begin among the consumers of their sources.
 pub(crate) fn consumer_prefix(cluster: &str, bucket: &Bucket) -> String {
     let bucket = xxh3_64(bucket.as_str().as_bytes()) as u32;
-    format!("{LINK_CONSUMER_PREFIX}{cluster:.8}-{bucket:08x}-")
+    format!("{}{bucket:08x}-", cluster_prefix(cluster))
+}
+
+fn cluster_prefix(cluster: &str) -> String {
+    format!("{LINK_CONSUMER_PREFIX}{cluster:.8}-")
 }
 
 /// The name of a cluster's link among the consumers of its source.

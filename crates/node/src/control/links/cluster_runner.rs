@@ -251,10 +251,10 @@ impl ClusterRunner {
         if let Some(accounts) = inventory.accounts.filter(|_| self.link.accounts) {
             self.account_warning = copy_accounts(control, &self.link.name, accounts)?;
         }
+        let rule = Rule::of(control.catalog, &self.link, &inventory.cluster, &inventory.links);
+        self.declarations.set_rule(rule);
         (self.mark, self.progress.source_cluster) = (inventory.mark, Some(inventory.cluster));
         hear_standby_link(&mut self.progress.standby_link, &self.link, &inventory.links);
-        self.declarations
-            .set_rule(Rule::of(control.catalog, &self.link, &inventory.links));
         if let Some(listing) = inventory.listing {
             self.agreed = Some(listing.agreed);
             if listing.agreed == Agreed::TooFew {

@@ -36,20 +36,25 @@ pub(super) enum Rule {
         /// If the source takes writes: the [`ClusterLink::created`] of the link. Settings that were copied since then are not replaced by
         /// earlier ones, because such a source goes back only if it was restored.
         keeps_copies_since: Option<u64>,
-        /// If the source follows this cluster: when this one became its standby. The source may have been promoted without the last
-        /// changes from before then.
+        /// If the source has followed this cluster: when that ended, or when this one became its standby, whichever was first. The source may
+        /// have been promoted without the last changes from before then.
         keeps_changes_until: Option<u64>,
     },
 }
 
 impl Rule {
-    pub(super) fn of(catalog: &Catalog, link: &ClusterLink, theirs: &[SourceLink]) -> Rule {
+    pub(super) fn of(catalog: &Catalog, link: &ClusterLink, source: &str, theirs: &[SourceLink]) -> Rule {
+        let follows = theirs.iter().any(|back| back.leads_back);
+        let followed_until = follows.then_some(u64::MAX).or_else(|| catalog.followed_until(source));
         let is_source_our_standby = theirs.iter().any(|back| back.is_standby && back.leads_back);
         match (link.role == LinkRole::Standby, is_source_our_standby) {
             (false, true) => Rule::Never,
             (true, false) if catalog.links().for_all().len() == 1 => Rule::Always {
                 keeps_copies_since: theirs.iter().all(|link| !link.is_standby).then_some(link.created),
-                keeps_changes_until: link.standby_since.filter(|_| theirs.iter().any(|back| back.leads_back)),
+                keeps_changes_until: link
+                    .standby_since
+                    .zip(followed_until)
+                    .map(|(since, until)| since.min(until)),
             },
             _ => Rule::IfLater,
         }
