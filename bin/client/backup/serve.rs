@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use annulus_backup::{Error, Generation, Keys, Moment, Point, Points, Selection, Time, Wanted};
-use annulus_causality::{ConflictPolicy, Object, Origin, Reach};
+use annulus_causality::{Object, Origin, Reach};
 use annulus_coordinator::{
     Asked, FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, HeldKeys, NoPage, SourceFacts,
 };
@@ -137,7 +137,7 @@ impl Source {
         };
         let own = generation.token.as_deref().unwrap_or_default();
         let since = request.since.as_deref().filter(|_| request.held.asked != Asked::Named);
-        let page = match (
+        let mut page = match (
             &request.held.asked,
             since.map(|token| token.split_once(NEXT_KEY).ok_or(token)),
         ) {
@@ -157,6 +157,11 @@ impl Source {
                 return problem(StatusCode::SERVICE_UNAVAILABLE, "not-ready", detail);
             }
         };
+        if let (Ok(Ok(page)), None) = (&mut page, &request.follower)
+            && let Err(why) = page.prepare_for_old_follower(generation.facts.kind.conflicts)
+        {
+            return problem(StatusCode::SERVICE_UNAVAILABLE, "not-ready", why);
+        }
         match page {
             Ok(page) => respond(
                 StatusCode::OK,
@@ -228,13 +233,7 @@ impl Source {
         let keys = objects
             .into_iter()
             .filter(|(key, object)| !is_equal(key, object))
-            .map(|(key, object)| {
-                let mut export = object.export(origin, receiver);
-                if request.follower.is_none() && conflicts == ConflictPolicy::Counter {
-                    export.drop_superseded_totals();
-                }
-                (key, export)
-            });
+            .map(|(key, object)| (key, object.export(origin, receiver)));
         let token = match &next_key {
             Some(next_key) => format!("{token}{NEXT_KEY}{}", URL_SAFE_NO_PAD.encode(next_key)),
             None => token.to_owned(),

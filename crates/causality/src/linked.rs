@@ -315,11 +315,6 @@ impl Export {
         &self.echoed
     }
 
-    /// See [`Replaced::has_withdrawals`].
-    pub fn has_withdrawals(&self) -> bool {
-        self.replaced.has_withdrawals()
-    }
-
     /// Whether the sender lacks this version because a repair has withdrawn it.
     pub(crate) fn has_withdrawn(&self, birth: Birth) -> bool {
         self.replaced.has_ever_withdrawn(birth) && !self.has_value(birth)
@@ -362,8 +357,24 @@ impl Export {
         }
     }
 
+    /// Prepares it for a receiver of `4bfe135`.
+    ///
+    /// # Errors
+    /// Why that receiver must not get it.
+    pub fn prepare_for_old_follower(&mut self, policy: ConflictPolicy) -> Result<(), &'static str> {
+        if self.replaced.has_withdrawals() {
+            return Err(
+                "a repair has withdrawn values of this bucket, which an earlier version would not notice; upgrade the follower",
+            );
+        }
+        if policy == ConflictPolicy::Counter {
+            self.drop_superseded_totals();
+        }
+        Ok(())
+    }
+
     /// Marks the superseded totals of a counter as dead. A receiver of `4bfe135` would add them up.
-    pub fn drop_superseded_totals(&mut self) {
+    fn drop_superseded_totals(&mut self) {
         let superseded = self.as_object().superseded_totals();
         let mut places = (1..).map(place);
         let is_superseded = |_: &mut _| places.next().is_some_and(|dot| superseded.contains(dot));

@@ -221,6 +221,18 @@ pub struct FollowedPage {
     pub waited: Duration,
 }
 
+impl FollowedPage {
+    /// Prepares its keys for a follower of the first version.
+    ///
+    /// # Errors
+    /// Why that follower must not get the page.
+    pub fn prepare_for_old_follower(&mut self, conflicts: ConflictPolicy) -> Result<(), &'static str> {
+        self.keys
+            .iter_mut()
+            .try_for_each(|(_, export)| export.prepare_for_old_follower(conflicts))
+    }
+}
+
 impl FollowRequest {
     /// The nearest request that a source of the first version understands. Its page has all keys of a range, from one owner.
     pub fn in_first_version(mut self) -> FollowRequest {

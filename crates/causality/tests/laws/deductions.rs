@@ -403,7 +403,7 @@ fn a_follower_that_knows_no_resets_gets_only_the_latest() {
     other.change(&Change::Reset(4), 2);
     one.hear(&other);
     let mut export = one.object.clone().export(one.cluster, follower.cluster);
-    export.drop_superseded_totals();
+    export.prepare_for_old_follower(ConflictPolicy::Counter).unwrap();
     let merged = follower.object.merge(follower.cluster, export, || crate::dot(1, 9));
     assert_eq!((merged.object.versions().len(), merged.object.count(0).value), (1, 4));
     follower.object = merged.object;

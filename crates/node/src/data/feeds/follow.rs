@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_causality::{ConflictPolicy, Origin};
+use annulus_causality::Origin;
 use annulus_coordinator::{
     Answer, Asked, ChangesPage, ChangesRequest, Event, Failure, FollowRequest, Followed, FollowedPage, Follower,
     KeyEvent, KeyState, LinkState, NoPage, Part, Reply, Since, SourceFacts, Values,
@@ -77,14 +77,11 @@ pub(super) fn changes_reply(
     let mut page = page_or_why_not(page)?.map(|page| followed_page(page, waited.unwrap_or_default()));
     let bucket = &request.bucket;
     let conflicts = cx.catalog.bucket_config(cluster, bucket).conflicts;
-    if let (Ok(page), None) = (&page, follower)
-        && page.keys.iter().any(|(_, export)| export.has_withdrawals())
-    {
-        let reason = "a repair has withdrawn values of this bucket, which an earlier version would not notice; upgrade the follower".to_owned();
-        return Err(Failure::NotReady { reason });
-    }
-    if let (Ok(page), None, ConflictPolicy::Counter) = (&mut page, follower, conflicts) {
-        (page.keys.iter_mut()).for_each(|(_, export)| export.drop_superseded_totals());
+    if let (Ok(page), None) = (&mut page, follower) {
+        page.prepare_for_old_follower(conflicts)
+            .map_err(|reason| Failure::NotReady {
+                reason: reason.to_owned(),
+            })?;
     }
     Ok(Answer::Followed(Box::new(Followed {
         cluster: cluster.formed()?.id.to_string(),
