@@ -180,7 +180,8 @@ fn check_not_strong(
     match buckets.iter().find(is_strong) {
         None => Ok(()),
         Some(bucket) => Err(invalid(format!(
-            "bucket {bucket} is strong, and shares its placement; if it has regions, give all buckets with these the same new ones in one change"
+            "bucket {bucket} is strong, and shares its placement; if it has regions, give all buckets with these the same new ones in one change; \
+             otherwise declare another bucket, and copy the keys with `annulus bucket copy`"
         ))),
     }
 }
@@ -189,7 +190,8 @@ fn no_splits_left() -> Failure {
     Failure::LimitReached {
         detail: format!(
             "buckets have left a shared placement {MAX_SPLITS} times, and that is the limit; those that have moved alone before can move again; for this \
-             one, declare another bucket, and copy the keys with `annulus bucket copy`"
+             one, declare another bucket while all nodes are up, and copy any keys with `annulus bucket copy`; a new bucket with `regions` \
+             needs a free placement, so you may have to delete another such bucket first"
         ),
     }
 }
