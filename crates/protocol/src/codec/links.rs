@@ -135,7 +135,8 @@ wire_struct!(LinkChecks {
     hindrance,
     lost_token,
     lacks_values,
-    has_unguarded_writes
+    has_unguarded_writes,
+    is_copy_in_order
 });
 wire_struct!(KnownSource {
     origin,

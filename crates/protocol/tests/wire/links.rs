@@ -108,6 +108,7 @@ fn progress() -> LinkProgress {
             lost_token: None,
             lacks_values: false,
             has_unguarded_writes: true,
+            is_copy_in_order: false,
         },
         source: KnownSource {
             origin: Some(Origin(1)),

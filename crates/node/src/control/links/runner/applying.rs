@@ -79,6 +79,9 @@ impl Runner {
                 if let LinkPosition::Checking(token) = &mut self.progress.position {
                     // The bucket may get only a part of this page, and the old token does not cover that.
                     token.clone_from(&page.token);
+                } else if !self.has_consumer {
+                    // Merging can take long. Without the consumer, a source that restarts meanwhile would drop the proof of its deletes.
+                    self.confirm(tools, page.token.clone());
                 }
                 self.begin_copy(&tools.control, question.is_bucket_empty);
                 self.progress.source.lacks_bucket = facts.is_some_and(|facts| self.may_lack_bucket(facts));
@@ -249,6 +252,7 @@ impl Runner {
     }
 
     fn finish(&mut self, tools: &mut Tools<'_>, page: Applying) {
+        let was_doubted = self.progress.checks.is_doubted;
         match page.question.errand {
             Errand::Follow if !page.refused.is_empty() && !tools.control.cluster.all_nodes_support_checks() => {
                 let error = "the bucket may differ from its source; to find out, upgrade all nodes of this cluster";
@@ -259,6 +263,10 @@ impl Runner {
             Errand::Compare => self.move_pass(tools.control.cluster, page),
             Errand::Review => self.review(&mut tools.control, page),
             Errand::Ends => {}
+        }
+        if was_doubted && !self.progress.checks.is_doubted {
+            // Otherwise the next runner would doubt the deletes of values that this one has brought.
+            self.publish(&mut tools.control);
         }
         self.failures = 0;
         self.set_error(&mut tools.control, None);
@@ -271,6 +279,7 @@ impl Runner {
         self.turns.present_at = page.current_at_ms.map(|_| sent.monotonic);
         self.progress.checks.has_unguarded_writes &= !(page.question.has_consumer && page.current_at_ms.is_some());
         let was_copy = !matches!(self.progress.position, LinkPosition::Following(_));
+        self.progress.checks.is_copy_in_order &= page.refused.is_empty() && self.check.is_some();
         if !page.refused.is_empty() {
             // Whoever runs the link next must look for these keys.
             self.progress.checks.is_due = true;
@@ -284,8 +293,9 @@ impl Runner {
             (check.has_skipped, self.progress.is_copying) = (true, true);
         }
         if let Some(check) = &mut self.check {
-            if page.next_key.is_none() && check.end_copy() {
-                self.progress.checks.is_doubted = false;
+            let checks = &mut self.progress.checks;
+            if page.next_key.is_none() && check.end_copy() && was_copy && checks.is_copy_in_order {
+                checks.is_doubted = false;
             }
             page.current_at_ms
                 .into_iter()

@@ -110,8 +110,6 @@ pub(super) struct Check {
     pub(super) has_unproven: bool,
     /// Whether the link has moved its position beyond a key that it has not merged.
     pub(super) has_skipped: bool,
-    /// Whether the link has begun to copy all keys during this verification.
-    pub(super) has_copy: bool,
     suspects: VecDeque<Suspects>,
     /// By the hash of the key.
     standings: BTreeMap<u64, Standing>,
@@ -134,7 +132,6 @@ impl Check {
             first: None,
             has_unproven: false,
             has_skipped: false,
-            has_copy: false,
             suspects: VecDeque::new(),
             standings: BTreeMap::new(),
             caught_up_at: Instant::ZERO,
@@ -166,12 +163,12 @@ impl Check {
         is_passed && !self.standings.contains_key(&hash(key))
     }
 
-    /// The copy has reached the last key. Returns true if it ran during a verification, and found all keys in order.
+    /// The copy has reached the last key. Returns false if some key may differ.
     pub(super) fn end_copy(&mut self) -> bool {
         if self.pass == Pass::WithCopy {
             self.pass = Pass::Over;
         }
-        std::mem::take(&mut self.has_copy) && !self.has_skipped && self.standings.is_empty()
+        !self.has_skipped && self.standings.is_empty()
     }
 
     pub(super) fn is_different(&self, key: &Key) -> bool {

@@ -47,7 +47,7 @@ impl Runner {
     /// The source's closed spans may cover writes that it has lost. They prove nothing until a new check has found the key in order.
     pub(super) fn doubt(&mut self) {
         let checks = &mut self.progress.checks;
-        (checks.is_doubted, checks.is_due) = (true, true);
+        (checks.is_doubted, checks.is_due, checks.is_copy_in_order) = (true, true, false);
         self.check = None;
     }
 
@@ -86,9 +86,7 @@ impl Runner {
     pub(super) fn begin_copy(&mut self, control: &Control<'_>, is_bucket_empty: bool) {
         self.progress.checks.is_doubted &= !is_bucket_empty;
         self.progress.checks.is_due = true;
-        if let Some(check) = &mut self.check {
-            check.has_copy = check.aim == Aim::Verify;
-        }
+        self.progress.checks.is_copy_in_order = control.cluster.all_nodes_support_checks();
         if self.check.as_ref().is_none_or(|check| check.aim == Aim::Guard) && control.cluster.all_nodes_support_checks()
         {
             self.check = Some(Check::new(

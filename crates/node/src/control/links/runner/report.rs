@@ -53,20 +53,24 @@ impl Runner {
         });
         if self.link.is_part() {
             self.turns.owes_confirmation = true;
-        } else if let (true, None, Some(token), Ok(formed)) = (
-            is_due,
-            self.confirming,
-            self.progress.position.token(),
-            tools.control.cluster.formed(),
-        ) {
-            let request = SourceRequest::Confirm {
-                consumer: consumer_name(&formed.id.to_string(), &self.link.bucket, &self.progress.name),
-                bucket: self.link.source_bucket.clone(),
-                token: token.to_owned(),
-            };
-            self.confirming = Some(tools.call(&self.link, self.address, request));
-            self.confirmed = Some((now, received));
+        } else if let Some(token) = self.progress.position.token().filter(|_| is_due) {
+            self.confirm(tools, token.to_owned());
         }
+    }
+
+    /// Stores the link's consumer at the source, unless such a call is in progress.
+    pub(super) fn confirm(&mut self, tools: &mut Tools<'_>, token: String) {
+        let cluster = &*tools.control.cluster;
+        let (None, Ok(formed)) = (self.confirming, cluster.formed()) else {
+            return;
+        };
+        let request = SourceRequest::Confirm {
+            consumer: consumer_name(&formed.id.to_string(), &self.link.bucket, &self.progress.name),
+            bucket: self.link.source_bucket.clone(),
+            token,
+        };
+        self.confirmed = Some((cluster.now(), self.progress.counts.received));
+        self.confirming = Some(tools.call(&self.link, self.address, request));
     }
 }
 
