@@ -72,9 +72,13 @@ impl Repair {
             None => self.bring_home(client, &link, &source, &temporary).await,
         };
         brought.map_err(|failure| {
+            let otherwise = if link.standby || link.differs {
+                format!("use `annulus link repair {} --keep source`", self.name)
+            } else {
+                "delete the values that you do not want here".to_owned()
+            };
             failure.and(&format!(
-                "this bucket keeps what it has; repeat the command when the cause is gone, or use `annulus link repair {} --keep source`",
-                self.name
+                "this bucket keeps what it has; repeat the command when the cause is gone, or {otherwise}"
             ))
         })?;
         until_interrupted(finish(client, client.verify_link(&self.name).await?, None)).await
@@ -207,7 +211,7 @@ async fn drain(source: &Source, name: &str) -> Result<(), Failure> {
     Err(
         match link.as_ref().and_then(|link| link.error.as_deref()?.split("; ").next()) {
             Some(why) => Failure::new(format!(
-                "the source cannot take all keys of this bucket, because there {why}"
+                "the source cannot take all keys of this bucket; its link from this cluster says: {why}"
             )),
             None => failure.and("that link is at the source"),
         },

@@ -16,7 +16,7 @@ use crate::context::CausalContext;
 use crate::dot::Dot;
 use crate::linked::{Admitted, Export};
 use crate::object::{ConflictPolicy, Object};
-use crate::total::{Author, Total};
+use crate::total::Total;
 use crate::version::Version;
 
 /// What a link requires of a key before it merges it.
@@ -32,6 +32,8 @@ pub struct Caution {
     pub is_only_link: bool,
     /// The origins that its other links read directly.
     pub other_sources: Vec<Origin>,
+    /// The origins that only removed links have brought.
+    pub former_sources: Vec<Origin>,
     /// Whose closed spans prove nothing.
     pub doubt: Doubt,
     /// Whether the link has a reason to doubt its source, and does not only verify it.
@@ -101,6 +103,8 @@ pub enum Difference {
     Revived,
     /// The source lacks a third cluster's version that is here. It has never had it, or has lost or withdrawn it.
     OfThirdCluster,
+    /// The source has kept a third cluster's version that a repair has withdrawn here. That cluster may have deleted it since.
+    Withdrawn,
     /// Both sides have totals of a counter that may include the same increments.
     Uncountable,
     /// Only a closed span says that the source has replaced a version that is here. Or its delete may be one that a repair has undone.
@@ -124,6 +128,10 @@ impl Caution {
     /// Whether the coordinator must first ask other owners. They may have a version that it lacks, and that the merge would remove.
     pub fn needs_other_owners(&self) -> bool {
         self.doubt != Doubt::default() || self.keep.is_some()
+    }
+
+    fn is_only_link_of_standby(&self) -> bool {
+        self.is_standby && self.is_only_link
     }
 
     /// Whether the link may be meeting this key for the first time, or is checking it.
@@ -357,8 +365,7 @@ impl<'a> Sides<'a> {
         let (mut ours, mut theirs) = (totals(self.here), totals(&self.there.as_object()));
         ours.retain(is_unknown_there);
         theirs.retain(is_unknown_here);
-        let is_unlinked_reset = |total: &Total| matches!(total.author, Author::Reset(scope) if !scope.is_linked);
-        !ours.is_empty() && !theirs.is_empty() && ours.iter().chain(&theirs).any(is_unlinked_reset)
+        !ours.is_empty() && !theirs.is_empty() && ours.iter().chain(&theirs).any(Total::may_be_import)
     }
 
     /// Whether an expired `lww` winner here would hide a value that the source shows, and would take it along when it is removed.
@@ -403,6 +410,8 @@ impl<'a> Sides<'a> {
             } else if !held.contains(&birth.of_original()) && self.is_proven_dead_here(birth.of_original()) {
                 // A follower that was behind has brought it back to its origin.
                 Some(Difference::LostThere)
+            } else if self.may_have_missed_delete(birth) {
+                Some(Difference::Withdrawn)
             } else {
                 caution
                     .past_here

@@ -20,6 +20,15 @@ impl Sides<'_> {
         decided: &mut Admitted,
     ) -> Result<(), Difference> {
         let own = self.receiver.origin;
+        // Another link brings these totals, and would not notice that they are gone.
+        let is_followed = |stray: &Stray<_>| {
+            stray.why == Difference::Uncountable
+                && self.caution.other_sources.contains(&stray.birth.origin)
+                && self.is_third(stray.birth.origin)
+        };
+        if only_here.iter().any(is_followed) {
+            return Err(Difference::Uncountable);
+        }
         // A deduction that has had no effect so far would hide a total that comes back.
         let deductions = self.here.born(own).filter(|(dot, birth, version)| {
             let is_expected = self.caution.demand == Demand::Equal
@@ -98,6 +107,7 @@ impl Sides<'_> {
         };
         for &Stray { birth, why, .. } in only_there {
             match why {
+                Difference::Withdrawn => return Err(why),
                 Difference::LostThere if applies_here(birth) => _ = decided.revived.insert(birth),
                 Difference::LostThere => decided.export.replaced.pass_on(birth),
                 Difference::LostHere if birth.origin == self.receiver.origin => _ = decided.revived.insert(birth),

@@ -37,10 +37,16 @@ impl Sides<'_> {
             && self.there.replaced.is_abroad(birth)
     }
 
-    /// Whether the source may have imported the data of this version's origin, or the other way round. The sources of a hub count apart.
+    /// Whether the source may have imported the data of this version's origin, or the other way round. The present sources of a hub count apart.
     pub(super) fn may_share_import(&self, birth: Birth) -> bool {
-        let may_be_new_source = self.caution.is_only_link && self.caution.is_wary();
+        let may_be_rebuilt = || self.caution.former_sources.contains(&birth.origin) && self.brings_import();
+        let may_be_new_source = self.caution.is_wary() && (self.caution.is_only_link || may_be_rebuilt());
         self.is_third(birth.origin) && (may_be_new_source || self.there.has_withdrawn(birth) || self.brings_withdrawn())
+    }
+
+    fn brings_import(&self) -> bool {
+        self.totals_there()
+            .any(|total| total.may_be_import() && !self.is_held(self.birth_of(&total)))
     }
 
     /// Whether the source has versions of an origin that a repair has withdrawn here, and that has not returned since.
@@ -57,10 +63,23 @@ impl Sides<'_> {
             .any(|(birth, _)| replaced.has_ever_withdrawn_from(birth.origin) && !has_returned(birth.origin))
     }
 
+    /// Whether a withdrawn version must not return from this source. The bucket hears of no delete of a version that it lacks. So it takes the
+    /// version back only from its origin, from a cluster that has taken it back too, or from the source that it must equal.
+    pub(super) fn may_have_missed_delete(&self, birth: Birth) -> bool {
+        self.here
+            .replaced()
+            .is_some_and(|replaced| replaced.has_ever_withdrawn(birth))
+            && self.is_third(birth.origin)
+            && !self.there.replaced.has_ever_withdrawn(birth)
+            && !self.caution.is_only_link_of_standby()
+    }
+
     /// Whether the source has withdrawn a version, so that no link would bring its delete, and no operator has accepted that.
     pub(super) fn is_orphaned(&self, dot: Dot, birth: Birth) -> bool {
-        let must_equal = self.caution.is_standby && self.caution.is_only_link;
-        let is_kept = || !must_equal && self.here.replaced().is_some_and(|replaced| replaced.is_kept(dot));
+        let is_kept = || {
+            !self.caution.is_only_link_of_standby()
+                && self.here.replaced().is_some_and(|replaced| replaced.is_kept(dot))
+        };
         self.there.has_withdrawn(birth)
             && self.is_third(birth.origin)
             && !self.caution.other_sources.contains(&birth.origin)

@@ -405,3 +405,18 @@ fn the_owner_that_is_ahead_says_whether_a_value_is_withdrawn() {
         }
     }
 }
+
+#[test]
+fn a_follower_does_not_bring_back_a_withdrawn_value_that_is_deleted_by_now() {
+    let [mut source, mut hub, other, mut follower] = [SOURCE, FOLLOWER, THIRD, Origin(4)].map(Side::new);
+    source.write(1, 1);
+    hub.follow(&source, Demand::Nothing, None).unwrap();
+    follower.follow(&hub, Demand::Nothing, None).unwrap();
+    hub.follow(&other, Demand::Equal, Some(Keep::Source)).unwrap();
+    source.write(2, u8::MAX);
+    for keep in [None, Some(Keep::Both)] {
+        assert_eq!(hub.follow(&follower, Demand::Nothing, keep), Err(Difference::Withdrawn));
+    }
+    hub.follow(&follower, Demand::SourceIntact, Some(Keep::Source)).unwrap();
+    assert_eq!(hub.values(), [1].into());
+}

@@ -237,10 +237,13 @@ impl KnownLinks {
     /// The origins whose writes the present links of a bucket bring.
     pub(crate) fn origins_of(&self, bucket: &Bucket) -> BTreeSet<Origin> {
         let reports = self.of_bucket(bucket).filter_map(|link| self.progress_of(link));
-        let sources = reports.map(|report| &report.source);
-        sources
-            .flat_map(|source| source.reach.0.iter().map(|(origin, _)| *origin).chain(source.origin))
-            .collect()
+        reports.flat_map(brought_origins).collect()
+    }
+
+    /// The origins whose writes only removed links have brought.
+    pub(crate) fn former_origins_of(&self, bucket: &Bucket) -> Vec<Origin> {
+        let former: BTreeSet<Origin> = self.removed_from(bucket).flat_map(brought_origins).collect();
+        former.difference(&self.origins_of(bucket)).copied().collect()
     }
 
     pub(crate) fn progress_of(&self, link: &BucketLink) -> Option<&LinkProgress> {
@@ -332,6 +335,11 @@ impl KnownLinks {
             _ => Ok(()),
         }
     }
+}
+
+fn brought_origins(progress: &LinkProgress) -> impl Iterator<Item = Origin> {
+    let source = &progress.source;
+    source.reach.0.iter().map(|(origin, _)| *origin).chain(source.origin)
 }
 
 impl Catalog {

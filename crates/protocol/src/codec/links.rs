@@ -62,6 +62,7 @@ wire_struct!(Caution {
     is_standby,
     is_only_link,
     other_sources,
+    former_sources,
     doubt,
     is_source_doubted,
     past_there,
@@ -95,6 +96,7 @@ wire_enum!(Difference {
     5 => Revived,
     6 => OfThirdCluster,
     7 => Undroppable,
+    8 => Withdrawn,
 });
 
 wire_enum!(LinkTask {

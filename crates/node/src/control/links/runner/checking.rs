@@ -154,6 +154,7 @@ impl Runner {
             .bucket_config(control.cluster, &self.link.bucket)
             .conflicts;
         let can_keep_both = conflicts != ConflictPolicy::Counter;
+        let is_hub = control.catalog.links().of_bucket(&self.link.bucket).count() > 1;
         let text = found.map(|(key, why)| {
             let key = key.as_bytes().escape_ascii().to_string();
             let what = match why {
@@ -162,13 +163,16 @@ impl Runner {
                 Difference::LostHere => "the source has a value that this bucket has lost, or has deleted long ago",
                 Difference::Revived => "a repair at the source has brought back a value that is deleted here",
                 Difference::OfThirdCluster => "the source lacks a third cluster's value, which it has lost, withdrawn or never had",
+                Difference::Withdrawn => "a repair has withdrawn a third cluster's value, which the source has kept, and which may be deleted by now",
                 Difference::Undroppable => "the source lacks a third cluster's value that an earlier repair has brought back here",
                 Difference::Uncountable => "both sides may have counted the same increments, after a loss or an import, so they cannot be added up",
                 Difference::Unproven => "the source has lost or deleted a value that this bucket has, and cannot prove which",
             };
             let (keep, effect) = match why {
+                Difference::Uncountable if is_hub => ("source", "drops what former sources have counted in them; first see \"A hub\" in docs/links.md"),
                 Difference::Uncountable => ("source", "resolves them"),
                 Difference::LostThere if can_keep_both => ("both", "brings them back to the source; `--keep source` would drop their last copies"),
+                Difference::Withdrawn => ("source", "brings such values back all the same; a link from the third cluster brings those that are not deleted"),
                 Difference::Undroppable => ("source", "cannot drop such values; see \"Values of a third cluster\" in docs/links.md"),
                 Difference::OfThirdCluster => ("…", "resolves them; after a loss at the source, `--keep source` may drop their last copies"),
                 _ => ("…", "resolves them"),
@@ -241,6 +245,7 @@ impl Runner {
             is_standby: self.link.role == LinkRole::Standby,
             is_only_link: catalog.links().of_bucket(&self.link.bucket).count() == 1,
             other_sources: others.iter().filter_map(|other| other.source.origin).collect(),
+            former_sources: catalog.links().former_origins_of(&self.link.bucket),
             doubt: Doubt::About(doubted),
             is_source_doubted: false,
             past_there,
