@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use annulus_client::{ALL_BUCKETS, Client, Link as Shown, LinkSettings, LinkState, Page};
+use annulus_client::{ALL_BUCKETS, Client, Conflicts, Link as Shown, LinkSettings, LinkState, Page};
 use annulus_coordinator::LINK_CONSUMER_PREFIX;
 use annulus_pem::{Files, Wanted, encode_certificate};
 
@@ -40,7 +40,7 @@ pub(crate) enum Link {
     /// The link goes on. If the source returns, the writes that had not arrived are merged.
     Promote {
         name: String,
-        /// Promote for a test: refuse if another cluster follows the bucket, and would get the test writes
+        /// Promote for a test: refuse if `link repair` could not undo the test writes, as when another cluster would get them
         #[arg(long)]
         drill: bool,
         #[command(flatten)]
@@ -121,7 +121,7 @@ impl Link {
             Self::Promote { name, drill, target } => {
                 let client = target.client()?;
                 if drill {
-                    check_unfollowed(&client, &name).await?;
+                    check_drill(&client, &name).await?;
                 }
                 let link = client.promote_link(&name).await?;
                 if target.json {
@@ -202,6 +202,7 @@ impl Add {
         };
         let client = self.target.client()?;
         let has_other_keys = has_unlinked_keys(&client, &settings.bucket).await.unwrap_or(false);
+        let is_new = client.link(&self.name).await.is_err();
         let link = client.put_link(&self.name, &settings).await?;
         let mut link = watch(&client, link, FIRST_ANSWER, |_| false).await;
         if self.check {
@@ -223,6 +224,11 @@ impl Add {
             eprintln!(
                 "annulus: {} had keys already, and keeps them beside those of the source; imported values become siblings, and an imported counter stops the link if the source has it too",
                 subject(&link.bucket)
+            );
+        }
+        if is_new && let Ok(Some(bucket)) = hub_of_counters(&client, &link).await {
+            eprintln!(
+                "annulus: bucket {bucket} has several sources now; if one has imported counters from another, they are added up; see \"A hub\" in docs/links.md"
             );
         }
         let has_no_answer = (self.check && link.source_cluster.is_none()).then_some("its source has not answered");
@@ -272,18 +278,60 @@ async fn followers(client: &Client, bucket: &str) -> Result<Vec<String>, Failure
     Ok(links.into_iter().map(|consumer| consumer.name).collect())
 }
 
-/// Fails if the bucket of a link would pass test writes on.
-async fn check_unfollowed(client: &Client, name: &str) -> Result<(), Failure> {
-    let bucket = client.link(name).await?.bucket;
-    match &followers(client, &bucket).await?[..] {
-        [] => Ok(()),
-        followers => Err(Failure::new(format!(
-            "other clusters follow {}, and would get the test writes (consumers {}); remove their links for the drill; nothing \
-             was changed",
-            subject(&bucket),
-            followers.join(", ")
-        ))),
+/// Fails if a repair would miss test writes, or drop other writes.
+async fn check_drill(client: &Client, name: &str) -> Result<(), Failure> {
+    let link = watch(client, client.link(name).await?, PATIENCE, |_| false).await;
+    let (subject, followers) = (subject(&link.bucket), followers(client, &link.bucket).await?.join(", "));
+    let why = if let Some(Shown { name: other, .. }) = other_sources(client, &link).await?.first() {
+        format!(
+            "{subject} also follows link {other}, and no repair undoes test writes at a hub; hold the drill at a standby of the hub"
+        )
+    } else if !followers.is_empty() {
+        format!(
+            "other clusters follow {subject}, and would get the test writes (consumers {followers}); remove their links for the drill"
+        )
+    } else if !link.standby {
+        format!(
+            "link {name} is no standby, so the repair after a drill would also drop what clients have written so far"
+        )
+    } else if link.differs {
+        format!(
+            "{subject} differs from its source already, which a repair could not tell from the test writes; see `annulus link list`"
+        )
+    } else if link.state == LinkState::Copying || link.current_at.is_none() {
+        format!(
+            "link {name} has not yet copied and compared all keys; wait until `annulus link list` shows it as following"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(format!("{why}; nothing was changed")))
+}
+
+/// The links that bring keys from other sources into a bucket of this link.
+async fn other_sources(client: &Client, link: &Shown) -> Result<Vec<Shown>, Failure> {
+    let source = |link: &Shown| {
+        (
+            link.source_cluster.clone(),
+            (link.source_bucket != link.bucket).then(|| link.source_bucket.clone()),
+        )
+    };
+    let mut links = client.links().await?;
+    links.retain(|other| other.name != link.name && other.concerns(&link.bucket) && source(other) != source(link));
+    Ok(links)
+}
+
+/// A bucket in which this link and another one bring counters. No node can know whether one source has imported what the other has counted.
+async fn hub_of_counters(client: &Client, link: &Shown) -> Result<Option<String>, Failure> {
+    let others = other_sources(client, link).await?;
+    if others.is_empty() {
+        return Ok(None);
     }
+    let buckets = client.buckets().await?.into_iter();
+    let mut counters = buckets
+        .filter(|bucket| bucket.conflicts == Some(Conflicts::Counter))
+        .map(|bucket| bucket.name);
+    Ok(counters.find(|bucket| link.concerns(bucket) && others.iter().any(|other| other.concerns(bucket))))
 }
 
 /// Whether a bucket has keys, although it neither follows another cluster nor is followed by one.

@@ -7,12 +7,7 @@ use crate::support::Cluster;
 #[test]
 fn a_hub_that_is_repaired_for_one_source_gets_the_keys_of_the_other_again() {
     for bucket in ["b", "*"] {
-        let [hub, north, south] = [(); 3].map(|()| Cluster::start(1));
-        for (name, shop) in [("north", &north), ("south", &south)] {
-            shop.write(&format!("b/{name}"), "v");
-            hub.follow(name, bucket, shop, json!({"standby": true}));
-            hub.await_value(&format!("b/{name}"), Some("v"));
-        }
+        let [hub, north, south] = hub_of_two(bucket);
         hub.command("link remove south");
         hub.command("link repair north --keep source");
         assert_eq!(hub.contents("b"), north.contents("b"));
@@ -53,6 +48,48 @@ fn the_followers_of_a_standby_whose_source_was_rebuilt_count_nothing_twice() {
 }
 
 #[test]
+fn adding_a_rebuilt_source_beside_the_old_one_warns_and_can_be_undone() {
+    let [old, rebuilt, standby] = [(); 3].map(|()| Cluster::start(1));
+    old.declare("stock", "counter");
+    old.increment_all(1, 100);
+    standby.follow("old", "*", &old, json!({"standby": true}));
+    standby.await_value("stock/0", Some("100"));
+    let archive = old.path().join("archive");
+    old.command(&format!("export {} --archive", archive.display()));
+    rebuilt.command(&format!("import {}", archive.display()));
+    let added = standby.command(&format!("link add dr --all --standby --from {}", rebuilt.urls()));
+    assert!(added.contains("bucket stock has several sources now"), "{added}");
+    standby.await_following("dr");
+    standby.command("link remove old");
+    standby.command("link repair dr --keep source");
+    assert_eq!(standby.counts(1), ["100"]);
+}
+
+#[test]
+fn a_hub_counts_a_rebuilt_source_once_and_keeps_its_other_sources() {
+    let [hub, north, south, rebuilt] = [(); 4].map(|()| Cluster::start(1));
+    hub.declare("stock", "counter");
+    let follow = |name, shop| hub.follow(name, "stock", shop, json!({"standby": true}));
+    for (name, shop, count) in [("north", &north, 3), ("south", &south, 40)] {
+        shop.declare("stock", "counter");
+        shop.increment_all(1, count);
+        follow(name, shop);
+        hub.await_following(name);
+    }
+    let archive = south.path().join("archive");
+    south.command(&format!("export {} --archive", archive.display()));
+    rebuilt.command(&format!("import {}", archive.display()));
+    hub.command("link remove south");
+    // The second repair would have to drop what a present source has counted.
+    for (name, shop, status) in [("rebuilt", &rebuilt, 0), ("south", &south, 1)] {
+        follow(name, shop);
+        hub.await_difference(name);
+        hub.command_ending(status, &format!("link repair {name} --keep source"));
+        assert_eq!(hub.counts(1), ["43"]);
+    }
+}
+
+#[test]
 fn the_standby_of_a_repaired_hub_keeps_the_dropped_keys_and_stops() {
     let [hub, north, south, standby] = [3, 1, 1, 1].map(Cluster::start);
     standby.follow("dr", "b", &hub, json!({"standby": true}));
@@ -71,4 +108,47 @@ fn the_standby_of_a_repaired_hub_keeps_the_dropped_keys_and_stops() {
     standby.command("link remove south");
     standby.command("link repair dr --keep source");
     assert_eq!(standby.contents("b"), north.contents("b"));
+}
+
+/// A hub and its two sources. Each has written the key that is named like its link.
+fn hub_of_two(bucket: &str) -> [Cluster; 3] {
+    let [hub, north, south] = [(); 3].map(|()| Cluster::start(1));
+    for (name, shop) in [("north", &north), ("south", &south)] {
+        shop.write(&format!("b/{name}"), "v");
+        hub.follow(name, bucket, shop, json!({"standby": true}));
+        hub.await_value(&format!("b/{name}"), Some("v"));
+        hub.await_following(name);
+    }
+    [hub, north, south]
+}
+
+#[test]
+fn a_drill_is_refused_while_the_standby_has_keys_of_another_source() {
+    for bucket in ["b", "*"] {
+        let [hub, _north, _south] = hub_of_two(bucket);
+        let refusal = || hub.command_ending(1, "link promote north --drill");
+        assert!(refusal().contains("also follows link south"));
+        hub.command("link remove south");
+        refusal();
+        hub.await_difference("north");
+        assert!(refusal().contains("differs from its source already"));
+        hub.command("link repair north --keep source");
+        hub.command("link promote north --drill");
+        assert!(refusal().contains("is no standby"));
+    }
+}
+
+#[test]
+fn keeping_both_at_a_follower_brings_no_deleted_key_back_to_a_hub() {
+    let ([hub, _north, south], follower) = (hub_of_two("b"), Cluster::start(1));
+    follower.follow("far", "b", &hub, json!({}));
+    follower.await_value("b/south", Some("v"));
+    hub.command("link remove south");
+    hub.command("link repair north --keep source");
+    south.remove("/v1/kv/b/south");
+    hub.follow("south", "b", &south, json!({"standby": true}));
+    hub.await_following("south");
+    let refusal = follower.command_ending(1, "link repair far --keep both");
+    assert!(refusal.contains("may be deleted by now"), "{refusal}");
+    assert_eq!(hub.get(0, "/v1/kv/b/south").status, 404);
 }

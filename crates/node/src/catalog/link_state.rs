@@ -43,7 +43,14 @@ impl Catalog {
         let reported = report.map_or(0, |report| report.version).max(link.version);
         let current = report.filter(|report| report.declared == link.declared);
         let error = current.and_then(|report| report.source_error.as_ref().or(report.error.as_ref()));
-        state_of(cluster, reported, error, current.is_none_or(|report| report.is_copying))
+        // A standby must be compared once another link is gone.
+        let removals = self.links().records().iter().filter(|record| record.link.is_none());
+        let due_since = removals
+            .map(|record| record.version)
+            .max()
+            .filter(|_| link.role == LinkRole::Standby);
+        let is_copying = current.is_none_or(|report| report.is_copying || due_since > Some(report.links_version));
+        state_of(cluster, reported, error, is_copying)
     }
 
     /// Also true if the bucket must equal its source, and no check has shown that since the link was declared.
