@@ -76,6 +76,11 @@ fn a_hub_counts_a_rebuilt_source_once_and_keeps_its_other_sources() {
         follow(name, shop);
         hub.await_following(name);
     }
+    // A link of its own must not hide the import.
+    rebuilt.declare("stock", "counter");
+    north.declare("spare", "counter");
+    rebuilt.follow("spare", "stock", &north, json!({"source_bucket": "spare"}));
+    rebuilt.await_following("spare");
     let archive = south.path().join("archive");
     south.command(&format!("export {} --archive", archive.display()));
     rebuilt.command(&format!("import {}", archive.display()));

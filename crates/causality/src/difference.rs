@@ -16,7 +16,7 @@ use crate::context::CausalContext;
 use crate::dot::Dot;
 use crate::linked::{Admitted, Export};
 use crate::object::{ConflictPolicy, Object};
-use crate::total::Total;
+use crate::total::{Author, Total};
 use crate::version::Version;
 
 /// What a link requires of a key before it merges it.
@@ -365,7 +365,11 @@ impl<'a> Sides<'a> {
         let (mut ours, mut theirs) = (totals(self.here), totals(&self.there.as_object()));
         ours.retain(is_unknown_there);
         theirs.retain(is_unknown_here);
-        !ours.is_empty() && !theirs.is_empty() && ours.iter().chain(&theirs).any(Total::may_be_import)
+        // No link has brought a third cluster's totals to the source, so the links of these two do not rule out an import.
+        let is_of_third = ours.iter().any(|total| self.is_third(self.birth_of(total).origin));
+        let may_be_import =
+            |total: &Total| matches!(total.author, Author::Reset(scope) if is_of_third || !scope.is_linked);
+        !ours.is_empty() && !theirs.is_empty() && ours.iter().chain(&theirs).any(may_be_import)
     }
 
     /// Whether an expired `lww` winner here would hide a value that the source shows, and would take it along when it is removed.

@@ -90,11 +90,6 @@ impl Total {
         matches!(self.author, Author::Reset(_))
     }
 
-    /// Whether it is a reset in a bucket without links. That is how an import writes a counter.
-    pub(crate) fn may_be_import(&self) -> bool {
-        matches!(self.author, Author::Reset(scope) if !scope.is_linked)
-    }
-
     /// Whether this is the other total, or has grown out of it.
     ///
     /// A node may have several totals at a time: one for the counter's window and one for ever, and the same as a fallback. An owner also takes

@@ -39,14 +39,14 @@ impl Sides<'_> {
 
     /// Whether the source may have imported the data of this version's origin, or the other way round. The present sources of a hub count apart.
     pub(super) fn may_share_import(&self, birth: Birth) -> bool {
-        let may_be_rebuilt = || self.caution.former_sources.contains(&birth.origin) && self.brings_import();
+        let may_be_rebuilt = || self.caution.former_sources.contains(&birth.origin) && self.brings_reset();
         let may_be_new_source = self.caution.is_wary() && (self.caution.is_only_link || may_be_rebuilt());
         self.is_third(birth.origin) && (may_be_new_source || self.there.has_withdrawn(birth) || self.brings_withdrawn())
     }
 
-    fn brings_import(&self) -> bool {
+    fn brings_reset(&self) -> bool {
         self.totals_there()
-            .any(|total| total.may_be_import() && !self.is_held(self.birth_of(&total)))
+            .any(|total| total.is_reset() && !self.is_held(self.birth_of(&total)))
     }
 
     /// Whether the source has versions of an origin that a repair has withdrawn here, and that has not returned since.
