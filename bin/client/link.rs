@@ -298,10 +298,8 @@ async fn check_drill(client: &Client, name: &str) -> Result<(), Failure> {
         format!(
             "{subject} differs from its source already, which a repair could not tell from the test writes; see `annulus link list`"
         )
-    } else if link.state == LinkState::Copying || link.current_at.is_none() {
-        format!(
-            "link {name} has not yet copied and compared all keys; wait until `annulus link list` shows it as following"
-        )
+    } else if link.state != LinkState::Following {
+        format!("link {name} is not following, so {subject} may differ from its source; see `annulus link list`")
     } else {
         return Ok(());
     };
