@@ -416,9 +416,8 @@ pub(super) fn adopt_closed(
     theirs: &CausalContext,
     contents: u64,
 ) {
-    let hides_nothing =
-        store.has_complete_clock(cluster, partition) && store.replica.contents_hash(partition) == contents;
-    if hides_nothing && theirs.spans().any(|span| span.is_closed()) {
+    let is_equal = store.replica.contents_hash(partition) == contents || planted(Mutant::ClosedWithoutRegion);
+    if is_equal && store.has_complete_clock(cluster, partition) && theirs.spans().any(|span| span.is_closed()) {
         let closed = closed_and_finished(cluster, theirs);
         store.replica.close(partition, &closed);
     }
