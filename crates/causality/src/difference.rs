@@ -365,7 +365,7 @@ impl<'a> Sides<'a> {
         let (mut ours, mut theirs) = (totals(self.here), totals(&self.there.as_object()));
         ours.retain(is_unknown_there);
         theirs.retain(is_unknown_here);
-        // No link has brought a third cluster's totals to the source, so the links of these two do not rule out an import.
+        // Between the source and a third cluster, even a reset in a linked bucket may be an import.
         let is_of_third = ours.iter().any(|total| self.is_third(self.birth_of(total).origin));
         let may_be_import =
             |total: &Total| matches!(total.author, Author::Reset(scope) if is_of_third || !scope.is_linked);

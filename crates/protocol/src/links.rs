@@ -178,8 +178,8 @@ pub struct LinkChecks {
     pub lacks_values: bool,
     /// Whether the link may have brought writes beyond its token before the source had stored its consumer.
     pub has_unguarded_writes: bool,
-    /// Whether the copy began after the last reason to doubt the source, and has refused no key so far. Its end then ends the doubt, even if
-    /// several nodes have run it.
+    /// Whether the copy began after the last reason to doubt the source, and has refused no key so far. If so, the doubt ends with the copy,
+    /// even if several nodes have run it.
     pub is_copy_in_order: bool,
 }
 

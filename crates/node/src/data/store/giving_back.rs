@@ -13,7 +13,7 @@ use crate::data::store::losses::Loss;
 pub(crate) struct Doubt {
     /// The last epoch in which this node has started or lost data.
     epoch: u64,
-    /// Whether it may have lost a later epoch with its disk, in which a change began. Only meeting all members rules that out.
+    /// Whether its lost disk may have known of a change that began after `epoch`. Only meeting all members rules that out.
     may_have_lost_change: bool,
     /// The new owners that it has caught up with since.
     caught: BTreeSet<(PartitionId, NodeId)>,
