@@ -42,6 +42,19 @@ struct Seat {
     groups: Groups,
 }
 
+/// How far one group of owners has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Tally {
+    /// How many must answer.
+    pub required: u8,
+    /// How many have answered, including fallbacks.
+    pub answered: u8,
+    /// How many have answered themselves, or still can.
+    pub reachable: u8,
+    /// How many there are.
+    pub n: u8,
+}
+
 /// A set of groups: one bit for each.
 type Groups = u32;
 
@@ -130,6 +143,34 @@ impl Quorum {
             .iter()
             .filter(|seat| seat.groups & group != 0 && is_counted(seat));
         u8::try_from(counted.count()).expect("a partition has at most 32 owners, in two rings")
+    }
+
+    fn tally(&self, (group, required): (Groups, u8)) -> Tally {
+        Tally {
+            required,
+            answered: self.count(group, |seat| seat.state == State::Answered),
+            reachable: self.count(group, |seat| seat.holder == seat.owner && seat.state != State::Failed),
+            n: self.count(group, |_| true),
+        }
+    }
+
+    /// The first group that is the reason for the [verdict](Quorum::verdict). An error names its numbers.
+    pub fn decisive(&self) -> Tally {
+        let verdict = self.verdict();
+        let group = self
+            .groups()
+            .find(|(group, required)| self.verdict_of(*group, *required) == verdict);
+        self.tally(group.expect("the verdict is that of some group"))
+    }
+
+    /// The size of the largest group in which no majority has answered, or 0. A reply must name at least so many owners. Otherwise a write
+    /// with `w=1` to a bucket that moves from five copies to one would seem to be on all owners.
+    pub fn largest_without_majority(&self) -> u8 {
+        let tallies = self.groups().map(|group| self.tally(group));
+        let sizes = tallies
+            .filter(|tally| tally.answered <= tally.n / 2)
+            .map(|tally| tally.n);
+        sizes.max().unwrap_or(0)
     }
 
     /// The number of answers required.

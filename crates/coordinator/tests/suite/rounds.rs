@@ -417,6 +417,29 @@ fn while_the_ring_changes_fallbacks_of_new_owners_are_reported() {
 }
 
 #[test]
+fn the_only_new_owner_does_not_pass_for_a_majority_of_the_old_ones() {
+    let old = nodes(5);
+    let mut quorum = Quorum::new(&old[..1], 1).and(&old, 1);
+    for (owner, size) in old.into_iter().zip([5, 5, 0]) {
+        quorum.ask(owner, owner);
+        quorum.answer(owner);
+        assert_eq!(
+            (quorum.verdict(), quorum.largest_without_majority()),
+            (Verdict::Met, size)
+        );
+    }
+}
+
+#[test]
+fn an_error_names_the_group_that_lacks_owners() {
+    let old = nodes(5);
+    let mut quorum = Quorum::new(&old[..1], 1).and(&old, 3);
+    old[2..].iter().for_each(|owner| quorum.exclude(*owner));
+    let lacking = quorum.decisive();
+    assert_eq!((lacking.required, lacking.reachable, lacking.n), (3, 2, 5));
+}
+
+#[test]
 fn a_copy_is_postponed_until_the_client_has_to_wait_for_it() {
     let (owners, reachable) = (nodes(3), [true; 3]);
     let who = Participants {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use annulus_causality::{CausalContext, ConflictPolicy, Count, Instant, MergeEffect, Object, Timestamp, Version};
 use annulus_coordinator::{
-    Answer, Durability, Failure, Mode, NewValue, Outcome, Reply, Spread, Verdict, WriteRound, WriteStep, Written,
+    Answer, Durability, Failure, Mode, NewValue, Outcome, Reply, Spread, Tally, Verdict, WriteRound, WriteStep, Written,
 };
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Delta, DeltaKind, Message, PeerRelay, PeerWrite, WriteIdentity};
@@ -65,8 +65,8 @@ impl Behaviour for Task<WriteWork> {
         self.work.round.on_deadline(&mut steps);
         run_write_steps(cx, &mut self, steps);
         if !self.replied {
-            let quorum = self.work.round.quorum();
-            let failure = timed_out(quorum.required(), quorum.answered(), Outcome::Unknown);
+            let Tally { required, answered, .. } = self.work.round.quorum().decisive();
+            let failure = timed_out(required, answered, Outcome::Unknown);
             data.requests.reply(cx, self.requester, Err(failure));
         }
     }
@@ -277,12 +277,11 @@ pub(super) fn plan_write(
         {
             return Err(failure);
         }
-        let n = who.n();
-        let answered = u8::try_from(who.reachable.iter().filter(|&&reachable| reachable).count()).unwrap_or(n);
+        let lacking = round.quorum().decisive();
         return Err(Failure::QuorumUnreachable {
-            required: options.w,
-            answered,
-            n,
+            required: lacking.required,
+            answered: lacking.reachable,
+            n: lacking.n,
             outcome: Outcome::None,
         });
     }
@@ -625,7 +624,7 @@ fn write_reply(cluster: &Cluster, work: &mut WriteWork) -> Option<Reply> {
         Verdict::Met => Some(Ok(Answer::Written(Written {
             token: std::mem::take(&mut work.write.token),
             answered: quorum.answered(),
-            n: work.n,
+            n: work.n.max(quorum.largest_without_majority()),
             fallbacks: quorum.fallbacks(),
             unconfirmed: work.write.unconfirmed,
             count: work.write.count,
@@ -638,11 +637,16 @@ fn write_reply(cluster: &Cluster, work: &mut WriteWork) -> Option<Reply> {
             },
             region: cluster.regions_answering(work.write.address.partition, quorum),
         }))),
-        Verdict::Unreachable => Some(Err(Failure::QuorumUnreachable {
-            required: quorum.required(),
-            answered: quorum.answered(),
-            n: work.n,
-            outcome: Outcome::Unknown,
-        })),
+        Verdict::Unreachable => {
+            let Tally {
+                required, answered, n, ..
+            } = quorum.decisive();
+            Some(Err(Failure::QuorumUnreachable {
+                required,
+                answered,
+                n,
+                outcome: Outcome::Unknown,
+            }))
+        }
     }
 }
