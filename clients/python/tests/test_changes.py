@@ -19,8 +19,15 @@ def seen(bucket: Bucket, **options: Any) -> list[tuple[Any, Any]]:
     return [(change.key, change.value) for change in bucket.changes(timeout=0, **options)]
 
 
+def synchronous(client: Client, name: str) -> Bucket:
+    """A bucket whose writes wait for all replicas. A feed may repeat or lack a write that is still on its way to one."""
+    bucket = client.bucket(name)
+    bucket.declare(w="all")
+    return bucket
+
+
 def test_changes_begin_when_they_are_asked_for(client: Client) -> None:
-    bucket = client.bucket("feed-now")
+    bucket = synchronous(client, "feed-now")
     bucket.put("before", 0)
     changes = bucket.changes(timeout=5)
     bucket.put("a", {"n": 1}, ttl="1h")
@@ -35,7 +42,7 @@ def test_changes_begin_when_they_are_asked_for(client: Client) -> None:
 
 
 def test_reader_continues_after_its_token(client: Client) -> None:
-    bucket = client.bucket("feed-token")
+    bucket = synchronous(client, "feed-token")
     bucket.put_many({f"k{number:04}": number for number in range(1500)})
     changes = bucket.changes("beginning", timeout=0)
     assert dict(seen(bucket, since="beginning")) == {change.key: change.value for change in changes}
@@ -50,7 +57,7 @@ def test_reader_continues_after_its_token(client: Client) -> None:
 
 
 def test_consumer_continues_where_it_stopped(cluster: LocalCluster, client: Client) -> None:
-    bucket = client.bucket("feed-consumer")
+    bucket = synchronous(client, "feed-consumer")
     bucket.put("a", 1)
     assert seen(bucket, consumer="search") == [("a", 1)]
     bucket.put("b", 2)
@@ -68,7 +75,7 @@ def test_consumer_continues_where_it_stopped(cluster: LocalCluster, client: Clie
 
 
 def test_change_that_was_not_processed_comes_again(client: Client) -> None:
-    bucket = client.bucket("feed-stopped")
+    bucket = synchronous(client, "feed-stopped")
     bucket.put("a", 1)
     with pytest.raises(ZeroDivisionError), bucket.changes(consumer="stopped") as changes:
         next(changes)
@@ -123,7 +130,7 @@ def test_old_token_says_what_to_do(client: Client) -> None:
 
 def test_changes_of_counters_sets_and_maps(client: Client) -> None:
     counters = client.counters("feed-counters")
-    counters.declare()
+    counters.declare(w="all")
     assert [counters.increment("k", 5), counters.increment("k", -2)] == [5, 3]
     assert [change.value for change in counters.changes(0, timeout=0)] == [3]
 
@@ -132,6 +139,7 @@ def test_async_changes(cluster: LocalCluster) -> None:
     async def use() -> None:
         async with AsyncClient(cluster.urls) as client:
             bucket = client.bucket("feed-async")
+            await bucket.declare(w="all")
             async with bucket.changes(timeout=5) as changes:
                 await bucket.put("a", 1)
                 async for change in changes:
