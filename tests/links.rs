@@ -2,6 +2,7 @@
 
 mod all_buckets;
 mod bad_input;
+mod copies;
 mod differences;
 mod first_year;
 mod former_sources;

@@ -228,7 +228,7 @@ impl Add {
         }
         if is_new && let Ok(Some(bucket)) = hub_of_counters(&client, &link).await {
             eprintln!(
-                "annulus: bucket {bucket} has several sources now; if one has imported counters from another, they are added up; see \"A hub\" in docs/links.md"
+                "annulus: bucket {bucket} has several sources now; a counter may count twice if it was copied between them with an old archive, or by a program; see \"A hub\" in docs/links.md"
             );
         }
         let has_no_answer = (self.check && link.source_cluster.is_none()).then_some("its source has not answered");

@@ -137,7 +137,7 @@ fn apply(cluster: &Cluster, bucket: &str, writes: &[Write]) {
     }
 }
 
-/// All that readers can see of the keys that exist, except when they were written.
+/// All that readers can see of the keys that exist, except when and where they were written.
 fn contents(cluster: &Cluster, bucket: &str) -> BTreeMap<&'static str, Value> {
     let described = |key: &'static str| {
         let read = cluster.get(0, &format!("/v1/kv/{bucket}/{key}"));
@@ -145,6 +145,7 @@ fn contents(cluster: &Cluster, bucket: &str) -> BTreeMap<&'static str, Value> {
             return None;
         }
         let mut exact = cluster.get(0, &format!("/v1/kv/{bucket}/{key}?siblings=exact")).json();
+        exact["lineage"].take();
         for list in ["siblings", "parts"] {
             for value in exact[list].as_array_mut().unwrap() {
                 value["modified"].take();

@@ -48,24 +48,6 @@ fn the_followers_of_a_standby_whose_source_was_rebuilt_count_nothing_twice() {
 }
 
 #[test]
-fn adding_a_rebuilt_source_beside_the_old_one_warns_and_can_be_undone() {
-    let [old, rebuilt, standby] = [(); 3].map(|()| Cluster::start(1));
-    old.declare("stock", "counter");
-    old.increment_all(1, 100);
-    standby.follow("old", "*", &old, json!({"standby": true}));
-    standby.await_value("stock/0", Some("100"));
-    let archive = old.path().join("archive");
-    old.command(&format!("export {} --archive", archive.display()));
-    rebuilt.command(&format!("import {}", archive.display()));
-    let added = standby.command(&format!("link add dr --all --standby --from {}", rebuilt.urls()));
-    assert!(added.contains("bucket stock has several sources now"), "{added}");
-    standby.await_following("dr");
-    standby.command("link remove old");
-    standby.command("link repair dr --keep source");
-    assert_eq!(standby.counts(1), ["100"]);
-}
-
-#[test]
 fn a_hub_counts_a_rebuilt_source_once_and_keeps_its_other_sources() {
     let [hub, north, south, rebuilt] = [(); 4].map(|()| Cluster::start(1));
     hub.declare("stock", "counter");

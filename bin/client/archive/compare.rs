@@ -128,7 +128,7 @@ impl Load {
     /// What the cluster has of a key: the answer, and the same as an entry.
     pub(super) async fn read(&self, bucket: &str, entry: &Entry, target: Target) -> Result<(Exact, Entry), String> {
         let seen = self.learn(self.client.get_exact(bucket, &entry.key.0, &self.options(target)).await)?;
-        let live = Entry::new(None, Vec::new(), stored(&seen.values), stored(&seen.parts));
+        let live = Entry::new(None, Vec::new(), stored(&seen.values), stored(&seen.parts), None);
         Ok((seen, live))
     }
 
@@ -147,9 +147,14 @@ impl Load {
             return Ok(self.write_over(bucket, entry, seen, target, attempts).await);
         }
         let options = self.options_with(target, attempts);
-        let replaced = self
-            .client
-            .replace_contents(bucket, &entry.key.0, contents(entry, target)?, seen, &options);
+        let replaced = self.client.replace_contents(
+            bucket,
+            &entry.key.0,
+            contents(entry, target)?,
+            entry.lineage.as_deref(),
+            seen,
+            &options,
+        );
         Ok(replaced.await.map(drop))
     }
 

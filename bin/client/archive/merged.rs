@@ -33,7 +33,14 @@ impl Load {
             let (to, expires) = (total.parsed()?, total.expires.as_deref());
             self.learn(
                 self.client
-                    .reset_part(bucket, key, to, expires, &self.options(target))
+                    .reset_part(
+                        bucket,
+                        key,
+                        to,
+                        expires,
+                        entry.lineage.as_deref(),
+                        &self.options(target),
+                    )
                     .await,
             )?;
         }

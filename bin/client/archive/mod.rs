@@ -25,7 +25,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use annulus_causality::{ConflictPolicy, Object};
+use annulus_causality::{ConflictPolicy, Object, Origin};
 use annulus_client::{Bucket, Conflicts, JsonKey, Value};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -148,10 +148,19 @@ struct Entry {
     /// What `values` do not show; see [`annulus_client::Exact::parts`]. Earlier versions ignore it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     parts: Vec<Stored>,
+    /// See [`annulus_client::Exact::lineage`]. Earlier versions neither write nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    lineage: Option<String>,
 }
 
 impl Entry {
-    fn new(bucket: Option<String>, key: Vec<u8>, values: Vec<Stored>, mut parts: Vec<Stored>) -> Self {
+    fn new(
+        bucket: Option<String>,
+        key: Vec<u8>,
+        values: Vec<Stored>,
+        mut parts: Vec<Stored>,
+        lineage: Option<String>,
+    ) -> Self {
         // Most counters have a single part.
         if let ([value], [part]) = (&values[..], &parts[..])
             && (&value.value, &value.expires) == (&part.value, &part.expires)
@@ -163,14 +172,23 @@ impl Entry {
             key: JsonKey(key),
             values,
             parts,
+            lineage,
         }
     }
 
     /// What a reader of this object would get at this time. It has no values if the key is deleted or has expired.
-    fn of_object(bucket: Option<String>, key: &[u8], object: &Object, policy: ConflictPolicy, now_ms: u64) -> Self {
+    fn of_object(
+        bucket: Option<String>,
+        key: &[u8],
+        object: &Object,
+        policy: ConflictPolicy,
+        origin: Origin,
+        now_ms: u64,
+    ) -> Self {
         let [values, parts] = [object.shown(now_ms, policy), object.parts(now_ms, policy)]
             .map(|versions| versions.iter().map(Stored::from).collect());
-        Self::new(bucket, key.to_vec(), values, parts)
+        let lineage = (policy == ConflictPolicy::Counter).then(|| object.lineage(now_ms, origin).to_string());
+        Self::new(bucket, key.to_vec(), values, parts, lineage)
     }
 
     /// The parts of a counter.

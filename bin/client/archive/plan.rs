@@ -340,7 +340,7 @@ impl Archived<'_> {
         let Some(Needs { parts, .. }) = self.needs else {
             return Ok(());
         };
-        let is_unknown = match client.reset_part(self.name, &parts.key, 0, None, &trial()).await {
+        let is_unknown = match client.reset_part(self.name, &parts.key, 0, None, None, &trial()).await {
             Err(error) if error.status() != Some(400) => return Err(error.into()),
             tried => tried.is_err_and(|error| !error.problem().is_some_and(is_about_w)),
         };

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, vec};
 
-use annulus_backup::{Keys, Kind, Span, StoredKey, Undo, Verdict, Wanted};
+use annulus_backup::{Facts, Keys, Kind, Span, StoredKey, Undo, Verdict, Wanted};
 use annulus_causality::{Object, Version, etag};
 use annulus_client::{Bucket, Context, Page, Value};
 
@@ -31,7 +31,7 @@ const UNKNOWN: &str = "it may have been deleted again after the span; to restore
 /// What a backup has of the selected buckets.
 pub(crate) struct FromBackup {
     pub(crate) keys: Keys,
-    pub(crate) buckets: BTreeMap<String, Kind>,
+    pub(crate) buckets: BTreeMap<String, Facts>,
     pub(crate) declarations: BTreeMap<String, Bucket>,
     /// Only if a span is undone in the buckets that the keys came from. `keys` then reach up to the present.
     pub(crate) in_place: Option<(Undo, Arc<LiveChanges>)>,
@@ -82,13 +82,13 @@ impl Load {
 
     fn needs_of(&self, backup: &FromBackup) -> Result<BTreeMap<Option<String>, Needs>, Failure> {
         let mut all = BTreeMap::new();
-        for (bucket, kind) in &backup.buckets {
+        for (bucket, facts) in &backup.buckets {
             let mut needs = Needs::default();
             for stored in backup.keys.of_bucket(bucket, b"")? {
                 let stored = stored?;
                 let (entry, conflicts) = (
-                    self.entry(&stored.key, &stored.object, *kind),
-                    conflicts(kind.conflicts),
+                    self.entry(&stored.key, &stored.object, *facts),
+                    conflicts(facts.kind.conflicts),
                 );
                 if !entry.values.is_empty() && !has_ordinary_value(conflicts, &entry.values) {
                     needs.add(&entry, conflicts);
@@ -100,8 +100,8 @@ impl Load {
     }
 
     /// What has expired by now is left out.
-    fn entry(&self, key: &[u8], object: &Object, kind: Kind) -> Entry {
-        Entry::of_object(None, key, object, kind.conflicts, self.now_ms)
+    fn entry(&self, key: &[u8], object: &Object, facts: Facts) -> Entry {
+        Entry::of_object(None, key, object, facts.kind.conflicts, facts.origin(), self.now_ms)
     }
 
     /// The name of a selected key that has a value.
@@ -132,9 +132,9 @@ impl Load {
         done: &mut dyn FnMut(Restored),
     ) -> Result<(), Failure> {
         let mut pipeline = Pipeline::new(self, mode, &plan.targets, done);
-        for (bucket, kind) in &backup.buckets {
+        for (bucket, facts) in &backup.buckets {
             let target = self.selection.target_of(bucket);
-            let (from, to) = ((bucket.as_str(), *kind), (target, plan.targets[target]));
+            let (from, to) = ((bucket.as_str(), *facts), (target, plan.targets[target]));
             match self.selection.changed {
                 Some(span) => self.add_span(&mut pipeline, backup, span, from, to).await?,
                 None => self.add_bucket(&mut pipeline, backup, from, to).await?,
@@ -148,7 +148,7 @@ impl Load {
         &self,
         pipeline: &mut Pipeline<'_>,
         backup: &FromBackup,
-        (bucket, kind): (&str, Kind),
+        (bucket, facts): (&str, Facts),
         (name, target): (&str, Target),
     ) -> Result<(), Failure> {
         let mut listing = match &self.selection.keys {
@@ -169,8 +169,8 @@ impl Load {
                 next_stored = stored_keys.next().transpose()?;
             }
             let entry = match (stored, listed) {
-                (Some(stored), _) => self.entry(&stored.key, &stored.object, kind),
-                (None, Some(key)) => Entry::new(None, key, Vec::new(), Vec::new()),
+                (Some(stored), _) => self.entry(&stored.key, &stored.object, facts),
+                (None, Some(key)) => Entry::new(None, key, Vec::new(), Vec::new(), None),
                 (None, None) => return Ok(()),
             };
             if has_ordinary_value(target.conflicts, &entry.values) {
@@ -189,7 +189,7 @@ impl Load {
         pipeline: &mut Pipeline<'_>,
         backup: &FromBackup,
         span: Span,
-        (bucket, kind): (&str, Kind),
+        (bucket, facts): (&str, Facts),
         (name, target): (&str, Target),
     ) -> Result<(), Failure> {
         for stored in backup.keys.of_bucket(bucket, b"")? {
@@ -202,10 +202,10 @@ impl Load {
                 Verdict::Outside => continue,
                 Verdict::Kept(why) => Outcome::Kept(why),
                 Verdict::Unknown => Outcome::Failed(UNKNOWN.to_owned()),
-                Verdict::Undo => match self.entry(&stored.key, &stored.object, kind) {
+                Verdict::Undo => match self.entry(&stored.key, &stored.object, facts) {
                     entry if has_ordinary_value(target.conflicts, &entry.values) => Outcome::Misfit,
                     entry => {
-                        pipeline.add(name, self.job(backup, entry, &stored, kind)).await?;
+                        pipeline.add(name, self.job(backup, entry, &stored, facts)).await?;
                         continue;
                     }
                 },
@@ -215,12 +215,12 @@ impl Load {
         Ok(())
     }
 
-    fn job(&self, backup: &FromBackup, entry: Entry, stored: &StoredKey, kind: Kind) -> Job {
+    fn job(&self, backup: &FromBackup, entry: Entry, stored: &StoredKey, facts: Facts) -> Job {
         let Some((_, changes)) = &backup.in_place else {
             return Job::Compare(entry);
         };
         let found = Found {
-            values: self.entry(b"", &stored.newest, kind).values,
+            values: self.entry(b"", &stored.newest, facts).values,
             changes: Arc::clone(changes),
         };
         Job::Undo(entry, found)

@@ -216,6 +216,7 @@ mod tests {
             key: JsonKey(key.to_vec()),
             values: vec![value.clone(), value],
             parts: Vec::new(),
+            lineage: None,
         }
     }
 

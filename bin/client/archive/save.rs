@@ -108,16 +108,22 @@ impl Save<'_> {
                     }
                 };
                 let mut written = Ok(());
-                let done = |(key, read): (Vec<u8>, Result<[Vec<Stored>; 2], Error>)| {
+                let done = |(key, read): (Vec<u8>, Result<ExactKey, Error>)| {
                     let name = format!("key {bucket}/{}", output::key(&key));
                     match read {
-                        Ok([values, _]) if values.is_empty() => report.add(name, 0, Outcome::Gone),
-                        Ok([values, _]) if has_ordinary_value(conflicts, &values) => {
+                        Ok((values, ..)) if values.is_empty() => report.add(name, 0, Outcome::Gone),
+                        Ok((values, ..)) if has_ordinary_value(conflicts, &values) => {
                             report.add(name, 0, Outcome::Misfit)
                         }
-                        Ok([values, parts]) => {
+                        Ok((values, parts, lineage)) => {
                             lacks_parts |= parts.is_empty() && !is_strong;
-                            let entry = Entry::new(self.bucket.is_none().then(|| bucket.clone()), key, values, parts);
+                            let entry = Entry::new(
+                                self.bucket.is_none().then(|| bucket.clone()),
+                                key,
+                                values,
+                                parts,
+                                lineage,
+                            );
                             report.add(name, entry.size(), Outcome::Done);
                             if written.is_ok() {
                                 written = writer.add(entry);
@@ -132,7 +138,8 @@ impl Save<'_> {
             if lacks_parts && conflicts == Conflicts::Counter {
                 eprintln!(
                     "warning: bucket {bucket}: nodes of an earlier version show only the sum of a counter. If a part of one expires before the \
-                     rest, it lasts as long as the rest after an import."
+                     rest, it lasts as long as the rest after an import. They also do not say where it was counted, so a hub may add the \
+                     copy to its original."
                 );
             }
             if self.bucket.is_some() && writer.keys == before && declaration.is_none() && report.failures() == 0 {
@@ -201,16 +208,18 @@ impl Save<'_> {
     }
 }
 
-/// The values of a key, and its parts.
-async fn read_exact(client: &Client, bucket: &str, key: &[u8], options: &Options) -> Result<[Vec<Stored>; 2], Error> {
+/// The values of a key, its parts, and its lineage.
+type ExactKey = (Vec<Stored>, Vec<Stored>, Option<String>);
+
+async fn read_exact(client: &Client, bucket: &str, key: &[u8], options: &Options) -> Result<ExactKey, Error> {
     let stored = |values: &[Value]| values.iter().map(Stored::from).collect();
     match client.get_exact(bucket, key, options).await {
-        Ok(exact) => Ok([stored(&exact.values), stored(&exact.parts)]),
+        Ok(exact) => Ok((stored(&exact.values), stored(&exact.parts), exact.lineage)),
         // The node has an earlier version.
         Err(error) if error.status() == Some(400) => {
             let mut values = client.get(bucket, key, options).await?.values().to_vec();
             etag::remove_default_types(&mut values);
-            Ok([stored(&values), Vec::new()])
+            Ok((stored(&values), Vec::new(), None))
         }
         Err(error) => Err(error),
     }

@@ -176,7 +176,7 @@ impl Restore {
         let is_selected = |bucket: &String| selection.bucket.as_ref().is_none_or(|selected| selected == bucket);
         let buckets = point.buckets.iter().filter(|(bucket, _)| is_selected(bucket));
         let buckets: BTreeMap<_, _> = buckets
-            .map(|(bucket, generation)| (bucket.clone(), generation.facts.kind))
+            .map(|(bucket, generation)| (bucket.clone(), generation.facts))
             .collect();
         if let Some(bucket) = selection.bucket.as_ref().filter(|_| buckets.is_empty()) {
             return Err(location.failed(lacks(&point, bucket)));

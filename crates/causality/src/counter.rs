@@ -22,6 +22,7 @@ use annulus_mutants::{Mutant, planted};
 use crate::birth::Origin;
 use crate::context::CausalContext;
 use crate::dot::{Actor, Dot};
+use crate::lineage::Lineage;
 use crate::object::Object;
 use crate::total::{Author, MAX_AMOUNT, NewTotal, Scope, Total};
 use crate::typed::{ChangeError, Contribution, Coordinator, MAX_ENTRIES};
@@ -149,7 +150,7 @@ impl Object {
         all.into_iter().map(|(_, deleted)| deleted).collect()
     }
 
-    fn deductions(&self) -> impl Iterator<Item = (Dot, Total)> {
+    pub(crate) fn deductions(&self) -> impl Iterator<Item = (Dot, Total)> {
         let versions = self.versions().iter();
         versions.filter_map(|(dot, version)| Some((*dot, version.deducted()?)))
     }
@@ -301,7 +302,7 @@ impl Object {
         context.union(&inherited.difference(&self.dots().collect()));
         context.extend(replaced.iter().map(|held| held.dot));
         Ok(Contribution {
-            versions: vec![total.version(coordinator)],
+            versions: vec![total.version(coordinator, &Lineage::default())],
             context,
             replaced: None,
         })
@@ -310,6 +311,7 @@ impl Object {
     pub(crate) fn reset(
         &self,
         to: i128,
+        lineage: &Lineage,
         coordinator: Coordinator<'_>,
         lifetime: Lifetime,
     ) -> Result<Contribution, ChangeError> {
@@ -330,7 +332,7 @@ impl Object {
             end,
         };
         let mut contribution = self.remove_totals(&self.with_superseded_resets(replaced), coordinator);
-        (contribution.versions).push(total.version(coordinator));
+        (contribution.versions).push(total.version(coordinator, lineage));
         Ok(contribution)
     }
 
@@ -339,6 +341,7 @@ impl Object {
     pub(crate) fn reset_parts(
         &self,
         parts: &BTreeMap<Option<u64>, i128>,
+        lineage: &Lineage,
         coordinator: Coordinator<'_>,
     ) -> Result<Contribution, ChangeError> {
         let mut contribution = self.remove_totals(&self.totals().map(|held| held.dot).collect(), coordinator);
@@ -352,7 +355,7 @@ impl Object {
                 amount: checked(*sum)?,
                 end: *end,
             };
-            contribution.versions.push(total.version(coordinator));
+            contribution.versions.push(total.version(coordinator, lineage));
         }
         Ok(contribution)
     }

@@ -4,6 +4,7 @@
 //! nothing by itself, because it also covers writes that were lost before it was closed. The link knows when it can believe closed spans,
 //! and says so in a [`Caution`]. ADR 37 has the reasons.
 
+mod copies;
 mod repair;
 mod third;
 
@@ -130,6 +131,11 @@ impl Caution {
         self.doubt != Doubt::default() || self.keep.is_some()
     }
 
+    /// Whether the bucket has other sources, or has had some.
+    pub fn is_hub(&self) -> bool {
+        !self.other_sources.is_empty() || !self.former_sources.is_empty()
+    }
+
     fn is_only_link_of_standby(&self) -> bool {
         self.is_standby && self.is_only_link
     }
@@ -234,6 +240,7 @@ impl<'a> Sides<'a> {
         let expired = self.here.ineffective(receiver.wall_ms, receiver.policy);
         let own_count_twice = caution.is_wary() && self.may_count_twice(|total| total.origin.is_none());
         let third_count_twice = self.may_count_twice(|total| self.may_share_import(self.birth_of(total)));
+        let copied = self.copied_totals();
         let is_hiding = self.hides_value_of_source(&expired);
         let gone_back = self.origins_gone_back();
         let why = |dot: Dot, birth: Birth, version: &Version| {
@@ -249,7 +256,10 @@ impl<'a> Sides<'a> {
             let is_expected = caution.demand == Demand::Equal
                 || (caution.demand > Demand::Nothing && caution.source == Some(birth.origin))
                 || caution.past_there.includes(birth, version);
-            if (own_count_twice && birth.origin == own) || (third_count_twice && self.may_share_import(birth)) {
+            if copied.contains(&birth)
+                || (own_count_twice && birth.origin == own)
+                || (third_count_twice && self.may_share_import(birth))
+            {
                 Some(Difference::Uncountable)
             } else if !is_expected && !self.is_orphaned(dot, birth) {
                 None

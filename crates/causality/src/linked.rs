@@ -58,6 +58,8 @@ pub enum MergeEffect {
     Applied,
     /// It has added a version beside one that stays.
     Concurrent,
+    /// A hub has got the copy of a counter. Another link may be bringing the original through another owner, so this one must look again.
+    CopyAdded,
 }
 
 /// The write that merges an export.

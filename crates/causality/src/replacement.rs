@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use crate::lineage::Lineage;
 use crate::object::{ConflictPolicy, Object};
 use crate::time::Timestamp;
 use crate::typed::{
@@ -24,8 +25,8 @@ pub struct Replacement {
 /// All that a counter, a set or a map has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Contents {
-    /// For each part, when it expires, and its sum.
-    Counter(Vec<(Option<u64>, i128)>),
+    /// For each part, when it expires, and its sum. The lineage is that of all parts.
+    Counter(Vec<(Option<u64>, i128)>, Lineage),
     /// The elements.
     Set(Vec<Element>),
     /// The fields with their values.
@@ -36,7 +37,7 @@ impl Contents {
     /// The type of keys that can have them.
     pub fn policy(&self) -> ConflictPolicy {
         match self {
-            Contents::Counter(_) => ConflictPolicy::Counter,
+            Contents::Counter(..) => ConflictPolicy::Counter,
             Contents::Set(_) => ConflictPolicy::Set,
             Contents::Map(_) => ConflictPolicy::Map,
         }
@@ -45,7 +46,7 @@ impl Contents {
     /// Their size, as [`MAX_COLLECTION_BYTES`] counts it.
     pub fn bytes(&self) -> usize {
         match self {
-            Contents::Counter(parts) => parts.len() * size_of::<i128>(),
+            Contents::Counter(parts, _) => parts.len() * size_of::<i128>(),
             Contents::Set(elements) => elements.iter().map(|element| element.as_bytes().len()).sum(),
             Contents::Map(fields) => fields
                 .iter()
@@ -60,7 +61,7 @@ impl Contents {
     /// [`ChangeError`] names the limit.
     pub fn check_limits(&self) -> Result<(), ChangeError> {
         let entries = match self {
-            Contents::Counter(parts) => parts.len(),
+            Contents::Counter(parts, _) => parts.len(),
             Contents::Set(elements) => elements.len(),
             Contents::Map(fields) => fields.len(),
         };
@@ -83,7 +84,9 @@ impl Object {
     ) -> Result<Contribution, ChangeError> {
         contents.check_limits()?;
         match contents {
-            Contents::Counter(parts) => self.reset_parts(&parts.iter().copied().collect(), coordinator),
+            Contents::Counter(parts, lineage) => {
+                self.reset_parts(&parts.iter().copied().collect(), lineage, coordinator)
+            }
             Contents::Set(elements) => Ok(self.replace_elements(elements, coordinator.modified)),
             Contents::Map(fields) => Ok(self.replace_fields(fields, coordinator.modified)),
         }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use crate::birth::Origin;
 use crate::codec::{DecodeError, Reader, put_u8, put_varint};
 use crate::dot::{Actor, Dot};
+use crate::lineage::Lineage;
 use crate::time::Timestamp;
 use crate::typed::Coordinator;
 use crate::version::Version;
@@ -24,6 +25,8 @@ const SINCE: &str = "since";
 const RESET: &str = "reset";
 const WHOLE: &str = "whole";
 const PART: &str = "part";
+/// The metadata name of the total of a strong bucket.
+const STRONG: &str = "strong";
 /// The metadata name of a deduction.
 const DEDUCTION: &str = "deduction";
 
@@ -151,7 +154,7 @@ pub(crate) struct NewTotal {
 
 impl NewTotal {
     /// The version that this coordinator writes.
-    pub(crate) fn version(self, coordinator: Coordinator<'_>) -> Version {
+    pub(crate) fn version(self, coordinator: Coordinator<'_>, taken_from: &Lineage) -> Version {
         let Coordinator { actor, modified, .. } = coordinator;
         let mut value = vec![u8::from(self.author == Author::Owner)];
         value.extend_from_slice(&self.amount.to_be_bytes());
@@ -166,7 +169,8 @@ impl NewTotal {
             (_, None) => None,
         };
         let meta = meta.map(|(name, text)| (name.to_owned(), text));
-        Version::new(value.into(), None, meta.into_iter().collect(), modified, self.end)
+        let meta = meta.into_iter().chain(taken_from.to_meta()).collect();
+        Version::new(value.into(), None, meta, modified, self.end)
     }
 }
 
@@ -175,11 +179,25 @@ impl Version {
     ///
     /// # Errors
     /// [`ChangeError::Overflow`].
-    pub fn of_count(count: i128, modified: Timestamp, expires: Option<u64>) -> Result<Version, ChangeError> {
+    pub fn of_count(
+        count: i128,
+        taken_from: &Lineage,
+        modified: Timestamp,
+        expires: Option<u64>,
+    ) -> Result<Version, ChangeError> {
         let amount = count.to_be_bytes();
         checked_amount(&amount).ok_or(ChangeError::Overflow)?;
         let value = [&[1][..], &amount].concat();
-        Ok(Version::new(value.into(), None, Vec::new(), modified, expires))
+        let meta = [(STRONG.to_owned(), String::new())]
+            .into_iter()
+            .chain(taken_from.to_meta())
+            .collect();
+        Ok(Version::new(value.into(), None, meta, modified, expires))
+    }
+
+    /// Whether a strong bucket has written this total. It names no first increment, so no deduction applies to its successor.
+    pub(crate) fn is_strong_total(&self) -> bool {
+        self.meta.first().is_some_and(|(name, _)| name == STRONG)
     }
 
     /// What a reader gets of the version of a key in a strong bucket.
@@ -207,7 +225,8 @@ impl Version {
 
     /// For a reset, see [`Coordinator::sharers`].
     pub(crate) fn sharers(&self) -> impl Iterator<Item = Origin> {
-        let words = self.meta.iter().flat_map(|(_, words)| words.split(' ').skip(1));
+        let reset = self.meta.iter().filter(|(name, _)| name == RESET);
+        let words = reset.flat_map(|(_, words)| words.split(' ').skip(1));
         words.filter_map(|word| u64::from_str_radix(word, 16).ok().map(Origin))
     }
 

@@ -20,6 +20,7 @@ use crate::birth::{Origin, Replaced};
 use crate::context::CausalContext;
 use crate::counter::{Lifetime, Standing};
 use crate::dot::{Actor, Dot};
+use crate::lineage::Lineage;
 use crate::object::{ConflictPolicy, Object};
 use crate::replacement::Replacement;
 use crate::time::Timestamp;
@@ -77,8 +78,8 @@ pub enum Change {
     /// Adds to a counter. The amount may be negative.
     Increment(NonZeroI64),
     /// Gives this value to a counter, or to the part of it that the operation's [`Lifetime`] selects. Increments that the coordinator does not
-    /// know yet still count.
-    Reset(i128),
+    /// know yet still count. The lineage is that of the value.
+    Reset(i128, Lineage),
     /// Adds an element to a set.
     Add(Element),
     /// Removes an element from a set.
@@ -102,7 +103,7 @@ impl Change {
     /// The type of keys that this operation applies to.
     pub fn policy(&self) -> ConflictPolicy {
         match self {
-            Change::Increment(_) | Change::Reset(_) => ConflictPolicy::Counter,
+            Change::Increment(_) | Change::Reset(..) => ConflictPolicy::Counter,
             Change::Add(_) | Change::Remove(_) => ConflictPolicy::Set,
             Change::Set { .. } | Change::Unset(_) => ConflictPolicy::Map,
             Change::Replace(replacement) => replacement.contents.policy(),
@@ -111,7 +112,7 @@ impl Change {
 
     /// Whether the coordinator must first read from a majority, to know all that the operation replaces.
     pub fn must_read_first(&self) -> bool {
-        matches!(self, Change::Reset(_) | Change::Replace(_))
+        matches!(self, Change::Reset(..) | Change::Replace(_))
     }
 
     /// Whether the operation replaces only what its client has seen, if the client sends a context. The coordinator
@@ -232,7 +233,7 @@ impl Object {
         let is_seen = |dot: Dot| seen.is_none_or(|seen| seen.contains(dot));
         let (replaced, version): (Vec<&(Dot, Version)>, Option<Version>) = match change {
             Change::Increment(by) => return self.increment(*by, coordinator, lifetime),
-            Change::Reset(to) => return self.reset(*to, coordinator, lifetime),
+            Change::Reset(to, lineage) => return self.reset(*to, lineage, coordinator, lifetime),
             Change::Replace(replacement) => return self.replace(&replacement.contents, coordinator),
             Change::Add(element) => {
                 let version = Version::new(element.as_bytes().clone(), None, Vec::new(), modified, None);

@@ -22,6 +22,8 @@ pub struct Exact {
     /// For a counter, its sum for each time at which a part of it expires. For other keys, values that equal one of `values`, but expire later.
     /// Empty if a node of an earlier version has coordinated the read.
     pub parts: Vec<Value>,
+    /// Where a counter was counted. Pass it on with the value, so that no link adds the copy to its original.
+    pub lineage: Option<String>,
     /// The causal context of the read.
     pub context: Context,
 }
@@ -36,6 +38,7 @@ impl Client {
         struct Body {
             siblings: Vec<Sibling>,
             parts: Vec<Sibling>,
+            lineage: Option<String>,
         }
         let operation = named(Method::GET, bucket, key.as_ref());
         let mut path = key_path(&operation, bucket, key.as_ref())?;
@@ -51,7 +54,12 @@ impl Client {
             let values = list.into_iter().map(|value| value.into_value(&context, &reply.headers));
             values.collect()
         });
-        Ok(Exact { values, parts, context })
+        Ok(Exact {
+            values,
+            parts,
+            lineage: body.lineage,
+            context,
+        })
     }
 
     /// Gives a counter this value. Its window stays, and so do concurrent increments. Unlike an increment, it can be repeated.
@@ -65,11 +73,11 @@ impl Client {
         to: i128,
         options: &Options,
     ) -> Result<Written, Error> {
-        self.reset(bucket, key.as_ref(), to, None, options).await
+        self.reset(bucket, key.as_ref(), to, &[], options).await
     }
 
     /// Like [`reset_counter`](Self::reset_counter), for the part of a counter that expires at this time, in the format of [`Value::expires`], or
-    /// never. Other parts stay.
+    /// never. Other parts stay. `lineage` is [that of the value](Exact::lineage).
     ///
     /// # Errors
     /// As [`reset_counter`](Self::reset_counter).
@@ -79,16 +87,25 @@ impl Client {
         key: impl AsRef<[u8]>,
         to: i128,
         expires: Option<&str>,
+        lineage: Option<&str>,
         options: &Options,
     ) -> Result<Written, Error> {
         let part = expires.map_or(("ttl", "never"), |expires| ("expires", expires));
-        self.reset(bucket, key.as_ref(), to, Some(part), options).await
+        let lineage = lineage.map(|lineage| ("lineage", lineage));
+        self.reset(
+            bucket,
+            key.as_ref(),
+            to,
+            &Vec::from_iter([part].into_iter().chain(lineage)),
+            options,
+        )
+        .await
     }
 
     /// Gives a counter, a set or a map new contents in one step, if it has not changed since it was `read`.
     ///
     /// For a set or a map, `contents` is JSON as a read returns it. For a counter, it has the sum of each part under its time of expiry, such as
-    /// `{"never":5}`.
+    /// `{"never":5}`, and `lineage` is [that of the sums](Exact::lineage).
     ///
     /// # Errors
     /// As [`reset_counter`](Self::reset_counter). The status is 412 if the key has changed.
@@ -97,12 +114,16 @@ impl Client {
         bucket: &str,
         key: impl AsRef<[u8]>,
         contents: Bytes,
+        lineage: Option<&str>,
         read: &Exact,
         options: &Options,
     ) -> Result<Written, Error> {
         let operation = named("replace", bucket, key.as_ref());
         let mut path = key_path(&operation, path::writable(&operation, bucket)?, key.as_ref())?;
         path::parameter(&mut path, "op", "replace");
+        if let Some(lineage) = lineage {
+            path::parameter(&mut path, "lineage", lineage);
+        }
         let etag = read.values.first().and_then(|value| value.etag.clone());
         let condition = etag.map_or(Condition::Absent, Condition::Matches);
         let headers = guard_headers(Some(&read.context), &condition).map_err(|why| Error::invalid(&operation, why))?;
@@ -119,12 +140,12 @@ impl Client {
         bucket: &str,
         key: &[u8],
         to: i128,
-        part: Option<(&str, &str)>,
+        parameters: &[(&str, &str)],
         options: &Options,
     ) -> Result<Written, Error> {
         let operation = named("reset", bucket, key);
         let mut path = key_path(&operation, path::writable(&operation, bucket)?, key)?;
-        for (name, value) in [("op", "reset"), ("to", &to.to_string())].into_iter().chain(part) {
+        for (name, value) in [("op", "reset"), ("to", &to.to_string())].iter().chain(parameters) {
             path::parameter(&mut path, name, value);
         }
         self.write(

@@ -6,7 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use annulus_causality::{CausalContext, Caution, Change, ConflictPolicy, Count, Export, Version};
+use annulus_causality::{CausalContext, Caution, Change, ConflictPolicy, Count, Export, Lineage, Version};
 use annulus_ring::{Bucket, Key, Placement, Regions};
 use bytes::Bytes;
 
@@ -403,6 +403,8 @@ pub struct Found {
     pub versions: Vec<Version>,
     /// What a copy needs beyond them; see [`annulus_causality::Object::parts`]. Coordinators of protocol 10 leave it empty.
     pub parts: Vec<Version>,
+    /// Where a counter was counted. Empty for other keys.
+    pub lineage: Lineage,
     /// The entity tag. Two tags are equal exactly if the sets of values are equal. In a strong bucket it is the
     /// [revision](annulus_causality::revision_of), and `token` is empty.
     pub etag: u128,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::num::NonZeroI64;
 use std::time::Duration;
 
-use annulus_causality::{Change, ConflictPolicy, Contents, Count, Version};
+use annulus_causality::{Change, ConflictPolicy, Contents, Count, Lineage, Version};
 use annulus_ring::{Bucket, Key};
 
 use crate::failure::Failure;
@@ -69,8 +69,8 @@ pub enum Action {
     Touch,
     /// Adds to a counter.
     Increment(NonZeroI64),
-    /// Sets a counter.
-    Reset(i128),
+    /// Sets a counter to a value with this lineage.
+    Reset(i128, Lineage),
 }
 
 impl Action {
@@ -102,19 +102,19 @@ impl Line {
                 token,
             } => (Action::Increment(by), None, token),
             Operation::Change {
-                change: Change::Reset(to),
+                change: Change::Reset(to, lineage),
                 token,
-            } => (Action::Reset(to), None, token),
+            } => (Action::Reset(to, lineage), None, token),
             Operation::Change {
                 change: Change::Replace(replacement),
                 token,
             } if replacement.contents.policy() == ConflictPolicy::Counter => {
-                let (end, to) = only_part(&replacement.contents)?;
+                let (end, reset) = only_part(replacement.contents)?;
                 (ttl, expires) = (end.is_none().then_some(FOREVER), end);
                 let condition = replacement
                     .etag
                     .map_or(Condition::Absent, |etag| Condition::Match(vec![etag]));
-                (Action::Reset(to), Some(condition), token)
+                (reset, Some(condition), token)
             }
             Operation::Change { .. } | Operation::Merge { .. } => {
                 return Err(Failure::WrongOperation {
@@ -138,9 +138,10 @@ impl Line {
     }
 }
 
-fn only_part(contents: &Contents) -> Result<(Option<u64>, i128), Failure> {
+/// When the only part of a counter expires, and the action that sets it.
+fn only_part(contents: Contents) -> Result<(Option<u64>, Action), Failure> {
     match contents {
-        Contents::Counter(parts) if parts.len() == 1 => Ok(parts[0]),
+        Contents::Counter(parts, lineage) if parts.len() == 1 => Ok((parts[0].0, Action::Reset(parts[0].1, lineage))),
         _ => Err(Failure::Invalid {
             parameter: "op",
             detail: "a counter of a strong bucket has exactly one part".to_owned(),
@@ -220,8 +221,9 @@ pub struct Transacted {
 /// The result of one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LineResult {
-    /// The value that a `get` has found, with its revision. A counter is shown as JSON.
-    Found(Box<Version>),
+    /// The value that a `get` has found, with its revision. A counter is shown as JSON, and comes with what it was
+    /// [taken from](Version::taken_from).
+    Found(Box<Version>, Lineage),
     /// A `get` or a `touch` has found no value.
     Absent,
     /// The condition of a `check` holds.
@@ -233,4 +235,12 @@ pub enum LineResult {
     },
     /// The new value of a counter.
     Counted(Count),
+}
+
+impl LineResult {
+    /// The result of a `get` that has found this stored version.
+    pub fn found(version: Version, policy: ConflictPolicy) -> LineResult {
+        let taken_from = (policy == ConflictPolicy::Counter).then(|| version.taken_from());
+        LineResult::Found(Box::new(version.shown_as(policy)), taken_from.unwrap_or_default())
+    }
 }

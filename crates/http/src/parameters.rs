@@ -3,6 +3,7 @@
 use std::{borrow::Cow, ops::RangeInclusive, time::Duration};
 
 use annulus_api::routes::Verb;
+use annulus_causality::Lineage;
 use annulus_coordinator::{Durability, Level, LevelError, Mode, Options};
 
 use crate::{
@@ -168,23 +169,35 @@ pub(crate) fn touch_options(query: Option<&str>) -> Result<(Options, Expiry), Pr
 }
 
 /// Parses the parameters of `op=replace`.
-pub(crate) fn replace_options(query: Option<&str>) -> Result<Options, Problem> {
+pub(crate) fn replace_options(query: Option<&str>) -> Result<(Options, Lineage), Problem> {
     let [r, w, sloppy, durability, timeout] = OPTIONS;
-    let [_, options @ ..] = parse(query, ["op", r, w, sloppy, durability, timeout])?;
-    to_options(options)
+    let [_, given, options @ ..] = parse(query, ["op", "lineage", r, w, sloppy, durability, timeout])?;
+    Ok((to_options(options)?, lineage(given)?))
+}
+
+pub(crate) fn lineage(given: Given<'_>) -> Result<Lineage, Problem> {
+    let Some(given) = given else {
+        return Ok(Lineage::default());
+    };
+    let parsed = Lineage::parse(&text("lineage", &given)?);
+    parsed.ok_or_else(|| invalid("lineage", "it must be the `lineage` of a read with siblings=exact"))
 }
 
 /// The value of a parameter, if the client gave one.
 type Given<'q> = Option<Cow<'q, [u8]>>;
 
-/// Parses the parameters of an operation on a counter, set or map: its options, its expiry, and the values of `op`, `by`, `to` and `field`.
-pub(crate) fn change_options(query: Option<&str>) -> Result<(Options, Option<Expiry>, [Given<'_>; 4]), Problem> {
+/// Parses the parameters of an operation on a counter, set or map: its options, its expiry, and the values of `op`, `by`, `to`, `lineage` and `field`.
+pub(crate) fn change_options(query: Option<&str>) -> Result<(Options, Option<Expiry>, [Given<'_>; 5]), Problem> {
     let [r, w, sloppy, durability, timeout] = OPTIONS;
     let known = [
-        "op", "by", "to", "field", "ttl", "expires", r, w, sloppy, durability, timeout,
+        "op", "by", "to", "lineage", "field", "ttl", "expires", r, w, sloppy, durability, timeout,
     ];
-    let [op, by, to, field, ttl, expires, options @ ..] = parse(query, known)?;
-    Ok((to_options(options)?, expiry(ttl, expires)?, [op, by, to, field]))
+    let [op, by, to, lineage, field, ttl, expires, options @ ..] = parse(query, known)?;
+    Ok((
+        to_options(options)?,
+        expiry(ttl, expires)?,
+        [op, by, to, lineage, field],
+    ))
 }
 
 /// The parameters that every request about a key has.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulus_causality::Version;
+use annulus_causality::{Lineage, Version};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde::{Serialize, Serializer};
@@ -47,11 +47,13 @@ pub(crate) fn list(versions: &[Version]) -> Vec<Sibling<'_>> {
 }
 
 /// The response to `?siblings=exact`. A value that was stored without a content type gets none.
-pub(crate) fn exact<'v>(versions: &'v [Version], parts: &'v [Version]) -> Response {
+pub(crate) fn exact<'v>(versions: &'v [Version], parts: &'v [Version], lineage: &Lineage) -> Response {
     #[derive(Serialize)]
     struct Exact<'v> {
         siblings: Vec<Sibling<'v>>,
         parts: Vec<Sibling<'v>>,
+        #[serde(skip_serializing_if = "String::is_empty")]
+        lineage: String,
     }
     let as_stored = |version: &'v Version| Sibling {
         content_type: version.content_type.as_deref(),
@@ -60,6 +62,7 @@ pub(crate) fn exact<'v>(versions: &'v [Version], parts: &'v [Version]) -> Respon
     let exact = Exact {
         siblings: versions.iter().map(as_stored).collect(),
         parts: parts.iter().map(as_stored).collect(),
+        lineage: lineage.to_string(),
     };
     response::json(StatusCode::OK, &exact)
 }

@@ -15,6 +15,7 @@ mod settings;
 mod stored;
 mod task;
 
+pub use catalog::origins::origin_of;
 pub use data::request::write::MAX_SIBLINGS_BYTES;
 pub use io::{Call, ClientId, Effect, Input, Measures, Priority, Severity, Ticket};
 pub use node::Node;

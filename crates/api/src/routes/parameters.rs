@@ -144,7 +144,7 @@ pub(super) const EXPIRES: Parameter = query(
 );
 pub(super) const SIBLINGS: Parameter = query(
     "siblings",
-    "`latest`: only the newest of several concurrent values. `exact`: one JSON document with all values as they are stored (`siblings`), and with what else a copy needs to expire like the key (`parts`)",
+    "`latest`: only the newest of several concurrent values. `exact`: one JSON document with all values as they are stored (`siblings`), and with what else a copy needs to expire like the key (`parts`). A counter also has a `lineage`",
     r#"{"type":"string","enum":["latest","exact"]}"#,
 );
 pub(super) const OP: Parameter = query(
@@ -155,6 +155,11 @@ pub(super) const OP: Parameter = query(
 .required();
 pub(super) const BY: Parameter = query("by", "What to add to a counter, 1 by default", NUMBER);
 pub(super) const TO: Parameter = query("to", "The value that `op=reset` gives to a counter", NUMBER);
+pub(super) const LINEAGE: Parameter = query(
+    "lineage",
+    "For the copy of a counter, with `op=reset` or `op=replace`: the `lineage` that `siblings=exact` has shown. No link then adds the copy to its original",
+    r#"{"type":"string","minLength":1}"#,
+);
 pub(super) const FIELD: Parameter = query("field", "The field of a map", r#"{"type":"string","minLength":1}"#);
 pub(super) const PREFIX: Parameter = query("prefix", "List only keys that begin with this", TEXT);
 pub(super) const START: Parameter = query(

@@ -5,7 +5,7 @@ use std::num::NonZeroI64;
 
 use annulus_causality::{
     Actor, CausalContext, Caution, Change, ConflictPolicy, Contents, Contribution, Coordinator, Demand, Difference,
-    Dot, Doubt, Element, Field, Keep, Lifetime, Object, Origin, Receiver, Replacement, Standing, Timestamp,
+    Dot, Doubt, Element, Field, Keep, Lifetime, Lineage, Object, Origin, Receiver, Replacement, Standing, Timestamp,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -346,7 +346,7 @@ fn a_reset_keeps_its_value_beside_a_delete() {
     one.add(40);
     other.hear(&one);
     one.delete();
-    other.change(&Change::Reset(100), 1);
+    other.change(&Change::Reset(100, Lineage::default()), 1);
     one.hear(&other);
     assert_eq!(one.value(), 100);
 }
@@ -357,7 +357,12 @@ fn a_reset_with_a_ttl_replaces_the_whole_counter_however_often_it_is_made() {
     one.add(7);
     let reset = |node: &mut Node, millis| {
         let window = Lifetime::Window(millis + 1000);
-        let contribution = (node.object).change(&Change::Reset(100), node.coordinator(millis), window, None);
+        let contribution = (node.object).change(
+            &Change::Reset(100, Lineage::default()),
+            node.coordinator(millis),
+            window,
+            None,
+        );
         node.store(contribution.unwrap());
     };
     reset(&mut one, 1);
@@ -371,8 +376,13 @@ fn a_reset_with_a_ttl_replaces_the_whole_counter_however_often_it_is_made() {
 #[test]
 fn a_superseded_reset_does_not_count_when_the_later_one_has_expired() {
     let [mut one, mut other] = [1, 2].map(|node| Node::new(1, node));
-    one.change(&Change::Reset(100), 1);
-    let later = (other.object).change(&Change::Reset(5), other.coordinator(2), Lifetime::Window(10), None);
+    one.change(&Change::Reset(100, Lineage::default()), 1);
+    let later = (other.object).change(
+        &Change::Reset(5, Lineage::default()),
+        other.coordinator(2),
+        Lifetime::Window(10),
+        None,
+    );
     other.store(later.unwrap());
     one.hear(&other);
     let (expired, dot) = (one.object.expired(10, ConflictPolicy::Counter), one.next_dot());
@@ -385,8 +395,8 @@ fn resets_of_different_clusters_compete_only_if_these_share_the_counter() {
         let [mut north, mut south, mut hub] = [1, 2, 3].map(|cluster| Node::new(cluster, 1));
         north.sharers.push(Origin(followed[0]));
         south.sharers.push(Origin(followed[1]));
-        north.change(&Change::Reset(3), 1);
-        south.change(&Change::Reset(4), 2);
+        north.change(&Change::Reset(3, Lineage::default()), 1);
+        south.change(&Change::Reset(4, Lineage::default()), 2);
         for shop in [&north, &south] {
             hub.follow(shop, &wary(shop, Demand::BothIntact, None)).unwrap();
         }
@@ -397,10 +407,10 @@ fn resets_of_different_clusters_compete_only_if_these_share_the_counter() {
 #[test]
 fn a_follower_that_knows_no_resets_gets_only_the_latest() {
     let [mut one, mut other] = [1, 2].map(|node| Node::new(1, node));
-    one.change(&Change::Reset(3), 1);
+    one.change(&Change::Reset(3, Lineage::default()), 1);
     let mut follower = Node::new(2, 1);
     follower.hear(&one);
-    other.change(&Change::Reset(4), 2);
+    other.change(&Change::Reset(4, Lineage::default()), 2);
     one.hear(&other);
     let mut export = one.object.clone().export(one.cluster, follower.cluster);
     export.prepare_for_old_follower(ConflictPolicy::Counter).unwrap();
@@ -414,7 +424,7 @@ fn a_follower_that_knows_no_resets_gets_only_the_latest() {
 fn an_imported_counter_is_never_added_to_the_one_that_it_came_from() {
     let [mut original, mut copy] = [1, 2].map(|cluster| Node::new(cluster, 1));
     original.add(100);
-    copy.change(&Change::Reset(100), 1);
+    copy.change(&Change::Reset(100, Lineage::default()), 1);
     let mut relay = Node::new(3, 1);
     relay.hear(&original);
     for (mut follower, source) in [
@@ -432,6 +442,65 @@ fn an_imported_counter_is_never_added_to_the_one_that_it_came_from() {
         follower.follow(source, &repair).unwrap();
         assert_eq!(follower.value(), 100);
     }
+}
+
+proptest! {
+    /// Each increment is another octal digit, so the value shows how often it counts.
+    #[test]
+    fn a_hub_counts_no_increment_twice_however_its_sources_copy_and_follow_each_other(
+        steps in vec((0..5, 0..4_usize, 0..4_usize), 0..21),
+    ) {
+        let mut shops = [1, 2, 3, 4].map(|cluster| Node::new(cluster, 1));
+        let (mut hub, mut has_copies) = (Node::new(9, 1), false);
+        for (number, (step, one, other)) in (0..).zip(steps) {
+            let shop = shops[one].clone();
+            let caution = Caution {
+                source: Some(shop.cluster),
+                other_sources: shops.iter().map(|any| any.cluster).collect(),
+                ..Caution::default()
+            };
+            match step {
+                0 => shops[one].add(1 << (3 * number)),
+                1 => {
+                    shops[other].change(&Change::Reset(shop.value(), shop.object.lineage(0, shop.cluster)), number);
+                    has_copies = true;
+                }
+                2 if one != other => _ = shops[other].follow(&shop, &caution),
+                _ => prop_assert!(hub.follow(&shop, &caution).is_ok() || has_copies),
+            }
+            let digits = format!("{:o}", hub.value());
+            prop_assert!(digits.chars().all(|digit| digit <= '1'), "{digits}");
+        }
+    }
+}
+
+#[test]
+fn a_follower_may_import_only_the_increments_that_it_had() {
+    for (had_all, expected) in [(true, 101), (false, 100)] {
+        let [mut source, mut follower, mut hub] = [1, 2, 3].map(|cluster| Node::new(cluster, 1));
+        source.add(10);
+        follower.hear(&source);
+        source.add(90);
+        if had_all {
+            follower.hear(&source);
+        }
+        follower.change(&Change::Reset(100, source.object.lineage(0, source.cluster)), 1);
+        hub.hear(&follower);
+        source.add(1);
+        for mut node in [follower, hub] {
+            assert_eq!((node.hear(&source), node.value()), (had_all, expected));
+        }
+    }
+}
+
+#[test]
+fn a_hub_notices_a_copy_that_another_owner_has_merged_at_the_same_time() {
+    let [mut original, mut copy, mut hub] = [1, 2, 3].map(|cluster| Node::new(cluster, 1));
+    original.add(100);
+    copy.change(&Change::Reset(100, original.object.lineage(0, original.cluster)), 1);
+    let mut other_owner = Node::new(3, 2);
+    assert!(hub.hear(&original) && other_owner.hear(&copy) && hub.hear(&other_owner));
+    assert!(!hub.hear(&original) && !hub.hear(&copy));
 }
 
 #[test]
@@ -526,9 +595,15 @@ fn of_concurrent_replacements_all_parts_of_the_later_one_count() {
     let (mut one, mut other, mut third) = (Node::new(1, 1), Node::new(1, 2), Node::new(1, 3));
     third.add(5);
     one.hear(&third);
-    one.change(&replacement(Contents::Counter(vec![(None, 1), (Some(70), 2)])), 1);
+    one.change(
+        &replacement(Contents::Counter(vec![(None, 1), (Some(70), 2)], Lineage::default())),
+        1,
+    );
     other.hear(&third);
-    other.change(&replacement(Contents::Counter(vec![(None, 10), (Some(90), 20)])), 2);
+    other.change(
+        &replacement(Contents::Counter(vec![(None, 10), (Some(90), 20)], Lineage::default())),
+        2,
+    );
     third.add(100);
     one.hear(&other);
     one.hear(&third);

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::num::NonZeroI64;
 use std::rc::Rc;
 
-use annulus_causality::{Change, Element, Field, MAX_ELEMENT_BYTES, MAX_FIELD_BYTES};
+use annulus_causality::{Change, Element, Field, Lineage, MAX_ELEMENT_BYTES, MAX_FIELD_BYTES};
 use annulus_coordinator::{KeyRequest, Operation};
 use annulus_ring::{Bucket, Key};
 use bytes::Bytes;
@@ -37,6 +37,7 @@ pub(crate) struct Asked<'a> {
     pub(crate) op: Op,
     pub(crate) by: Option<Cow<'a, str>>,
     pub(crate) to: Option<String>,
+    pub(crate) lineage: Lineage,
     pub(crate) field: Option<String>,
     /// The element of a set, or the value of a field.
     pub(crate) value: Option<Bytes>,
@@ -80,6 +81,9 @@ impl Asked<'_> {
         if self.to.is_some() && self.op != Op::Reset {
             return Err(invalid("to", "only op=reset supports it"));
         }
+        if !self.lineage.is_empty() && self.op != Op::Reset {
+            return Err(invalid("lineage", "only op=reset and op=replace support it"));
+        }
         if self.field.is_some() && !matches!(self.op, Op::Set | Op::Unset) {
             return Err(invalid("field", "only op=set and op=unset support it"));
         }
@@ -106,7 +110,10 @@ impl Asked<'_> {
             Op::Increment => Change::Increment(amount(self.by.as_deref().unwrap_or("1"))?),
             Op::Reset => {
                 let to = self.to.and_then(|to| to.parse().ok());
-                Change::Reset(to.ok_or_else(|| invalid("to", "it must be the new value, an integer"))?)
+                Change::Reset(
+                    to.ok_or_else(|| invalid("to", "it must be the new value, an integer"))?,
+                    self.lineage,
+                )
             }
             Op::Add => Change::Add(element(value)?),
             Op::Remove => Change::Remove(element(value)?),
@@ -141,7 +148,7 @@ pub(crate) async fn post<S: Service>(
     if parameters::asks_for(query, "replace") {
         return replace::run(connection, bucket, key, head, body).await;
     }
-    let (options, expiry, [op, by, to, field]) = parameters::change_options(query)?;
+    let (options, expiry, [op, by, to, lineage, field]) = parameters::change_options(query)?;
     let Some(op) = op else {
         // `curl --data` sends a POST.
         let detail = "it is missing; to store a value, use PUT: `curl -X PUT --data VALUE URL`; nothing was written";
@@ -158,7 +165,7 @@ pub(crate) async fn post<S: Service>(
             .transpose()
     };
     let (by, field) = (text("by", by)?.map(Cow::Owned), text("field", field)?);
-    let to = text("to", to)?;
+    let (to, lineage) = (text("to", to)?, parameters::lineage(lineage)?);
     let (options, refusal) = match expiry {
         Some(expiry) => (expiry.add_anyway(options), expiry.refusal(op.past()?)),
         None => (options, None),
@@ -186,6 +193,7 @@ pub(crate) async fn post<S: Service>(
         op,
         by,
         to,
+        lineage,
         field,
         value: (op.takes_value() || !value.is_empty()).then_some(value),
         content_type,

@@ -79,8 +79,8 @@ pub(crate) fn origin(cluster: &Cluster, bucket: &Bucket, placement: Placement) -
     Ok(origin_of(cluster.formed()?.id, bucket, placement))
 }
 
-/// The number of the placement is part of it, because the partitions of another number use the same dots for other writes.
-fn origin_of(cluster: ClusterId, bucket: &Bucket, placement: Placement) -> Origin {
+/// The origin of a bucket's writes. The number of the placement is part of it, because the partitions of another number use the same dots for other writes.
+pub fn origin_of(cluster: ClusterId, bucket: &Bucket, placement: Placement) -> Origin {
     let parts: [&[u8]; 3] = [&cluster.0, &[placement.number()], bucket.as_str().as_bytes()];
     Origin(xxh3_64(&parts.concat()))
 }

@@ -126,7 +126,7 @@ wire_enum!(Action {
     3 => Delete,
     4 => Touch,
     5 => Increment(by),
-    6 => Reset(to),
+    6 => Reset(to, lineage),
 });
 
 wire_enum!(Told {
@@ -154,7 +154,7 @@ impl Wire for Page {
 }
 
 wire_enum!(LineResult {
-    0 => Found(version),
+    0 => Found(version, taken_from),
     1 => Absent,
     2 => Checked,
     3 => Written { expires },

@@ -43,6 +43,7 @@ wire_enum!(MergeEffect {
     0 => Known,
     1 => Applied,
     2 => Concurrent,
+    3 => CopyAdded,
 });
 
 impl Wire for Reach {

@@ -99,7 +99,8 @@ wire_struct!(Found {
     spread since 10,
     region since 10,
     behind since 10,
-    parts since 11
+    parts since 11,
+    lineage since 11
 });
 
 wire_struct!(Written {

@@ -2,7 +2,9 @@
 
 use std::num::NonZeroI64;
 
-use annulus_causality::{Change, Contents, DecodeError, Element, Field, Reader, Replacement, put_bytes};
+use annulus_causality::{
+    Birth, Change, Contents, DecodeError, Element, Field, Lineage, Reader, Replacement, put_bytes, put_varint,
+};
 use annulus_coordinator::{Condition, KeyRequest, NewValue, Operation, Options, Seen, Spread};
 
 use super::value::{Wire, fixed, wire_enum, wire_struct};
@@ -58,17 +60,32 @@ wire_enum!(Change {
     2 => Remove(element),
     3 => Set { field, value, content_type },
     4 => Unset(field),
-    5 => Reset(to),
+    5 => Reset(to, lineage),
     6 => Replace(replacement),
 });
 
 wire_struct!(Replacement { etag, contents });
 
 wire_enum!(Contents {
-    0 => Counter(parts),
+    0 => Counter(parts, lineage),
     1 => Set(elements),
     2 => Map(fields),
 });
+
+impl Wire for Lineage {
+    fn put(&self, out: &mut Vec<u8>, _: u16) {
+        put_varint(out, self.births().len() as u64);
+        self.births().iter().for_each(|birth| birth.encode(out));
+    }
+
+    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+        let births = (0..reader.count(4, what)?).map(|_| Birth::decode(reader));
+        let births: Vec<Birth> = births.collect::<Result<_, _>>()?;
+        let lineage = Lineage::from_iter(births.iter().copied());
+        let is_canonical = lineage.births() == births;
+        is_canonical.then_some(lineage).ok_or_else(|| reader.malformed(what))
+    }
+}
 
 impl Wire for Element {
     fn put(&self, out: &mut Vec<u8>, protocol: u16) {

@@ -67,15 +67,15 @@ pub(crate) use wire_struct;
 /// Implements [`Wire`] and [`Tagged`] for an enum, from a list of tags, variants and fields. `since` works as in [`wire_struct!`].
 macro_rules! wire_enum {
     ($name:ident {
-        $( $tag:literal => $variant:ident $( ( $inner:ident ) )? $( { $($field:ident $(since $since:literal)?),+ } )? ),+ $(,)?
+        $( $tag:literal => $variant:ident $( ( $($inner:ident),+ ) )? $( { $($field:ident $(since $since:literal)?),+ } )? ),+ $(,)?
     }) => {
         #[allow(unused_variables, reason = "variants without fields have nothing that depends on the protocol")]
         impl $crate::codec::value::Wire for $name {
             fn put(&self, out: &mut Vec<u8>, protocol: u16) {
                 match self {
-                    $( Self::$variant $( ( $inner ) )? $( { $($field),+ } )? => {
+                    $( Self::$variant $( ( $($inner),+ ) )? $( { $($field),+ } )? => {
                         out.push($tag);
-                        $( $crate::codec::value::Wire::put($inner, out, protocol); )?
+                        $( $( $crate::codec::value::Wire::put($inner, out, protocol); )+ )?
                         $( $( if true $( && protocol >= $since )? {
                             $crate::codec::value::Wire::put($field, out, protocol);
                         } )+ )?
@@ -90,9 +90,9 @@ macro_rules! wire_enum {
             ) -> Result<Self, annulus_causality::DecodeError> {
                 match reader.u8(what)? {
                     $( $tag => {
-                        $( let $inner = $crate::codec::value::Wire::read(reader, stringify!($inner), protocol)?; )?
+                        $( $( let $inner = $crate::codec::value::Wire::read(reader, stringify!($inner), protocol)?; )+ )?
                         $( $( let $field = $crate::codec::value::wire_struct!(@read reader, protocol, $field $(, $since)?); )+ )?
-                        Ok(Self::$variant $( ( $inner ) )? $( { $($field),+ } )?)
+                        Ok(Self::$variant $( ( $($inner),+ ) )? $( { $($field),+ } )?)
                     } )+
                     _ => Err(reader.malformed(what)),
                 }

@@ -112,7 +112,7 @@ fn every_action() -> Transaction {
         Action::Delete,
         Action::Touch,
         Action::Increment(NonZeroI64::new(-3).unwrap()),
-        Action::Reset(1 << 70),
+        Action::Reset(1 << 70, annulus_causality::Lineage::parse("1.2.3.4-ff.2.3.4").unwrap()),
     ];
     let line = |action| Line {
         key: samples::key(),
@@ -136,7 +136,10 @@ fn every_result() -> Told {
     Told::Transacted(Transacted {
         revision: Some(REVISION),
         results: vec![
-            LineResult::Found(Box::new(version)),
+            LineResult::Found(
+                Box::new(version),
+                annulus_causality::Lineage::parse("1.2.3.4-ff.2.3.4").unwrap(),
+            ),
             LineResult::Absent,
             LineResult::Checked,
             LineResult::Written { expires },
@@ -373,7 +376,7 @@ fn transaction() -> impl Strategy<Value = Transaction> {
         select(vec![Action::Get, Action::Check, Action::Delete, Action::Touch]),
         new_value().prop_map(Action::Put),
         any::<NonZeroI64>().prop_map(Action::Increment),
-        any::<i128>().prop_map(Action::Reset),
+        (any::<i128>(), crate::strategies::lineage()).prop_map(|(to, lineage)| Action::Reset(to, lineage)),
     ];
     let lifetime = (option::of(duration()), option::of(number()));
     let line =
@@ -430,7 +433,10 @@ fn ask() -> impl Strategy<Value = Ask> {
 fn told() -> impl Strategy<Value = Told> {
     let found = |(mut version, revision): (Version, u64)| {
         version.revision = NonZeroU64::new(revision);
-        LineResult::Found(Box::new(version))
+        LineResult::Found(
+            Box::new(version),
+            annulus_causality::Lineage::parse("1.2.3.4-ff.2.3.4").unwrap(),
+        )
     };
     let result = prop_oneof![
         (version(), 1..=MAX_REVISION).prop_map(found),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use annulus_causality::{
-    Actor, CausalContext, Change, Count, Dot, Element, Field, Instant, Object, Timestamp, Version,
+    Actor, CausalContext, Change, Count, Dot, Element, Field, Instant, Lineage, Object, Timestamp, Version,
 };
 use annulus_consensus::Ballot;
 use annulus_coordinator::{
@@ -253,7 +253,8 @@ fn change() -> impl Strategy<Value = Change> {
     let element = || vec(any::<u8>(), 1..20).prop_map(|bytes| Element::parse(bytes.into()).unwrap());
     let field = || "\\PC{1,12}".prop_map(|name| Field::parse(name).unwrap());
     let contents = prop_oneof![
-        vec(any::<(Option<u64>, i128)>(), 0..3).prop_map(annulus_causality::Contents::Counter),
+        (vec(any::<(Option<u64>, i128)>(), 0..3), lineage())
+            .prop_map(|(parts, lineage)| annulus_causality::Contents::Counter(parts, lineage)),
         vec(element(), 0..3).prop_map(annulus_causality::Contents::Set),
         vec((field(), bytes(16)), 0..3).prop_map(annulus_causality::Contents::Map),
     ];
@@ -268,7 +269,7 @@ fn change() -> impl Strategy<Value = Change> {
             content_type
         }),
         field().prop_map(Change::Unset),
-        any::<i128>().prop_map(Change::Reset),
+        (any::<i128>(), lineage()).prop_map(|(to, lineage)| Change::Reset(to, lineage)),
         (any::<Option<u128>>(), contents).prop_map(|(etag, contents)| {
             Change::Replace(Box::new(annulus_causality::Replacement { etag, contents }))
         }),
@@ -430,6 +431,7 @@ fn reply() -> impl Strategy<Value = Reply> {
         .prop_map(
             |(versions, etag, token, (answered, n, unconfirmed), (seen, spread, region, behind))| Found {
                 parts: versions.iter().skip(1).cloned().collect(),
+                lineage: Lineage::default().with_strong(annulus_causality::Origin(versions.len() as u64)),
                 versions,
                 etag,
                 token,
@@ -691,4 +693,12 @@ fn rank() -> impl Strategy<Value = annulus_protocol::Rank> {
         version,
         by: NodeId(by),
     })
+}
+
+pub(crate) fn lineage() -> impl Strategy<Value = Lineage> {
+    let birth = |(origin, dot)| annulus_causality::Birth {
+        origin: annulus_causality::Origin(origin),
+        dot,
+    };
+    vec((any::<u64>(), dot()).prop_map(birth), 0..3).prop_map(Lineage::from_iter)
 }

@@ -84,7 +84,7 @@ impl Done {
         let is_reset = matches!(
             self.asked,
             Asked::Change {
-                change: Change::Reset(_) | Change::Replace(_),
+                change: Change::Reset(..) | Change::Replace(_),
                 ..
             }
         );

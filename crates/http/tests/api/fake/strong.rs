@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, collections::BTreeMap, num::NonZeroU64};
 
-use annulus_causality::{Count, Timestamp, Version};
+use annulus_causality::{Count, Lineage, Timestamp, Version};
 use annulus_coordinator::{
     Action, Answer, Condition, Failure, Found, KeyRequest, Line, LineResult, Reply, Spread, Transacted, Transaction,
     Written,
@@ -58,13 +58,14 @@ impl Strong {
             }));
         }
         let version = match result {
-            LineResult::Found(version) => Some(*version),
+            LineResult::Found(version, _) => Some(*version),
             _ => None,
         };
         Ok(Answer::Found(Found {
             etag: revision(version.as_ref()).map_or(0, u128::from),
             versions: Vec::from_iter(version),
             parts: Vec::new(),
+            lineage: Lineage::default(),
             token: String::new(),
             answered: 2,
             unconfirmed: 0,
@@ -114,11 +115,11 @@ impl Strong {
                 logical: 0,
             };
             let mut version = match (&line.action, values.get(&address).cloned()) {
-                (Action::Get, Some(version)) => return LineResult::Found(Box::new(version)),
+                (Action::Get, Some(version)) => return LineResult::Found(Box::new(version), Lineage::default()),
                 (Action::Get | Action::Touch, None) => return LineResult::Absent,
                 (Action::Check, _) => return LineResult::Checked,
                 // Tests of counters only look at the response.
-                (Action::Increment(_) | Action::Reset(_), _) => {
+                (Action::Increment(_) | Action::Reset(..), _) => {
                     has_written = true;
                     return LineResult::Counted(Count { value: 7, expires });
                 }

@@ -232,7 +232,7 @@ pub(super) fn under_new_dots(
 /// Refuses an operation that a member does not know. It would close the connection over which the operation is forwarded.
 pub(super) fn check_operation_is_known(cluster: &Cluster, operation: &Operation) -> Result<(), Failure> {
     let Operation::Change {
-        change: Change::Reset(_) | Change::Replace(_),
+        change: Change::Reset(..) | Change::Replace(_),
         ..
     } = operation
     else {

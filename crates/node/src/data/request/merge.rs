@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use annulus_causality::{Admitted, Caution, Demand, Export, Merge, MergeEffect, Object, Origin, Receiver};
+use annulus_causality::{
+    Admitted, Caution, ConflictPolicy, Demand, Export, Merge, MergeEffect, Object, Origin, Receiver,
+};
 use annulus_coordinator::{Answer, Failure};
 use annulus_protocol::{Delta, DeltaKind};
 use annulus_ring::Address;
@@ -51,7 +53,14 @@ impl Requests {
             cx.catalog.links().check_no_standby(&address.bucket).is_ok()
                 && cx.store.has_unchecked_loss(cluster, cx.catalog, &address.bucket)
         };
-        if merge.found.is_none() && (is_behind || merge.caution.needs_other_owners() || may_be_deleted()) {
+        // Other owners may have the original of a counter that arrives as a copy, or the other way round.
+        let is_counter = options.policy == ConflictPolicy::Counter;
+        let brings_copy = is_counter && known.lacks_copy(&merge.export, own);
+        let may_meet_copy =
+            || brings_copy || (is_counter && merge.caution.is_hub() && known.lacks_origin(&merge.export, own));
+        if merge.found.is_none()
+            && (is_behind || merge.caution.needs_other_owners() || may_be_deleted() || may_meet_copy())
+        {
             let read = NewRead {
                 address,
                 options,
@@ -87,6 +96,7 @@ impl Requests {
         cx.store
             .observe(cluster, object.versions().iter().map(|(_, version)| version));
         let effect = match effect {
+            MergeEffect::Applied | MergeEffect::Concurrent if brings_copy && caution.is_hub() => MergeEffect::CopyAdded,
             // The parts of a counter, a set or a map are no conflict.
             MergeEffect::Concurrent if options.policy.is_typed() => MergeEffect::Applied,
             effect => effect,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use annulus_causality::{CausalContext, ConflictPolicy, Instant, Object, Version};
+use annulus_causality::{CausalContext, ConflictPolicy, Instant, Lineage, Object, Version};
 use annulus_coordinator::{
     Answer, Condition, Counted, Durability, Failure, Found, Mode, NewValue, Outcome, ReadRound, ReadStep, ReadVerdict,
     Reply, Spread,
@@ -11,6 +11,7 @@ use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Asks, Delta, DeltaKind, Known, Message, PeerRead, PeerRelay, PeerWrite, Refusal};
 use annulus_ring::{Address, Layout, NodeId};
 
+use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
 use crate::data::participants::readers;
@@ -483,7 +484,14 @@ fn found_by_read(cx: &Context<'_>, work: &ReadWork, answered: u8) -> Reply {
     let merged = work.round.merged();
     let live = cx.catalog.without_expired(cluster, &work.address.bucket, merged);
     let versions = live.shown(cluster.wall_millis(), work.options.policy);
+    let lineage = if work.options.policy == ConflictPolicy::Counter {
+        let own = origin(cluster, &work.address.bucket, work.address.partition.placement)?;
+        live.lineage(cluster.wall_millis(), own)
+    } else {
+        Lineage::default()
+    };
     Ok(Answer::Found(Found {
+        lineage,
         etag: etag(&versions),
         versions,
         parts: live.parts(cluster.wall_millis(), work.options.policy),

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use annulus_causality::{ConflictPolicy, Instant};
+use annulus_causality::{ConflictPolicy, Instant, Lineage};
 use annulus_coordinator::{
     Action, Answer, BucketConfig, Failure, Found, KeyRequest, Line, LineResult, Outcome, Reply, Spread, Transacted,
     Transaction, Written,
@@ -15,6 +15,7 @@ use annulus_protocol::{Ask, Message, Told, Wish};
 use annulus_ring::{Group, NodeId, Placement};
 
 use super::{Behaviour, Requests};
+use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
 use crate::data::strong::{Asker, unknown};
 use crate::data::{Context, DataPath};
@@ -356,7 +357,7 @@ fn nearest_copy(cluster: &Cluster, group: Group, refusals: u32) -> Option<NodeId
 }
 
 fn check_absent_keys(cx: &Context<'_>, work: &StrongWork, transacted: &Transacted) -> Result<(), Failure> {
-    let has_absent = (transacted.results.iter()).any(|result| !matches!(result, LineResult::Found(_)));
+    let has_absent = (transacted.results.iter()).any(|result| !matches!(result, LineResult::Found(..)));
     if has_absent && !work.transaction.writes() {
         cx.catalog.check_knows_absent_keys(&work.transaction.bucket)?;
     }
@@ -388,18 +389,24 @@ fn answer_of(cx: &Context<'_>, work: &StrongWork, mut transacted: Transacted) ->
             region: None,
         });
     }
-    let versions = match result {
-        Some(LineResult::Found(version)) => vec![*version],
-        _ => Vec::new(),
+    let bucket = &work.transaction.bucket;
+    let config = cx.catalog.bucket_config(cx.cluster, bucket);
+    let (versions, parts, lineage) = match result {
+        Some(LineResult::Found(version, taken_from)) if config.conflicts == ConflictPolicy::Counter => {
+            let own = origin(cx.cluster, bucket, config.placement);
+            let lineage = own.map(|own| taken_from.with_strong(own)).unwrap_or_default();
+            (vec![(*version).clone()], vec![*version], lineage)
+        }
+        Some(LineResult::Found(version, _)) => (vec![*version], Vec::new(), Lineage::default()),
+        _ => Default::default(),
     };
-    let is_counter =
-        || cx.catalog.bucket_config(cx.cluster, &work.transaction.bucket).conflicts == ConflictPolicy::Counter;
     Answer::Found(Found {
         etag: versions
             .first()
             .and_then(|version| version.revision)
             .map_or(0, |revision| u128::from(revision.get())),
-        parts: if is_counter() { versions.clone() } else { Vec::new() },
+        parts,
+        lineage,
         versions,
         token: String::new(),
         answered,

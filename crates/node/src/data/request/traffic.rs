@@ -156,7 +156,7 @@ pub(crate) fn written_bytes(operation: &Operation) -> usize {
         Operation::Write { value, .. } => value.as_ref().map_or(0, |new| new.value.len()),
         Operation::Change { change, .. } => match change {
             Change::Increment(_) => size_of::<i64>(),
-            Change::Reset(_) => size_of::<i128>(),
+            Change::Reset(..) => size_of::<i128>(),
             Change::Add(element) | Change::Remove(element) => element.as_bytes().len(),
             Change::Set { field, value, .. } => field.as_str().len() + value.len(),
             Change::Unset(field) => field.as_str().len(),

@@ -6,7 +6,7 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use annulus_causality::{ConflictPolicy, Count, Reader, Timestamp, Version};
+use annulus_causality::{ConflictPolicy, Count, Lineage, Reader, Timestamp, Version};
 use annulus_coordinator::{
     Action, BucketConfig, Condition, Failure, IDEMPOTENCY_LIFETIME, Idempotency, Line, LineResult, Transacted,
     Transaction, is_forever,
@@ -121,29 +121,28 @@ impl Judge<'_> {
         };
         Ok(match (line.action, present) {
             (Action::Get | Action::Touch, None) => (None, LineResult::Absent),
-            (Action::Get, Some(version)) => (
-                None,
-                LineResult::Found(Box::new(version.shown_as(self.config.conflicts))),
-            ),
+            (Action::Get, Some(version)) => (None, LineResult::found(version, self.config.conflicts)),
             (Action::Check, _) => (None, LineResult::Checked),
             (Action::Delete, _) => (Some(None), LineResult::Written { expires: None }),
             (Action::Put(new), _) => put(new.value, new.content_type, new.meta),
             (Action::Touch, Some(version)) => put(version.value, version.content_type, version.meta),
             // A counter's window begins with its first increment, and later ones do not change it.
-            (Action::Increment(by), Some(version)) => {
-                self.count(version.count() + i128::from(by.get()), version.expires)?
-            }
-            (Action::Increment(by), None) => self.count(i128::from(by.get()), expires)?,
-            (Action::Reset(to), present) => {
+            (Action::Increment(by), Some(version)) => self.count(
+                version.count() + i128::from(by.get()),
+                &version.taken_from(),
+                version.expires,
+            )?,
+            (Action::Increment(by), None) => self.count(i128::from(by.get()), &Lineage::default(), expires)?,
+            (Action::Reset(to, lineage), present) => {
                 let is_exact = line.expires.is_some() || asked.is_some_and(is_forever);
                 let window = present.and_then(|version| version.expires).filter(|_| !is_exact);
-                self.count(to, window.or(expires))?
+                self.count(to, &lineage, window.or(expires))?
             }
         })
     }
 
-    fn count(&self, value: i128, expires: Option<u64>) -> Result<(Written, LineResult), Failure> {
-        let version = Version::of_count(value, self.modified(), expires);
+    fn count(&self, value: i128, taken_from: &Lineage, expires: Option<u64>) -> Result<(Written, LineResult), Failure> {
+        let version = Version::of_count(value, taken_from, self.modified(), expires);
         let version = version.map_err(|error| Failure::LimitReached {
             detail: format!("{error}; count in larger units, or start another counter"),
         })?;
@@ -203,7 +202,7 @@ pub(super) fn check_actions(transaction: &Transaction, policy: ConflictPolicy) -
         (Action::Put(_) | Action::Touch, true) => {
             Some("its keys are counters, and take POST with op=increment or op=reset, and DELETE")
         }
-        (Action::Increment(_) | Action::Reset(_), false) => {
+        (Action::Increment(_) | Action::Reset(..), false) => {
             Some("its keys hold values, and take PUT and DELETE; to count, declare a bucket with conflicts counter")
         }
         _ => None,

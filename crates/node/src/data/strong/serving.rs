@@ -641,9 +641,7 @@ fn read_stale(cx: &mut Context<'_>, config: &BucketConfig, bucket: &Bucket, key:
     }
     let long_ago = cx.cluster.wall_millis().saturating_sub(MAX_SKEW.as_millis() as u64);
     let result = match read_applied(cx, config.placement, bucket, key) {
-        Ok(Some(version)) if !version.is_expired(long_ago) => {
-            LineResult::Found(Box::new(version.shown_as(config.conflicts)))
-        }
+        Ok(Some(version)) if !version.is_expired(long_ago) => LineResult::found(version, config.conflicts),
         Ok(_) => LineResult::Absent,
         Err(failure) => return *later(failure),
     };

@@ -322,7 +322,7 @@ impl Names {
             Operation::Change { change, token } => {
                 let shown = match change {
                     Change::Increment(by) => format!("INCREMENT {at} by {by}"),
-                    Change::Reset(to) => format!("RESET {at} to {to}"),
+                    Change::Reset(to, _) => format!("RESET {at} to {to}"),
                     Change::Replace(replacement) => format!("REPLACE {at} by {:?}", replacement.contents),
                     Change::Add(element) => format!("ADD {at} {}", quoted(element.as_bytes())),
                     Change::Remove(element) => format!("REMOVE {at} {}", quoted(element.as_bytes())),

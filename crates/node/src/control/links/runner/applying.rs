@@ -35,7 +35,7 @@ pub(super) struct Applying {
     waiting: Vec<(Key, Export)>,
     /// By the numbers of their requests.
     merging: BTreeMap<u64, (Key, Export)>,
-    /// The keys that were not merged, because they differ.
+    /// The keys that were not merged, because they differ, and those that [need a second look](MergeEffect::CopyAdded).
     refused: BTreeMap<Key, Difference>,
     /// Why some key is waiting again. No further one is begun before a pause.
     failure: Option<Failure>,
@@ -230,6 +230,10 @@ impl Runner {
                 if let (Some(check), Some((key, _)), Errand::Follow) = (&mut self.check, &merged, page.question.errand)
                 {
                     check.on_changed(key);
+                }
+                if effect == MergeEffect::CopyAdded && matches!(page.question.errand, Errand::Follow) {
+                    page.refused
+                        .extend(merged.map(|(key, _)| (key, Difference::Uncountable)));
                 }
                 self.count(tools, effect);
             }

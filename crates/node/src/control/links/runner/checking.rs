@@ -154,7 +154,8 @@ impl Runner {
             .bucket_config(control.cluster, &self.link.bucket)
             .conflicts;
         let can_keep_both = conflicts != ConflictPolicy::Counter;
-        let is_hub = control.catalog.links().of_bucket(&self.link.bucket).count() > 1;
+        let (links, bucket) = (control.catalog.links(), &self.link.bucket);
+        let is_hub = links.of_bucket(bucket).count() > 1 || !links.former_origins_of(bucket).is_empty();
         let text = found.map(|(key, why)| {
             let key = key.as_bytes().escape_ascii().to_string();
             let what = match why {
@@ -169,7 +170,7 @@ impl Runner {
                 Difference::Unproven => "the source has lost or deleted a value that this bucket has, and cannot prove which",
             };
             let (keep, effect) = match why {
-                Difference::Uncountable if is_hub => ("source", "drops what former sources have counted in them; first see \"A hub\" in docs/links.md"),
+                Difference::Uncountable | Difference::Withdrawn if is_hub && !can_keep_both => ("source", "drops what was counted in them here or by the sources of removed links, but cannot choose between two present sources; first see \"A hub\" in docs/links.md"),
                 Difference::Uncountable => ("source", "resolves them"),
                 Difference::LostThere if can_keep_both => ("both", "brings them back to the source; `--keep source` would drop their last copies"),
                 Difference::Withdrawn => ("source", "brings such values back all the same; a link from the third cluster brings those that are not deleted"),

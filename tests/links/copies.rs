@@ -1,0 +1,94 @@
+//! No link adds an imported counter to its original.
+
+use serde_json::json;
+
+use crate::support::Cluster;
+
+fn copy(from: &Cluster, to: &Cluster) {
+    let archive = to.path().join("archive");
+    from.command(&format!("export {} --archive", archive.display()));
+    to.command(&format!("import {}", archive.display()));
+}
+
+fn shop(count: u64) -> Cluster {
+    let shop = Cluster::start(1);
+    shop.declare("stock", "counter");
+    shop.increment_all(1, count);
+    shop
+}
+
+fn hub_of(sources: &[(&str, &Cluster)]) -> Cluster {
+    let hub = Cluster::start(1);
+    hub.declare("stock", "counter");
+    for (name, source) in sources {
+        hub.follow(name, "stock", source, json!({"standby": true}));
+        hub.await_following(name);
+    }
+    hub
+}
+
+#[test]
+fn a_rebuilt_source_beside_the_old_one_stops_until_that_is_removed() {
+    let (old, rebuilt, standby) = (shop(100), Cluster::start(1), Cluster::start(1));
+    standby.follow("old", "*", &old, json!({"standby": true}));
+    standby.await_value("stock/0", Some("100"));
+    copy(&old, &rebuilt);
+    rebuilt.increment_all(1, 2);
+    let added = standby.command(&format!("link add dr --all --standby --from {}", rebuilt.urls()));
+    assert!(added.contains("bucket stock has several sources now"), "{added}");
+    standby.await_difference("dr");
+    assert_eq!(standby.counts(1), ["100"]);
+    standby.command("link remove old");
+    standby.command("link repair dr --keep source");
+    assert_eq!(standby.counts(1), ["102"]);
+}
+
+#[test]
+fn a_running_link_stops_at_the_copy_of_a_copy_until_a_reset() {
+    let (old, between, new) = (shop(100), Cluster::start(1), Cluster::start(1));
+    new.declare("stock", "counter");
+    let relay = hub_of(&[("old", &old)]);
+    let hub = hub_of(&[("relay", &relay), ("new", &new)]);
+    copy(&old, &between);
+    copy(&between, &new);
+    hub.await_difference("new");
+    assert_eq!(hub.counts(1), ["100"]);
+    new.request(0, "POST", "/v1/kv/stock/0?op=reset&to=5", &[], b"");
+    hub.await_value("stock/0", Some("105"));
+}
+
+#[test]
+fn a_strong_counter_stays_a_copy_when_it_grows() {
+    let [old, rebuilt] = [(); 2].map(|()| Cluster::start(1));
+    old.command("bucket declare stock --conflicts counter --consistency strong");
+    old.increment_all(1, 1);
+    copy(&old, &rebuilt);
+    rebuilt.increment_all(1, 1);
+    let hub = hub_of(&[("rebuilt", &rebuilt)]);
+    hub.follow("old", "stock", &old, json!({"standby": true}));
+    hub.await_difference("old");
+    assert_eq!(hub.counts(1), ["2"]);
+}
+
+#[test]
+fn a_hub_adds_up_what_each_source_has_imported_from_elsewhere() {
+    let (template, [north, south]) = (shop(100), [(); 2].map(|()| Cluster::start(1)));
+    copy(&template, &north);
+    copy(&template, &south);
+    hub_of(&[("north", &north), ("south", &south)]).await_value("stock/0", Some("200"));
+}
+
+#[test]
+fn the_follower_of_a_strong_counter_stops_after_it_has_imported_it() {
+    let [source, follower] = [(); 2].map(|()| Cluster::start(1));
+    source.command("bucket declare stock --conflicts counter --consistency strong");
+    source.increment_all(1, 100);
+    follower.declare("stock", "counter");
+    follower.follow("up", "stock", &source, json!({}));
+    follower.await_following("up");
+    copy(&source, &follower);
+    source.increment_all(1, 1);
+    follower.await_difference("up");
+    follower.command("link repair up --keep source");
+    assert_eq!(follower.counts(1), ["101"]);
+}
