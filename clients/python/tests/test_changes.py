@@ -20,7 +20,7 @@ def seen(bucket: Bucket, **options: Any) -> list[tuple[Any, Any]]:
 
 
 def synchronous(client: Client, name: str) -> Bucket:
-    """A bucket whose writes wait for all replicas. A feed may repeat or lack a write that is still on its way to one."""
+    """A bucket whose writes wait for all replicas. A feed may repeat or lack a write that is on its way."""
     bucket = client.bucket(name)
     bucket.declare(w="all")
     return bucket
