@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::birth::{Birth, Origin};
+use crate::codec::{DecodeError, Reader, put_u8, put_varint};
 use crate::dot::{Actor, Dot};
 use crate::object::Object;
 use crate::version::Version;
@@ -13,7 +14,7 @@ use crate::version::Version;
 const TAKEN_FROM: &str = "taken-from";
 
 /// A longer lineage is replaced by one that has only [`ANY`], so that it fits in a URL.
-const MAX_WRITERS: usize = 64;
+const MAX_TOTALS: usize = 64;
 
 /// Stands for every bucket.
 pub(crate) const ANY: Origin = Origin::NOBODY;
@@ -23,28 +24,98 @@ pub(crate) const ANY: Origin = Origin::NOBODY;
 /// ```
 /// use annulus_causality::Lineage;
 ///
-/// // Each has a bucket, a node, an incarnation and a counter.
-/// let lineage = Lineage::parse("b.1.1.7-a.2.1.1-b.1.1.9").unwrap();
-/// assert_eq!(lineage.to_string(), "a.2.1.1-b.1.1.9");
+/// // Each has a bucket, a node, an incarnation, a counter, and whether it expires.
+/// let lineage = Lineage::parse("b.1.1.7.0-a.2.1.1.1-b.1.1.9.0").unwrap();
+/// assert_eq!(lineage.to_string(), "b.1.1.9.0-a.2.1.1.1");
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lineage(Box<[Birth]>);
+pub struct Lineage(Box<[LastIncrement]>);
 
-impl Lineage {
-    /// Reads what `to_string` has written, unless that is empty.
-    pub fn parse(text: &str) -> Option<Lineage> {
-        let birth = |text: &str| {
-            let numbers: Option<Vec<u64>> = text.split('.').map(|hex| u64::from_str_radix(hex, 16).ok()).collect();
-            let [origin, node, incarnation, counter] = numbers?.try_into().ok()?;
-            let (origin, dot) = (Origin(origin), Dot::new(Actor { node, incarnation }, counter));
-            (counter > 0).then_some(Birth { origin, dot })
-        };
-        text.split('-').map(birth).collect()
+/// A node has one total for the counter's window, and one for ever. A lineage names the last increment of each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LastIncrement {
+    pub(crate) expires: bool,
+    pub(crate) origin: Origin,
+    pub(crate) dot: Dot,
+}
+
+impl LastIncrement {
+    fn without_dot(origin: Origin) -> LastIncrement {
+        let (expires, dot) = (
+            false,
+            Dot::new(
+                Actor {
+                    node: 0,
+                    incarnation: 0,
+                },
+                1,
+            ),
+        );
+        LastIncrement { expires, origin, dot }
     }
 
-    /// The last increments, in order.
-    pub fn births(&self) -> &[Birth] {
-        &self.0
+    /// Whether it may have been made in this bucket.
+    pub(crate) fn is_in(&self, bucket: Origin) -> bool {
+        self.origin == ANY || self.origin.stems_from(bucket)
+    }
+}
+
+impl Lineage {
+    fn of(increments: impl IntoIterator<Item = LastIncrement>) -> Lineage {
+        let mut latest_first = Vec::from_iter(BTreeSet::from_iter(increments).into_iter().rev());
+        latest_first.dedup_by_key(|last| (last.expires, last.origin, last.dot.actor.node));
+        if latest_first.len() > MAX_TOTALS {
+            return Lineage([LastIncrement::without_dot(ANY)].into());
+        }
+        Lineage(latest_first.into_iter().rev().collect())
+    }
+
+    /// Reads what `to_string` has written, unless that is empty.
+    pub fn parse(text: &str) -> Option<Lineage> {
+        let last = |text: &str| {
+            let numbers: Option<Vec<u64>> = text.split('.').map(|hex| u64::from_str_radix(hex, 16).ok()).collect();
+            let [origin, node, incarnation, counter @ (1..), expires @ (0 | 1)] = numbers?[..] else {
+                return None;
+            };
+            Some(LastIncrement {
+                expires: expires == 1,
+                origin: Origin(origin),
+                dot: Dot::new(Actor { node, incarnation }, counter),
+            })
+        };
+        text.split('-').map(last).collect::<Option<Vec<_>>>().map(Lineage::of)
+    }
+
+    /// Appends the encoding.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.0.len() as u64);
+        for &LastIncrement { expires, origin, dot } in &self.0 {
+            put_u8(out, u8::from(expires));
+            Birth { origin, dot }.encode(out);
+        }
+    }
+
+    /// Reads the encoding of [`Lineage::encode`].
+    pub fn decode(reader: &mut Reader) -> Result<Lineage, DecodeError> {
+        const LEAST_ENTRY_BYTES: usize = 5;
+        let mut increments = Vec::new();
+        for _ in 0..reader.count(LEAST_ENTRY_BYTES, "lineage")? {
+            let expires = match reader.u8("lineage")? {
+                flag @ (0 | 1) => flag == 1,
+                _ => return Err(reader.malformed("lineage")),
+            };
+            let Birth { origin, dot } = Birth::decode(reader)?;
+            increments.push(LastIncrement { expires, origin, dot });
+        }
+        Ok(Lineage(increments.into()))
+    }
+
+    pub(crate) fn increments(&self) -> impl Iterator<Item = &LastIncrement> {
+        self.0.iter()
+    }
+
+    pub(crate) fn names(&self, bucket: Origin) -> bool {
+        self.increments().any(|last| last.is_in(bucket))
     }
 
     /// Whether it names no increment.
@@ -55,7 +126,7 @@ impl Lineage {
     /// Adds a strong bucket. Its only total includes all earlier ones, so no dot needs to be named.
     #[must_use]
     pub fn with_strong(self, origin: Origin) -> Lineage {
-        self.0.into_iter().chain([without_dot(origin)]).collect()
+        Lineage::of(self.0.into_iter().chain([LastIncrement::without_dot(origin)]))
     }
 
     /// The metadata of a total that has this lineage.
@@ -64,36 +135,14 @@ impl Lineage {
     }
 }
 
-fn without_dot(origin: Origin) -> Birth {
-    let dot = Dot::new(
-        Actor {
-            node: 0,
-            incarnation: 0,
-        },
-        1,
-    );
-    Birth { origin, dot }
-}
-
-impl FromIterator<Birth> for Lineage {
-    fn from_iter<T: IntoIterator<Item = Birth>>(births: T) -> Lineage {
-        let mut latest_first = Vec::from_iter(BTreeSet::from_iter(births).into_iter().rev());
-        latest_first.dedup_by_key(|birth| (birth.origin, birth.dot.actor.node));
-        if latest_first.len() > MAX_WRITERS {
-            return Lineage([without_dot(ANY)].into());
-        }
-        Lineage(latest_first.into_iter().rev().collect())
-    }
-}
-
 impl fmt::Display for Lineage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, Birth { origin, dot }) in self.0.iter().enumerate() {
+        for (at, &LastIncrement { expires, origin, dot }) in self.0.iter().enumerate() {
             let (separator, Actor { node, incarnation }) = (if at == 0 { "" } else { "-" }, dot.actor);
+            let (origin, counter, expires) = (origin.0, dot.counter, u8::from(expires));
             write!(
                 f,
-                "{separator}{:x}.{node:x}.{incarnation:x}.{:x}",
-                origin.0, dot.counter
+                "{separator}{origin:x}.{node:x}.{incarnation:x}.{counter:x}.{expires}"
             )?;
         }
         Ok(())
@@ -116,10 +165,13 @@ impl Version {
 impl Object {
     /// The lineage of a counter in the bucket `own` at this time.
     pub fn lineage(&self, wall_ms: u64, own: Origin) -> Lineage {
-        let births = self.counted(wall_ms).into_iter().flat_map(|held| {
-            let (origin, dot) = (held.total.origin.unwrap_or(own), held.total.last);
-            held.version.taken_from().0.into_iter().chain([Birth { origin, dot }])
-        });
-        births.collect()
+        Lineage::of(self.counted(wall_ms).into_iter().flat_map(|held| {
+            let last = LastIncrement {
+                expires: held.total.end.is_some(),
+                origin: held.total.origin.unwrap_or(own),
+                dot: held.total.last,
+            };
+            held.version.taken_from().0.into_iter().chain([last])
+        }))
     }
 }

@@ -1,11 +1,11 @@
-//! Finds a counter that would be added to its own copy, by the [`Lineage`] that an import or a restore has given it.
+//! Finds a counter that would be added to its own copy, by the [lineage](crate::Lineage) that an import or a restore has given it.
 
 use std::collections::BTreeSet;
 
 use super::Sides;
 use crate::birth::{Birth, Origin};
 use crate::counter::Held;
-use crate::lineage::{ANY, Lineage};
+use crate::lineage::{ANY, LastIncrement};
 use crate::linked::Export;
 use crate::object::{ConflictPolicy, Object};
 use crate::total::Total;
@@ -57,40 +57,38 @@ impl Sides<'_> {
     /// Whether one total is a copy of the other, or both are copies from a bucket whose counts come or came here.
     fn overlap(&self, one: &Held<'_>, other: &Held<'_>, deleted: &[Total]) -> bool {
         let origin = |held: &Held<'_>| self.birth_of(&held.total).origin;
-        let follows = |one: &Held<'_>, other| one.version.sharers().any(|sharer| sharer == origin(other));
-        // Only the later one of such resets counts.
-        let compete = one.total.is_reset() && other.total.is_reset() && (follows(one, other) || follows(other, one));
-        if compete || origin(one).stems_from(origin(other)) {
+        if origin(one).stems_from(origin(other)) {
             return false;
         }
+        let are_resets = one.total.is_reset() && other.total.is_reset();
+        if are_resets && (follows(one, origin(other)) || follows(other, origin(one))) {
+            return supersedes_too_much(one, other) || supersedes_too_much(other, one);
+        }
         let [in_one, in_other] = [one, other].map(|held| held.version.taken_from());
-        let sources = self.caution.other_sources.iter().chain(&self.caution.former_sources);
-        let mut sources = sources.copied().chain([origin(one), origin(other)]);
-        let names = |lineage: &Lineage, source| lineage.births().iter().any(|last| is_in(*last, source));
-        in_one
-            .births()
-            .iter()
-            .any(|last| self.still_counts(other, *last, deleted))
-            || in_other
-                .births()
-                .iter()
-                .any(|last| self.still_counts(one, *last, deleted))
-            || sources.any(|source| names(&in_one, source) && names(&in_other, source))
+        let direct = self.caution.other_sources.iter().chain(&self.caution.former_sources);
+        let mut sources = (direct.copied().chain([origin(one), origin(other)]))
+            .chain(one.version.sharers().chain(other.version.sharers()))
+            .chain(deleted.iter().filter_map(|part| part.origin));
+        in_one.increments().any(|last| self.still_counts(other, last, deleted))
+            || in_other.increments().any(|last| self.still_counts(one, last, deleted))
+            || sources.any(|source| in_one.names(source) && in_other.names(source))
     }
 
     /// Whether a total counts an increment that a node has made up to `last`. An import deducts those that its bucket has, and no others.
-    fn still_counts(&self, held: &Held<'_>, last: Birth, deleted: &[Total]) -> bool {
-        let total = self.with_origin(held.total);
-        let is_of_writer =
-            |total: &Total| is_in(last, self.birth_of(total).origin) && total.last.actor.node == last.dot.actor.node;
-        let has_deduction = deleted.iter().any(|part| total.includes(part));
+    fn still_counts(&self, held: &Held<'_>, last: &LastIncrement, deleted: &[Total]) -> bool {
+        let (total, is_in_bucket) = (
+            self.with_origin(held.total),
+            last.is_in(self.birth_of(&held.total).origin),
+        );
+        let mut deductions = deleted.iter().filter(|part| total.includes(part));
         if held.version.is_strong_total() {
-            is_in(last, self.birth_of(&total).origin)
+            is_in_bucket
         } else if last.origin == ANY {
-            !has_deduction
+            deductions.next().is_none()
         } else {
-            let is_deducted = has_deduction && deleted.iter().any(|part| is_of_writer(part) && part.last >= last.dot);
-            is_of_writer(&total) && total.first <= last.dot && !is_deducted
+            let is_same_total =
+                is_in_bucket && total.last.actor.node == last.dot.actor.node && total.end.is_some() == last.expires;
+            is_same_total && total.first <= last.dot && deductions.all(|part| part.last < last.dot)
         }
     }
 
@@ -100,7 +98,14 @@ impl Sides<'_> {
     }
 }
 
-/// Whether the increment that a lineage names may have been made in this bucket.
-fn is_in(last: Birth, bucket: Origin) -> bool {
-    last.origin == ANY || last.origin.stems_from(bucket)
+/// Whether the bucket of a reset got the writes of this one.
+fn follows(reset: &Held<'_>, bucket: Origin) -> bool {
+    reset.version.sharers().any(|sharer| sharer == bucket)
+}
+
+/// Only the later of two competing resets counts. But that of one source must not take along what a hub's copy has of its other sources.
+fn supersedes_too_much(reset: &Held<'_>, copy: &Held<'_>) -> bool {
+    let (lineage, mut sources) = (copy.version.taken_from(), copy.version.sharers().skip(1));
+    reset.version.rank(reset.dot) > copy.version.rank(copy.dot)
+        && sources.any(|source| lineage.names(source) && !follows(reset, source))
 }

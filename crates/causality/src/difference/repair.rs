@@ -29,11 +29,18 @@ impl Sides<'_> {
         if only_here.iter().any(is_followed) {
             return Err(Difference::Uncountable);
         }
+        // An import has deducted the totals that its copy replaces.
+        let drops_copy_of = |origin| {
+            only_here
+                .iter()
+                .any(|stray| stray.birth.origin == origin && stray.version.1.is_copy())
+        };
         // A deduction that has had no effect so far would hide a total that comes back.
         let deductions = self.here.born(own).filter(|(dot, birth, version)| {
             let is_expected = self.caution.demand == Demand::Equal
                 || self.caution.source == Some(birth.origin)
-                || self.is_orphaned(*dot, *birth);
+                || self.is_orphaned(*dot, *birth)
+                || drops_copy_of(birth.origin);
             version.is_deduction() && is_expected && !self.there.has_live(own, *birth)
         });
         let strays = only_here.iter().map(|stray| stray.version);

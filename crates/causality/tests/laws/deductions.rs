@@ -1,6 +1,8 @@
 //! Deletes and resets of counters, compared with a twin that knows each single increment. Every increment is another power of two, so the value
 //! of a counter says exactly which ones it has.
 
+mod copies;
+
 use std::num::NonZeroI64;
 
 use annulus_causality::{
@@ -65,6 +67,13 @@ impl Node {
 
     fn add(&mut self, by: i64) {
         self.change(&Change::Increment(NonZeroI64::new(by).unwrap()), 0);
+    }
+
+    fn import(&mut self, from: &Node, millis: u64) {
+        self.change(
+            &Change::Reset(from.value(), from.object.lineage(0, from.cluster)),
+            millis,
+        );
     }
 
     fn delete(&mut self) {
@@ -442,65 +451,6 @@ fn an_imported_counter_is_never_added_to_the_one_that_it_came_from() {
         follower.follow(source, &repair).unwrap();
         assert_eq!(follower.value(), 100);
     }
-}
-
-proptest! {
-    /// Each increment is another octal digit, so the value shows how often it counts.
-    #[test]
-    fn a_hub_counts_no_increment_twice_however_its_sources_copy_and_follow_each_other(
-        steps in vec((0..5, 0..4_usize, 0..4_usize), 0..21),
-    ) {
-        let mut shops = [1, 2, 3, 4].map(|cluster| Node::new(cluster, 1));
-        let (mut hub, mut has_copies) = (Node::new(9, 1), false);
-        for (number, (step, one, other)) in (0..).zip(steps) {
-            let shop = shops[one].clone();
-            let caution = Caution {
-                source: Some(shop.cluster),
-                other_sources: shops.iter().map(|any| any.cluster).collect(),
-                ..Caution::default()
-            };
-            match step {
-                0 => shops[one].add(1 << (3 * number)),
-                1 => {
-                    shops[other].change(&Change::Reset(shop.value(), shop.object.lineage(0, shop.cluster)), number);
-                    has_copies = true;
-                }
-                2 if one != other => _ = shops[other].follow(&shop, &caution),
-                _ => prop_assert!(hub.follow(&shop, &caution).is_ok() || has_copies),
-            }
-            let digits = format!("{:o}", hub.value());
-            prop_assert!(digits.chars().all(|digit| digit <= '1'), "{digits}");
-        }
-    }
-}
-
-#[test]
-fn a_follower_may_import_only_the_increments_that_it_had() {
-    for (had_all, expected) in [(true, 101), (false, 100)] {
-        let [mut source, mut follower, mut hub] = [1, 2, 3].map(|cluster| Node::new(cluster, 1));
-        source.add(10);
-        follower.hear(&source);
-        source.add(90);
-        if had_all {
-            follower.hear(&source);
-        }
-        follower.change(&Change::Reset(100, source.object.lineage(0, source.cluster)), 1);
-        hub.hear(&follower);
-        source.add(1);
-        for mut node in [follower, hub] {
-            assert_eq!((node.hear(&source), node.value()), (had_all, expected));
-        }
-    }
-}
-
-#[test]
-fn a_hub_notices_a_copy_that_another_owner_has_merged_at_the_same_time() {
-    let [mut original, mut copy, mut hub] = [1, 2, 3].map(|cluster| Node::new(cluster, 1));
-    original.add(100);
-    copy.change(&Change::Reset(100, original.object.lineage(0, original.cluster)), 1);
-    let mut other_owner = Node::new(3, 2);
-    assert!(hub.hear(&original) && other_owner.hear(&copy) && hub.hear(&other_owner));
-    assert!(!hub.hear(&original) && !hub.hear(&copy));
 }
 
 #[test]

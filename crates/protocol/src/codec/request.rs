@@ -2,9 +2,7 @@
 
 use std::num::NonZeroI64;
 
-use annulus_causality::{
-    Birth, Change, Contents, DecodeError, Element, Field, Lineage, Reader, Replacement, put_bytes, put_varint,
-};
+use annulus_causality::{Change, Contents, DecodeError, Element, Field, Lineage, Reader, Replacement, put_bytes};
 use annulus_coordinator::{Condition, KeyRequest, NewValue, Operation, Options, Seen, Spread};
 
 use super::value::{Wire, fixed, wire_enum, wire_struct};
@@ -74,16 +72,11 @@ wire_enum!(Contents {
 
 impl Wire for Lineage {
     fn put(&self, out: &mut Vec<u8>, _: u16) {
-        put_varint(out, self.births().len() as u64);
-        self.births().iter().for_each(|birth| birth.encode(out));
+        self.encode(out);
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
-        let births = (0..reader.count(4, what)?).map(|_| Birth::decode(reader));
-        let births: Vec<Birth> = births.collect::<Result<_, _>>()?;
-        let lineage = Lineage::from_iter(births.iter().copied());
-        let is_canonical = lineage.births() == births;
-        is_canonical.then_some(lineage).ok_or_else(|| reader.malformed(what))
+    fn read(reader: &mut Reader, _: &'static str, _: u16) -> Result<Self, DecodeError> {
+        Lineage::decode(reader)
     }
 }
 

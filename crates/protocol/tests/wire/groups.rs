@@ -112,7 +112,10 @@ fn every_action() -> Transaction {
         Action::Delete,
         Action::Touch,
         Action::Increment(NonZeroI64::new(-3).unwrap()),
-        Action::Reset(1 << 70, annulus_causality::Lineage::parse("1.2.3.4-ff.2.3.4").unwrap()),
+        Action::Reset(
+            1 << 70,
+            annulus_causality::Lineage::parse("1.2.3.4.0-ff.2.3.4.1").unwrap(),
+        ),
     ];
     let line = |action| Line {
         key: samples::key(),
@@ -138,7 +141,7 @@ fn every_result() -> Told {
         results: vec![
             LineResult::Found(
                 Box::new(version),
-                annulus_causality::Lineage::parse("1.2.3.4-ff.2.3.4").unwrap(),
+                annulus_causality::Lineage::parse("1.2.3.4.0-ff.2.3.4.1").unwrap(),
             ),
             LineResult::Absent,
             LineResult::Checked,
@@ -376,7 +379,7 @@ fn transaction() -> impl Strategy<Value = Transaction> {
         select(vec![Action::Get, Action::Check, Action::Delete, Action::Touch]),
         new_value().prop_map(Action::Put),
         any::<NonZeroI64>().prop_map(Action::Increment),
-        (any::<i128>(), crate::strategies::lineage()).prop_map(|(to, lineage)| Action::Reset(to, lineage)),
+        (any::<i128>(), crate::links::lineage()).prop_map(|(to, lineage)| Action::Reset(to, lineage)),
     ];
     let lifetime = (option::of(duration()), option::of(number()));
     let line =
@@ -435,7 +438,7 @@ fn told() -> impl Strategy<Value = Told> {
         version.revision = NonZeroU64::new(revision);
         LineResult::Found(
             Box::new(version),
-            annulus_causality::Lineage::parse("1.2.3.4-ff.2.3.4").unwrap(),
+            annulus_causality::Lineage::parse("1.2.3.4.0-ff.2.3.4.1").unwrap(),
         )
     };
     let result = prop_oneof![

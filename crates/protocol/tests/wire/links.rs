@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use annulus_causality::{
-    Actor, CausalContext, ConflictPolicy, Dot, Export, Keep, Object, Origin, Reach, Reader, Timestamp, Version,
+    Actor, CausalContext, ConflictPolicy, Dot, Export, Keep, Lineage, Object, Origin, Reach, Reader, Timestamp, Version,
 };
 use annulus_coordinator::{
     Agreed, Asked, Confirmed, Covers, Divergence, Durability, FollowRequest, Followed, FollowedPage, Follower,
@@ -448,4 +448,9 @@ fn a_stored_link_of_a_later_version_is_refused() {
     );
     stored[0] = PROTOCOL_MAX as u8 + 1;
     assert!(LinkRecord::decode(&mut Reader::new(stored.into())).is_err());
+}
+
+pub(crate) fn lineage() -> impl Strategy<Value = Lineage> {
+    let last = r"([1-9a-f]{1,15}\.){4}[01]";
+    vec(last, 0..3).prop_map(|all| Lineage::parse(&all.join("-")).unwrap_or_default())
 }

@@ -23,6 +23,8 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 
+use crate::links::lineage;
+
 /// Numbers whose varints have every possible length.
 pub(crate) fn number() -> impl Strategy<Value = u64> {
     (any::<u64>(), 0..64u32).prop_map(|(bits, shift)| bits >> shift)
@@ -693,12 +695,4 @@ fn rank() -> impl Strategy<Value = annulus_protocol::Rank> {
         version,
         by: NodeId(by),
     })
-}
-
-pub(crate) fn lineage() -> impl Strategy<Value = Lineage> {
-    let birth = |(origin, dot)| annulus_causality::Birth {
-        origin: annulus_causality::Origin(origin),
-        dot,
-    };
-    vec((any::<u64>(), dot()).prop_map(birth), 0..3).prop_map(Lineage::from_iter)
 }

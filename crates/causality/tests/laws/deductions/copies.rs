@@ -1,0 +1,121 @@
+//! No link adds an imported counter to its original.
+
+use annulus_causality::{Caution, Change, Demand, Keep, Lineage};
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use super::{Node, wary};
+
+proptest! {
+    /// Each increment is another octal digit, so the value shows how often it counts.
+    #[test]
+    fn a_hub_counts_no_increment_twice_however_its_sources_copy_and_follow_each_other(
+        steps in vec((0..5, 0..4_usize, 0..4_usize), 0..21),
+    ) {
+        let mut shops = [1, 2, 3, 4].map(|cluster| Node::new(cluster, 1));
+        let (mut hub, mut has_copies) = (Node::new(9, 1), false);
+        for (number, (step, one, other)) in (0..).zip(steps) {
+            let shop = shops[one].clone();
+            let caution = Caution {
+                source: Some(shop.cluster),
+                other_sources: shops.iter().map(|any| any.cluster).collect(),
+                ..Caution::default()
+            };
+            match step {
+                0 => shops[one].add(1 << (3 * number)),
+                1 => {
+                    shops[other].import(&shop, number);
+                    has_copies = true;
+                }
+                2 if one != other => _ = shops[other].follow(&shop, &caution),
+                _ => prop_assert!(hub.follow(&shop, &caution).is_ok() || has_copies),
+            }
+            let digits = format!("{:o}", hub.value());
+            prop_assert!(digits.chars().all(|digit| digit <= '1'), "{digits}");
+        }
+    }
+}
+
+#[test]
+fn a_follower_may_import_only_the_increments_that_it_had() {
+    for (had_all, expected) in [(true, 101), (false, 100)] {
+        let [mut source, mut follower, mut hub] = [1, 2, 3].map(|cluster| Node::new(cluster, 1));
+        source.add(10);
+        follower.hear(&source);
+        source.add(90);
+        if had_all {
+            follower.hear(&source);
+        }
+        follower.import(&source, 1);
+        hub.hear(&follower);
+        source.add(1);
+        for mut node in [follower, hub] {
+            assert_eq!((node.hear(&source), node.value()), (had_all, expected));
+        }
+    }
+}
+
+#[test]
+fn a_repair_that_drops_a_copy_also_undoes_what_its_import_has_deleted() {
+    let [mut source, mut follower] = [1, 2].map(|cluster| Node::new(cluster, 1));
+    let mut idle = Node::new(1, 2);
+    idle.add(20);
+    source.add(100);
+    follower.add(3000);
+    assert!(source.hear(&idle) && follower.hear(&source) && source.hear(&follower));
+    source.add(1);
+    follower.import(&source, 1);
+    assert!(!follower.hear(&source) && !source.hear(&follower));
+    follower
+        .follow(&source, &wary(&source, Demand::SourceIntact, Some(Keep::Source)))
+        .unwrap();
+    assert!(source.hear(&follower) && follower.hear(&source));
+    assert_eq!([source.value(), follower.value()], [3121; 2]);
+}
+
+#[test]
+fn the_increments_of_a_window_are_not_sought_in_an_endless_total() {
+    let [mut source, mut follower] = [1, 2].map(|cluster| Node::new(cluster, 1));
+    source.add(100);
+    follower.hear(&source);
+    let with_past_window = Lineage::parse(&format!("{}-1.1.ff.9.1", source.object.lineage(0, source.cluster)));
+    follower.change(&Change::Reset(100, with_past_window.unwrap()), 1);
+    source.add(1);
+    assert_eq!((follower.hear(&source), follower.value()), (true, 101));
+}
+
+#[test]
+fn two_relays_bring_no_two_copies_of_their_source() {
+    let [mut source, mut left, mut right, mut hub] = [1, 2, 3, 4].map(|cluster| Node::new(cluster, 1));
+    source.add(100);
+    for relay in [&mut left, &mut right] {
+        relay.hear(&source);
+        relay.import(&source, 1);
+    }
+    assert_eq!((hub.hear(&left), hub.hear(&right), hub.value()), (true, false, 100));
+}
+
+#[test]
+fn an_import_at_one_source_does_not_supersede_what_a_hub_has_imported_of_another() {
+    let [mut north, mut south, mut hub] = [1, 2, 3].map(|cluster| Node::new(cluster, 1));
+    for (shop, count) in [(&mut north, 100), (&mut south, 10)] {
+        shop.add(count);
+        hub.hear(shop);
+        hub.sharers.push(shop.cluster);
+    }
+    hub.import(&hub.clone(), 1);
+    north.import(&north.clone(), 2);
+    assert!(!hub.hear(&north));
+    hub.change(&Change::Reset(110, Lineage::default()), 3);
+    assert_eq!((hub.hear(&north), hub.value()), (true, 110));
+}
+
+#[test]
+fn a_hub_notices_a_copy_that_another_owner_has_merged_at_the_same_time() {
+    let [mut original, mut copy, mut hub] = [1, 2, 3].map(|cluster| Node::new(cluster, 1));
+    original.add(100);
+    copy.import(&original, 1);
+    let mut other_owner = Node::new(3, 2);
+    assert!(hub.hear(&original) && other_owner.hear(&copy) && hub.hear(&other_owner));
+    assert!(!hub.hear(&original) && !hub.hear(&copy));
+}
