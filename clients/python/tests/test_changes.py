@@ -1,4 +1,7 @@
-"""Following the changes of a bucket, with real nodes."""
+"""Following the changes of a bucket, with real nodes.
+
+A feed may repeat or lack a write that is still on its way to a replica. So tests of exact events use `w="all"`.
+"""
 
 from __future__ import annotations
 
@@ -19,16 +22,9 @@ def seen(bucket: Bucket, **options: Any) -> list[tuple[Any, Any]]:
     return [(change.key, change.value) for change in bucket.changes(timeout=0, **options)]
 
 
-def synchronous(client: Client, name: str) -> Bucket:
-    """A bucket whose writes wait for all replicas. A feed may repeat or lack a write that is on its way."""
-    bucket = client.bucket(name)
-    bucket.declare(w="all")
-    return bucket
-
-
 def test_changes_begin_when_they_are_asked_for(client: Client) -> None:
-    bucket = synchronous(client, "feed-now")
-    bucket.put("before", 0)
+    bucket = client.bucket("feed-now")
+    bucket.put("before", 0, w="all")
     changes = bucket.changes(timeout=5)
     bucket.put("a", {"n": 1}, ttl="1h")
     first = next(changes)
@@ -42,8 +38,8 @@ def test_changes_begin_when_they_are_asked_for(client: Client) -> None:
 
 
 def test_reader_continues_after_its_token(client: Client) -> None:
-    bucket = synchronous(client, "feed-token")
-    bucket.put_many({f"k{number:04}": number for number in range(1500)})
+    bucket = client.bucket("feed-token")
+    bucket.put_many({f"k{number:04}": number for number in range(1500)}, w="all")
     changes = bucket.changes("beginning", timeout=0)
     assert dict(seen(bucket, since="beginning")) == {change.key: change.value for change in changes}
     assert len(seen(bucket, since=0, prefix="k00")) == 100
@@ -51,16 +47,16 @@ def test_reader_continues_after_its_token(client: Client) -> None:
         ("k0000", 0),
         ("k0001", 1),
     ]
-    bucket.put("k0001", "new")
+    bucket.put("k0001", "new", w="all")
     assert seen(bucket, since=changes.token) == [("k0001", "new")]
     assert [change.key for change in changes] == ["k0001"], "the same reader can continue, too"
 
 
 def test_consumer_continues_where_it_stopped(cluster: LocalCluster, client: Client) -> None:
-    bucket = synchronous(client, "feed-consumer")
-    bucket.put("a", 1)
+    bucket = client.bucket("feed-consumer")
+    bucket.put("a", 1, w="all")
     assert seen(bucket, consumer="search") == [("a", 1)]
-    bucket.put("b", 2)
+    bucket.put("b", 2, w="all")
     cluster.kill(1)
     with Client(cluster.urls[1:]).bucket("feed-consumer").changes(consumer="search", timeout=0) as changes:
         # After a failure, changes may be repeated.
@@ -75,8 +71,8 @@ def test_consumer_continues_where_it_stopped(cluster: LocalCluster, client: Clie
 
 
 def test_change_that_was_not_processed_comes_again(client: Client) -> None:
-    bucket = synchronous(client, "feed-stopped")
-    bucket.put("a", 1)
+    bucket = client.bucket("feed-stopped")
+    bucket.put("a", 1, w="all")
     with pytest.raises(ZeroDivisionError), bucket.changes(consumer="stopped") as changes:
         next(changes)
         raise ZeroDivisionError
@@ -130,8 +126,8 @@ def test_old_token_says_what_to_do(client: Client) -> None:
 
 def test_changes_of_counters_sets_and_maps(client: Client) -> None:
     counters = client.counters("feed-counters")
-    counters.declare(w="all")
-    assert [counters.increment("k", 5), counters.increment("k", -2)] == [5, 3]
+    counters.declare()
+    assert [counters.increment("k", 5, w="all"), counters.increment("k", -2, w="all")] == [5, 3]
     assert [change.value for change in counters.changes(0, timeout=0)] == [3]
 
 
@@ -139,16 +135,15 @@ def test_async_changes(cluster: LocalCluster) -> None:
     async def use() -> None:
         async with AsyncClient(cluster.urls) as client:
             bucket = client.bucket("feed-async")
-            await bucket.declare(w="all")
             async with bucket.changes(timeout=5) as changes:
-                await bucket.put("a", 1)
+                await bucket.put("a", 1, w="all")
                 async for change in changes:
                     assert (change.key, change.value) == ("a", 1)
                     break
                 waiting = asyncio.ensure_future(changes.__anext__())
                 await asyncio.sleep(0.1)
                 waiting.cancel()
-                await bucket.put("b", 2)
+                await bucket.put("b", 2, w="all")
                 assert (await changes.__anext__()).key == "b"
             assert [change.key async for change in bucket.changes("beginning", timeout=0)] == ["a", "b"]
 
