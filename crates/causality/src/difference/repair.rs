@@ -21,10 +21,13 @@ impl Sides<'_> {
     ) -> Result<(), Difference> {
         let own = self.receiver.origin;
         // Another link brings these totals, and would not notice that they are gone.
-        let is_followed = |stray: &Stray<_>| {
+        let is_followed = |stray: &Stray<(Dot, &Version)>| {
+            let (_, version) = stray.version;
+            // A copy stands for the totals that its import has replaced.
+            let replaced = version.sharers().filter(|sharer| version.taken_from().names(*sharer));
+            let mut origins = replaced.chain([stray.birth.origin]);
             stray.why == Difference::Uncountable
-                && self.caution.other_sources.contains(&stray.birth.origin)
-                && self.is_third(stray.birth.origin)
+                && origins.any(|origin| self.caution.other_sources.contains(&origin) && self.is_third(origin))
         };
         if only_here.iter().any(is_followed) {
             return Err(Difference::Uncountable);

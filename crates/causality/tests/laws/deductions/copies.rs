@@ -1,6 +1,6 @@
 //! No link adds an imported counter to its original.
 
-use annulus_causality::{Caution, Change, Demand, Keep, Lineage};
+use annulus_causality::{Caution, Change, Demand, Difference, Keep, Lineage};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -106,6 +106,11 @@ fn an_import_at_one_source_does_not_supersede_what_a_hub_has_imported_of_another
     hub.import(&hub.clone(), 1);
     north.import(&north.clone(), 2);
     assert!(!hub.hear(&north));
+    let repair = Caution {
+        other_sources: vec![south.cluster],
+        ..wary(&north, Demand::SourceIntact, Some(Keep::Source))
+    };
+    assert_eq!(hub.follow(&north, &repair), Err(Difference::Uncountable));
     hub.change(&Change::Reset(110, Lineage::default()), 3);
     assert_eq!((hub.hear(&north), hub.value()), (true, 110));
 }
