@@ -267,7 +267,7 @@ fn check_complete(link: &Shown) -> Result<(), Failure> {
 }
 
 /// The links of other clusters that follow a bucket, by the names of their consumers. For all buckets, one consumer stands for each cluster.
-async fn followers(client: &Client, bucket: &str) -> Result<Vec<String>, Failure> {
+pub(super) async fn followers(client: &Client, bucket: &str) -> Result<Vec<String>, Failure> {
     let mut links = client.consumers().await?;
     links.retain(|consumer| consumer.name.starts_with(LINK_CONSUMER_PREFIX));
     if bucket == ALL_BUCKETS {

@@ -15,6 +15,7 @@ use crate::{
     client::{
         bucket::{declaration_of, is_strong},
         failure::Failure,
+        link::followers,
         output,
         report::Report,
     },
@@ -91,6 +92,7 @@ impl Plan {
             let conflicts = conflicts_of(declaration);
             if conflicts == Conflicts::Counter {
                 bucket.check_resets(client).await?;
+                bucket.warn_of_hubs(client).await;
             }
             let target = Target {
                 conflicts,
@@ -193,6 +195,18 @@ fn wanted<'a>(archive: Inventory<'a>, selection: &'a Selection) -> Result<Vec<Ar
 }
 
 impl Archived<'_> {
+    /// Only a lineage lets a hub tell a copy from a count of its own. `link add` warns of links that come later.
+    async fn warn_of_hubs(&self, client: &Client) {
+        let lacks_lineage = self.needs.is_some_and(|needs| needs.lacks_lineage);
+        if lacks_lineage && !followers(client, self.name).await.is_ok_and(|all| all.is_empty()) {
+            eprintln!(
+                "warning: bucket {}: an earlier version has exported these counters, so a hub that follows this cluster and the exported one \
+                 adds up both; see \"A hub\" in docs/links.md",
+                self.name
+            );
+        }
+    }
+
     fn refuse<T>(&self, key: &[u8], why: &str, advice: &'static str) -> Result<T, Failure> {
         Err(Failure::Failed {
             message: format!("key {}/{} cannot be restored: {why}", self.name, output::key(key)),

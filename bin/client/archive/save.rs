@@ -79,7 +79,7 @@ impl Save<'_> {
                 self.options.clone()
             };
             let shared = Arc::new((Arc::clone(&patience), options.clone()));
-            let (before, mut lacks_parts) = (writer.keys, false);
+            let (before, mut lacks_lineage) = (writer.keys, false);
             let conflicts = conflicts_of(declaration.as_ref());
             let mut keys = Keys::new(self.target, &bucket, self.prefix.clone(), options.sloppy, self.deadline)?;
             loop {
@@ -108,22 +108,16 @@ impl Save<'_> {
                     }
                 };
                 let mut written = Ok(());
-                let done = |(key, read): (Vec<u8>, Result<ExactKey, Error>)| {
+                let done = |(key, read): (Vec<u8>, Result<Entry, Error>)| {
                     let name = format!("key {bucket}/{}", output::key(&key));
                     match read {
-                        Ok((values, ..)) if values.is_empty() => report.add(name, 0, Outcome::Gone),
-                        Ok((values, ..)) if has_ordinary_value(conflicts, &values) => {
+                        Ok(entry) if entry.values.is_empty() => report.add(name, 0, Outcome::Gone),
+                        Ok(entry) if has_ordinary_value(conflicts, &entry.values) => {
                             report.add(name, 0, Outcome::Misfit)
                         }
-                        Ok((values, parts, lineage)) => {
-                            lacks_parts |= parts.is_empty() && !is_strong;
-                            let entry = Entry::new(
-                                self.bucket.is_none().then(|| bucket.clone()),
-                                key,
-                                values,
-                                parts,
-                                lineage,
-                            );
+                        Ok(mut entry) => {
+                            lacks_lineage |= entry.lineage.is_none();
+                            entry.bucket = self.bucket.is_none().then(|| bucket.clone());
                             report.add(name, entry.size(), Outcome::Done);
                             if written.is_ok() {
                                 written = writer.add(entry);
@@ -135,7 +129,7 @@ impl Save<'_> {
                 each(page, self.concurrency, read, done).await?;
                 written.map_err(failed)?;
             }
-            if lacks_parts && conflicts == Conflicts::Counter {
+            if lacks_lineage && conflicts == Conflicts::Counter {
                 eprintln!(
                     "warning: bucket {bucket}: nodes of an earlier version show only the sum of a counter. If a part of one expires before the \
                      rest, it lasts as long as the rest after an import. They also do not say where it was counted, so a hub may add the \
@@ -208,18 +202,22 @@ impl Save<'_> {
     }
 }
 
-/// The values of a key, its parts, and its lineage.
-type ExactKey = (Vec<Stored>, Vec<Stored>, Option<String>);
-
-async fn read_exact(client: &Client, bucket: &str, key: &[u8], options: &Options) -> Result<ExactKey, Error> {
+/// The entry of a key, without its bucket.
+async fn read_exact(client: &Client, bucket: &str, key: &[u8], options: &Options) -> Result<Entry, Error> {
     let stored = |values: &[Value]| values.iter().map(Stored::from).collect();
     match client.get_exact(bucket, key, options).await {
-        Ok(exact) => Ok((stored(&exact.values), stored(&exact.parts), exact.lineage)),
+        Ok(exact) => Ok(Entry::new(
+            None,
+            key.to_vec(),
+            stored(&exact.values),
+            stored(&exact.parts),
+            exact.lineage,
+        )),
         // The node has an earlier version.
         Err(error) if error.status() == Some(400) => {
             let mut values = client.get(bucket, key, options).await?.values().to_vec();
             etag::remove_default_types(&mut values);
-            Ok((stored(&values), Vec::new(), None))
+            Ok(Entry::new(None, key.to_vec(), stored(&values), Vec::new(), None))
         }
         Err(error) => Err(error),
     }
