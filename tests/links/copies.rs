@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::support::Cluster;
+use crate::support::{Cluster, eventually};
 
 fn copy(from: &Cluster, to: &Cluster) {
     let archive = to.path().join("archive");
@@ -79,7 +79,7 @@ fn a_hub_adds_up_what_each_source_has_imported_from_elsewhere() {
 }
 
 #[test]
-fn the_follower_of_a_strong_counter_stops_after_it_has_imported_it() {
+fn the_follower_of_a_strong_counter_may_import_and_delete_it() {
     let [source, follower] = [(); 2].map(|()| Cluster::start(1));
     source.command("bucket declare stock --conflicts counter --consistency strong");
     source.increment_all(1, 100);
@@ -88,7 +88,19 @@ fn the_follower_of_a_strong_counter_stops_after_it_has_imported_it() {
     follower.await_following("up");
     copy(&source, &follower);
     source.increment_all(1, 1);
-    follower.await_difference("up");
-    follower.command("link repair up --keep source");
-    assert_eq!(follower.counts(1), ["101"]);
+    follower.await_value("stock/0", Some("101"));
+    follower.request(0, "DELETE", "/v1/kv/stock/0", &[], b"");
+    source.increment_all(1, 2);
+    follower.await_value("stock/0", Some("2"));
+    follower.command("link verify up");
+}
+
+#[test]
+fn an_import_without_lineages_warns_if_its_bucket_is_followed() {
+    let [source, follower] = [(); 2].map(|()| Cluster::start(1));
+    let import = concat!("import ", env!("CARGO_MANIFEST_DIR"), "/tests/released/4bfe135.archive");
+    let warns = || source.command(import).contains("adds up both");
+    assert!(!warns());
+    follower.follow("up", "*", &source, json!({}));
+    eventually("the import warns", warns);
 }

@@ -24,7 +24,8 @@ use crate::context::CausalContext;
 use crate::dot::{Actor, Dot};
 use crate::lineage::Lineage;
 use crate::object::Object;
-use crate::total::{Author, MAX_AMOUNT, NewTotal, Scope, Total};
+use crate::overlap::without_overlaps;
+use crate::total::{Author, NewTotal, Scope, Total, checked};
 use crate::typed::{ChangeError, Contribution, Coordinator, MAX_ENTRIES};
 use crate::version::Version;
 
@@ -131,13 +132,26 @@ impl Object {
 
     /// The totals that count at this time, each without what was deleted of it.
     pub(crate) fn counted(&self, wall_ms: u64) -> Vec<Held<'_>> {
-        let now = self.time_of_totals(wall_ms);
         let deleted = self.deleted_totals();
+        without_overlaps(self.totals_less(&deleted, wall_ms), &deleted)
+    }
+
+    /// Like [`Object::counted`], but with all totals that [overlap](crate::overlap).
+    pub(crate) fn live_totals(&self, wall_ms: u64) -> Vec<Held<'_>> {
+        self.totals_less(&self.deleted_totals(), wall_ms)
+    }
+
+    fn totals_less(&self, deleted: &[Total], wall_ms: u64) -> Vec<Held<'_>> {
+        let now = self.time_of_totals(wall_ms);
         let mut totals = self.current_totals();
         totals.retain_mut(|Held { version, total, .. }| {
             let is_deleted = deleted.iter().any(|part| part.includes(total));
-            let parts = deleted.iter().filter(|part| total.includes(part));
-            total.amount -= parts.map(|part| part.amount).sum::<i128>();
+            for part in deleted {
+                if total.includes(part) {
+                    total.amount -= part.amount;
+                    total.includes_reset = false;
+                }
+            }
             !is_deleted && (!version.is_expired(now) || planted(Mutant::ExpiredShown))
         });
         totals
@@ -481,9 +495,4 @@ fn extract_included(totals: &mut Vec<(Dot, Total)>) -> Vec<(Dot, Total)> {
         is_included
     };
     totals.extract_if(.., is_included).collect()
-}
-
-fn checked(amount: i128) -> Result<i128, ChangeError> {
-    let is_within = (-MAX_AMOUNT..=MAX_AMOUNT).contains(&amount);
-    is_within.then_some(amount).ok_or(ChangeError::Overflow)
 }

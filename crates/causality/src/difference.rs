@@ -190,7 +190,10 @@ impl Object {
     ///
     /// # Errors
     /// If the two sides differ in a way that `caution` neither allows nor resolves.
-    pub fn admit(&self, export: Export, caution: &Caution, receiver: Receiver) -> Result<Admitted, Difference> {
+    pub fn admit(&self, mut export: Export, caution: &Caution, receiver: Receiver) -> Result<Admitted, Difference> {
+        if receiver.policy == ConflictPolicy::Counter {
+            export.note_sources(caution);
+        }
         let sides = Sides {
             here: self,
             there: &export,
@@ -308,8 +311,8 @@ impl<'a> Sides<'a> {
     }
 
     /// Whether the source has a total that includes one which was deleted here.
-    fn applies_there(&self, mut deleted: Total) -> bool {
-        deleted.origin.get_or_insert(self.receiver.origin);
+    fn applies_there(&self, deleted: Total) -> bool {
+        let deleted = deleted.in_bucket(self.receiver.origin);
         self.totals_there().any(|total| total.includes(&deleted))
     }
 
@@ -362,12 +365,13 @@ impl<'a> Sides<'a> {
                     origin,
                     dot: total.last,
                 }) || self.here.totals().any(|held| total.includes(&held.total))
+                    || (total.includes_reset && self.here.deductions().any(|(_, deleted)| total.includes(&deleted)))
             };
             total.origin.is_some_and(|origin| origin != own && !is_known(origin))
         };
         let totals = |object: &Object| {
             object
-                .counted(wall_ms)
+                .live_totals(wall_ms)
                 .into_iter()
                 .map(|held| held.total)
                 .collect::<Vec<_>>()
@@ -377,8 +381,9 @@ impl<'a> Sides<'a> {
         theirs.retain(is_unknown_here);
         // Between the source and a third cluster, even a reset in a linked bucket may be an import.
         let is_of_third = ours.iter().any(|total| self.is_third(self.birth_of(total).origin));
-        let may_be_import =
-            |total: &Total| matches!(total.author, Author::Reset(scope) if is_of_third || !scope.is_linked);
+        let may_be_import = |total: &Total| {
+            total.includes_reset && (is_of_third || !matches!(total.author, Author::Reset(scope) if scope.is_linked))
+        };
         !ours.is_empty() && !theirs.is_empty() && ours.iter().chain(&theirs).any(may_be_import)
     }
 
@@ -426,6 +431,8 @@ impl<'a> Sides<'a> {
                 Some(Difference::LostThere)
             } else if self.may_have_missed_delete(birth) {
                 Some(Difference::Withdrawn)
+            } else if self.copies_unknown_total(version) {
+                Some(Difference::Uncountable)
             } else {
                 caution
                     .past_here

@@ -6,12 +6,17 @@ use std::fmt;
 
 use crate::birth::{Birth, Origin};
 use crate::codec::{DecodeError, Reader, put_u8, put_varint};
+use crate::counter::Held;
 use crate::dot::{Actor, Dot};
 use crate::object::Object;
+use crate::total::Total;
 use crate::version::Version;
 
 /// The metadata name of a total that is a copy. It sorts after the other names of a total.
 const TAKEN_FROM: &str = "taken-from";
+
+/// The metadata name of the buckets in a copy's lineage that a link has known as sources.
+const SOURCES: &str = "sources";
 
 /// A longer lineage is replaced by one that has only [`ANY`], so that it fits in a URL.
 const MAX_TOTALS: usize = 64;
@@ -40,19 +45,17 @@ pub(crate) struct LastIncrement {
 }
 
 impl LastIncrement {
-    fn without_dot(origin: Origin) -> LastIncrement {
-        let (expires, dot) = (
-            false,
-            Dot::new(
-                Actor {
-                    node: 0,
-                    incarnation: 0,
-                },
-                1,
-            ),
-        );
-        LastIncrement { expires, origin, dot }
-    }
+    const ANYWHERE: LastIncrement = LastIncrement {
+        expires: false,
+        origin: ANY,
+        dot: Dot::new(
+            Actor {
+                node: 0,
+                incarnation: 0,
+            },
+            1,
+        ),
+    };
 
     /// Whether it may have been made in this bucket.
     pub(crate) fn is_in(&self, bucket: Origin) -> bool {
@@ -65,9 +68,20 @@ impl Lineage {
         let mut latest_first = Vec::from_iter(BTreeSet::from_iter(increments).into_iter().rev());
         latest_first.dedup_by_key(|last| (last.expires, last.origin, last.dot.actor.node));
         if latest_first.len() > MAX_TOTALS {
-            return Lineage([LastIncrement::without_dot(ANY)].into());
+            return Lineage([LastIncrement::ANYWHERE].into());
         }
         Lineage(latest_first.into_iter().rev().collect())
+    }
+
+    fn of_totals<'a>(totals: impl IntoIterator<Item = Held<'a>>, own: Origin) -> Lineage {
+        Lineage::of(totals.into_iter().flat_map(|held| {
+            let last = LastIncrement {
+                expires: held.total.end.is_some(),
+                origin: held.total.origin.unwrap_or(own),
+                dot: held.total.last,
+            };
+            held.taken_from().0.into_iter().chain([last])
+        }))
     }
 
     /// Reads what `to_string` has written, unless that is empty.
@@ -123,15 +137,14 @@ impl Lineage {
         self.0.is_empty()
     }
 
-    /// Adds a strong bucket. Its only total includes all earlier ones, so no dot needs to be named.
-    #[must_use]
-    pub fn with_strong(self, origin: Origin) -> Lineage {
-        Lineage::of(self.0.into_iter().chain([LastIncrement::without_dot(origin)]))
+    /// Whether it names each total, and was not too long for that.
+    pub(crate) fn is_exact(&self) -> bool {
+        self.increments().all(|last| last.origin != ANY)
     }
 
     /// The metadata of a total that has this lineage.
-    pub(crate) fn to_meta(&self) -> Option<(String, String)> {
-        (!self.is_empty()).then(|| (TAKEN_FROM.to_owned(), self.to_string()))
+    pub(crate) fn to_meta(&self) -> (String, String) {
+        (TAKEN_FROM.to_owned(), self.to_string())
     }
 }
 
@@ -150,28 +163,70 @@ impl fmt::Display for Lineage {
 }
 
 impl Version {
-    /// Whether a total began as the copy of a counter.
+    pub(crate) fn lineage_meta(&self) -> Option<&(String, String)> {
+        self.meta.last().filter(|(name, _)| name == TAKEN_FROM)
+    }
+
+    /// Whether a total began as the copy of a counter. In a strong bucket, each reset counts as one, even if its lineage is empty.
     pub(crate) fn is_copy(&self) -> bool {
-        self.meta.last().is_some_and(|(name, _)| name == TAKEN_FROM)
+        self.lineage_meta().is_some()
     }
 
     /// The lineage of the counter that a total was taken from. Empty if it is no copy.
-    pub fn taken_from(&self) -> Lineage {
-        let meta = self.meta.last().filter(|_| self.is_copy());
-        meta.and_then(|(_, text)| Lineage::parse(text)).unwrap_or_default()
+    pub(crate) fn taken_from(&self) -> Lineage {
+        self.lineage_meta()
+            .and_then(|(_, text)| Lineage::parse(text))
+            .unwrap_or_default()
+    }
+
+    /// Notes in a copy which of these buckets it has increments of. Readers know no links, but must not add up two copies from a source.
+    pub(crate) fn note_sources(&mut self, sources: impl Iterator<Item = Origin>) {
+        let lineage = self.taken_from();
+        let named = sources.filter(|source| lineage.is_exact() && lineage.names(*source));
+        let all = BTreeSet::from_iter(named.chain(self.noted_sources()));
+        if !all.is_empty() {
+            let words = Vec::from_iter(all.iter().map(|origin| format!("{:x}", origin.0)));
+            let others = self.meta.iter().filter(|(name, _)| name != SOURCES).cloned();
+            let meta = others.chain([(SOURCES.to_owned(), words.join(" "))]).collect();
+            *self = Version::new(self.value.clone(), None, meta, self.modified, self.expires);
+        }
+    }
+
+    /// See [`Version::note_sources`].
+    pub(crate) fn noted_sources(&self) -> impl Iterator<Item = Origin> {
+        self.origins_in(SOURCES)
+    }
+
+    /// The lineage of a strong counter that is stored under `dot` in the bucket `own`.
+    pub fn lineage(&self, dot: Dot, own: Origin) -> Lineage {
+        let held = Total::of(dot, self).map(|total| Held {
+            dot,
+            version: self,
+            total,
+        });
+        Lineage::of_totals(held, own)
+    }
+}
+
+impl Held<'_> {
+    /// Like [`Version::is_copy`], unless the copied amount was deleted.
+    pub(crate) fn is_copy(&self) -> bool {
+        self.total.includes_reset && self.version.is_copy()
+    }
+
+    /// Like [`Version::taken_from`], unless the copied amount was deleted.
+    pub(crate) fn taken_from(&self) -> Lineage {
+        if self.is_copy() {
+            self.version.taken_from()
+        } else {
+            Lineage::default()
+        }
     }
 }
 
 impl Object {
     /// The lineage of a counter in the bucket `own` at this time.
     pub fn lineage(&self, wall_ms: u64, own: Origin) -> Lineage {
-        Lineage::of(self.counted(wall_ms).into_iter().flat_map(|held| {
-            let last = LastIncrement {
-                expires: held.total.end.is_some(),
-                origin: held.total.origin.unwrap_or(own),
-                dot: held.total.last,
-            };
-            held.version.taken_from().0.into_iter().chain([last])
-        }))
+        Lineage::of_totals(self.counted(wall_ms), own)
     }
 }

@@ -346,8 +346,12 @@ impl Object {
 
     /// The version of a key in a strong bucket, even if it has expired: there, only a write ends a value.
     pub fn latest(&self) -> Option<&Version> {
-        let versions = self.versions.iter().map(|(_, version)| version);
-        versions.max_by_key(|version| version.revision)
+        self.latest_with_dot().map(|(_, version)| version)
+    }
+
+    /// See [`Object::latest`].
+    pub fn latest_with_dot(&self) -> Option<&(Dot, Version)> {
+        self.versions.iter().max_by_key(|(_, version)| version.revision)
     }
 
     /// Drops all versions but the [latest](Object::latest). A strong key has others only after two histories were merged.

@@ -4,8 +4,6 @@
 //! all that was deleted. So the delete leaves a *deduction*, which says what the total was. Readers subtract it from any total that includes it.
 //! ADR 36 has the reasons.
 
-use crate::object::ConflictPolicy;
-use crate::typed::ChangeError;
 use bytes::Bytes;
 
 use crate::birth::Origin;
@@ -13,7 +11,7 @@ use crate::codec::{DecodeError, Reader, put_u8, put_varint};
 use crate::dot::{Actor, Dot};
 use crate::lineage::Lineage;
 use crate::time::Timestamp;
-use crate::typed::Coordinator;
+use crate::typed::{ChangeError, Coordinator};
 use crate::version::Version;
 
 /// Limit for the amount that one node has added to a counter, in either direction. It keeps the sum of all totals within an `i128`.
@@ -25,8 +23,6 @@ const SINCE: &str = "since";
 const RESET: &str = "reset";
 const WHOLE: &str = "whole";
 const PART: &str = "part";
-/// The metadata name of the total of a strong bucket.
-const STRONG: &str = "strong";
 /// The metadata name of a deduction.
 const DEDUCTION: &str = "deduction";
 
@@ -57,6 +53,8 @@ pub(crate) struct Total {
     pub(crate) last: Dot,
     pub(crate) author: Author,
     pub(crate) amount: i128,
+    /// Whether the amount includes one that a reset has set. In a strong bucket, increments are added to it.
+    pub(crate) includes_reset: bool,
     /// When it expires, in milliseconds since the Unix epoch.
     pub(crate) end: Option<u64>,
 }
@@ -85,12 +83,19 @@ impl Total {
             last,
             author,
             amount,
+            includes_reset: matches!(author, Author::Reset(_)) || version.is_copy(),
             end: version.expires,
         })
     }
 
     pub(crate) fn is_reset(&self) -> bool {
         matches!(self.author, Author::Reset(_))
+    }
+
+    /// The total with its origin named, if it is stored in the bucket `own`.
+    pub(crate) fn in_bucket(mut self, own: Origin) -> Total {
+        self.origin.get_or_insert(own);
+        self
     }
 
     /// Whether this is the other total, or has grown out of it.
@@ -138,6 +143,7 @@ impl Total {
             last,
             author: if is_owner { Author::Owner } else { Author::Fallback },
             amount: amount.ok_or_else(|| reader.malformed(DEDUCTION))?,
+            includes_reset: false,
             end,
         })
     }
@@ -156,67 +162,24 @@ impl NewTotal {
     /// The version that this coordinator writes.
     pub(crate) fn version(self, coordinator: Coordinator<'_>, taken_from: &Lineage) -> Version {
         let Coordinator { actor, modified, .. } = coordinator;
-        let mut value = vec![u8::from(self.author == Author::Owner)];
-        value.extend_from_slice(&self.amount.to_be_bytes());
         let meta = match (self.author, self.first) {
             (Author::Reset(scope), _) => {
                 let extent = if scope.is_whole { WHOLE } else { PART };
                 let sharers = coordinator.sharers.iter().map(|origin| format!(" {:x}", origin.0));
-                Some((RESET, std::iter::once(extent.to_owned()).chain(sharers).collect()))
+                Some((
+                    RESET.to_owned(),
+                    std::iter::once(extent.to_owned()).chain(sharers).collect(),
+                ))
             }
-            (_, Some(first)) if first.actor == actor => Some((SINCE, first.counter.to_string())),
-            (_, Some(first)) => Some((SINCE, format!("{}:{}", first.actor.incarnation, first.counter))),
-            (_, None) => None,
+            (_, first) => first.map(|first| since(first, Some(actor))),
         };
-        let meta = meta.map(|(name, text)| (name.to_owned(), text));
-        let meta = meta.into_iter().chain(taken_from.to_meta()).collect();
-        Version::new(value.into(), None, meta, modified, self.end)
+        let lineage = (!taken_from.is_empty()).then(|| taken_from.to_meta());
+        let meta = meta.into_iter().chain(lineage).collect();
+        Version::new(encode_amount(self.author, self.amount), None, meta, modified, self.end)
     }
 }
 
 impl Version {
-    /// The only version of a counter in a strong bucket. It is a total, so an eventual bucket that follows shows the same value.
-    ///
-    /// # Errors
-    /// [`ChangeError::Overflow`].
-    pub fn of_count(
-        count: i128,
-        taken_from: &Lineage,
-        modified: Timestamp,
-        expires: Option<u64>,
-    ) -> Result<Version, ChangeError> {
-        let amount = count.to_be_bytes();
-        checked_amount(&amount).ok_or(ChangeError::Overflow)?;
-        let value = [&[1][..], &amount].concat();
-        let meta = [(STRONG.to_owned(), String::new())]
-            .into_iter()
-            .chain(taken_from.to_meta())
-            .collect();
-        Ok(Version::new(value.into(), None, meta, modified, expires))
-    }
-
-    /// Whether a strong bucket has written this total. It names no first increment, so no deduction applies to its successor.
-    pub(crate) fn is_strong_total(&self) -> bool {
-        self.meta.first().is_some_and(|(name, _)| name == STRONG)
-    }
-
-    /// What a reader gets of the version of a key in a strong bucket.
-    #[must_use]
-    pub fn shown_as(self, policy: ConflictPolicy) -> Version {
-        if policy != ConflictPolicy::Counter {
-            return self;
-        }
-        let (value, content_type) = (self.count().to_string().into(), Some("application/json".to_owned()));
-        let mut shown = Version::new(value, content_type, Vec::new(), self.modified, self.expires);
-        shown.revision = self.revision;
-        shown
-    }
-
-    /// The reverse of [`Version::of_count`]. 0 for other versions.
-    pub fn count(&self) -> i128 {
-        self.value.get(1..).and_then(checked_amount).unwrap_or(0)
-    }
-
     /// The total that this version says was deleted. `None` if it is no deduction.
     pub(crate) fn deducted(&self) -> Option<Total> {
         let is_marked = self.expires == Some(0) && matches!(&self.meta[..], [(name, _)] if name == DEDUCTION);
@@ -225,8 +188,13 @@ impl Version {
 
     /// For a reset, see [`Coordinator::sharers`].
     pub(crate) fn sharers(&self) -> impl Iterator<Item = Origin> {
-        let reset = self.meta.iter().filter(|(name, _)| name == RESET);
-        let words = reset.flat_map(|(_, words)| words.split(' ').skip(1));
+        self.origins_in(RESET)
+    }
+
+    /// The hexadecimal words of the metadata with this name.
+    pub(crate) fn origins_in(&self, name: &str) -> impl Iterator<Item = Origin> {
+        let named = self.meta.iter().filter(move |(any, _)| any == name);
+        let words = named.flat_map(|(_, words)| words.split(' '));
         words.filter_map(|word| u64::from_str_radix(word, 16).ok().map(Origin))
     }
 
@@ -247,9 +215,30 @@ impl Version {
     }
 }
 
-fn checked_amount(bytes: &[u8]) -> Option<i128> {
-    let amount = i128::from_be_bytes(bytes.try_into().ok()?);
-    (-MAX_AMOUNT..=MAX_AMOUNT).contains(&amount).then_some(amount)
+/// The value of a total's version.
+pub(crate) fn encode_amount(author: Author, amount: i128) -> Bytes {
+    [&[u8::from(author == Author::Owner)][..], &amount.to_be_bytes()]
+        .concat()
+        .into()
+}
+
+pub(crate) fn checked(amount: i128) -> Result<i128, ChangeError> {
+    let is_within = (-MAX_AMOUNT..=MAX_AMOUNT).contains(&amount);
+    is_within.then_some(amount).ok_or(ChangeError::Overflow)
+}
+
+pub(crate) fn checked_amount(bytes: &[u8]) -> Option<i128> {
+    checked(i128::from_be_bytes(bytes.try_into().ok()?)).ok()
+}
+
+/// The metadata that names the first increment of a total. It is shorter if the total's `writer` is known to have made that increment.
+pub(crate) fn since(first: Dot, writer: Option<Actor>) -> (String, String) {
+    let text = if writer == Some(first.actor) {
+        first.counter.to_string()
+    } else {
+        format!("{}:{}", first.actor.incarnation, first.counter)
+    };
+    (SINCE.to_owned(), text)
 }
 
 fn parse_since(text: &str, last: Dot) -> Option<Dot> {

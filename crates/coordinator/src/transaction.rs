@@ -221,8 +221,7 @@ pub struct Transacted {
 /// The result of one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LineResult {
-    /// The value that a `get` has found, with its revision. A counter is shown as JSON, and comes with what it was
-    /// [taken from](Version::taken_from).
+    /// The value that a `get` has found, with its revision. A counter is shown as JSON, and comes with its lineage.
     Found(Box<Version>, Lineage),
     /// A `get` or a `touch` has found no value.
     Absent,
@@ -235,12 +234,4 @@ pub enum LineResult {
     },
     /// The new value of a counter.
     Counted(Count),
-}
-
-impl LineResult {
-    /// The result of a `get` that has found this stored version.
-    pub fn found(version: Version, policy: ConflictPolicy) -> LineResult {
-        let taken_from = (policy == ConflictPolicy::Counter).then(|| version.taken_from());
-        LineResult::Found(Box::new(version.shown_as(policy)), taken_from.unwrap_or_default())
-    }
 }

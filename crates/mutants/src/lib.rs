@@ -209,6 +209,10 @@ mutants! {
     StandbyNotCompared,
     /// A repair keeps a lost total of a counter beside one that includes a part of it.
     LostTotalCountsTwice,
+    /// The total of a strong counter does not name its first increment, so a follower's delete does not last.
+    StrongTotalBeginsAnew,
+    /// A hub adds an imported counter to its original.
+    CopyAddedToOriginal,
     /// A repair brings back a lost value whose key a client has deleted since.
     DeleteMissesLostValue,
     /// A delete of a counter leaves no deduction for a total that another node may add to.

@@ -170,7 +170,7 @@ impl Writes {
     }
 
     /// Each write with its dot.
-    pub(crate) fn with_dots(self, group: Group) -> impl Iterator<Item = (Dot, KeyWrite)> {
+    pub fn with_dots(self, group: Group) -> impl Iterator<Item = (Dot, KeyWrite)> {
         let (actor, first) = (
             self.after.actor(group),
             self.after.last_dot + 1 - self.writes.len() as u64,

@@ -2,25 +2,37 @@
 
 use std::collections::BTreeSet;
 
-use super::Sides;
+use super::{Caution, Sides};
 use crate::birth::{Birth, Origin};
-use crate::counter::Held;
-use crate::lineage::{ANY, LastIncrement};
+use crate::lineage::LastIncrement;
 use crate::linked::Export;
 use crate::object::{ConflictPolicy, Object};
+use crate::overlap::{Overlaps, Traced};
 use crate::total::Total;
+use crate::version::Version;
 
 impl Object {
-    /// Whether the export of a counter has a copy that is not here.
+    /// Whether the export of a counter has a copy that is not here, not even in an earlier state.
     pub fn lacks_copy(&self, export: &Export, own: Origin) -> bool {
-        let mut copies = export.versions.iter().filter(|(_, version)| version.is_copy());
-        copies.any(|(birth, _)| self.born(own).all(|(_, held, _)| held != *birth))
+        let copies = export.versions.iter().filter(|(_, version)| version.is_copy());
+        let mut copies =
+            copies.filter_map(|(birth, version)| Some(Total::of(birth.dot, version)?.in_bucket(birth.origin)));
+        copies.any(|copy| !self.totals().any(|held| copy.includes(&held.total.in_bucket(own))))
     }
 
     /// Whether the export has versions of an origin that has none here.
     pub fn lacks_origin(&self, export: &Export, own: Origin) -> bool {
         let mut origins = export.versions.iter().map(|(birth, _)| birth.origin);
         origins.any(|origin| self.born(own).all(|(_, held, _)| held.origin != origin))
+    }
+}
+
+impl Export {
+    /// See [`Version::note_sources`].
+    pub(super) fn note_sources(&mut self, caution: &Caution) {
+        for (_, copy) in self.versions.iter_mut().filter(|(_, version)| version.is_copy()) {
+            copy.note_sources(caution.other_sources.iter().chain(&caution.former_sources).copied());
+        }
     }
 }
 
@@ -32,80 +44,44 @@ impl Sides<'_> {
         if self.receiver.policy != ConflictPolicy::Counter || !versions.any(|version| version.is_copy()) {
             return BTreeSet::new();
         }
-        let there = self.there.as_object();
-        let [ours, mut theirs] = [self.here, &there].map(|object| object.counted(self.receiver.wall_ms));
-        theirs.retain(|held| {
-            let birth = self.birth_of(&held.total);
-            birth.origin != self.receiver.origin && !self.here.has_replaced(birth)
-        });
+        let (own, there) = (self.receiver.origin, self.there.as_object());
         let deductions = self.here.deductions().chain(there.deductions());
-        let deleted = Vec::from_iter(deductions.map(|(_, total)| self.with_origin(total)));
-        let overlaps = |ours: &&Held<'_>| {
-            // Two links can merge a key at the same time, through different owners. So a hub also judges the totals that it has already.
-            let is_third = self.is_third(self.birth_of(&ours.total).origin);
+        let overlaps = Overlaps {
+            own,
+            deleted: &Vec::from_iter(deductions.map(|(_, total)| total)),
+        };
+        let [mut ours, mut theirs] = [self.here, &there].map(|object| {
+            let totals = object.live_totals(self.receiver.wall_ms).into_iter();
+            Vec::from_iter(totals.map(|held| overlaps.trace(held)))
+        });
+        let birth = |traced: &Traced<'_>| self.birth_of(&traced.held.total);
+        theirs.retain(|theirs| theirs.origin != own && !self.here.has_replaced(birth(theirs)));
+        ours.retain(|ours| {
+            // Another link or an import may have stored it at the same time as one of theirs, through another owner.
+            let may_have_raced = self.is_third(ours.origin) || ours.held.total.is_reset();
             let mut judged = theirs
                 .iter()
-                .filter(|theirs| is_third || !self.is_held(self.birth_of(&theirs.total)));
-            judged.any(|theirs| self.overlap(ours, theirs, &deleted))
-        };
-        ours.iter()
-            .filter(overlaps)
-            .map(|held| self.birth_of(&held.total))
-            .collect()
+                .filter(|theirs| may_have_raced || !self.is_held(birth(theirs)));
+            judged.any(|theirs| {
+                overlaps.between(ours, theirs) || supersedes_too_much(ours, theirs) || supersedes_too_much(theirs, ours)
+            })
+        });
+        ours.iter().map(birth).collect()
     }
 
-    /// Whether one total is a copy of the other, or both are copies from a bucket whose counts come or came here.
-    fn overlap(&self, one: &Held<'_>, other: &Held<'_>, deleted: &[Total]) -> bool {
-        let origin = |held: &Held<'_>| self.birth_of(&held.total).origin;
-        if origin(one).stems_from(origin(other)) {
-            return false;
-        }
-        let are_resets = one.total.is_reset() && other.total.is_reset();
-        if are_resets && (follows(one, origin(other)) || follows(other, origin(one))) {
-            return supersedes_too_much(one, other) || supersedes_too_much(other, one);
-        }
-        let [in_one, in_other] = [one, other].map(|held| held.version.taken_from());
-        let direct = self.caution.other_sources.iter().chain(&self.caution.former_sources);
-        let mut sources = (direct.copied().chain([origin(one), origin(other)]))
-            .chain(one.version.sharers().chain(other.version.sharers()))
-            .chain(deleted.iter().filter_map(|part| part.origin));
-        in_one.increments().any(|last| self.still_counts(other, last, deleted))
-            || in_other.increments().any(|last| self.still_counts(one, last, deleted))
-            || sources.any(|source| in_one.names(source) && in_other.names(source))
+    /// Whether a version is the copy of increments that were made here, and that only owners which are away can have.
+    pub(super) fn copies_unknown_total(&self, version: &Version) -> bool {
+        let is_unknown =
+            |last: &LastIncrement| last.origin == self.receiver.origin && !self.here.context().contains(last.dot);
+        self.receiver.policy == ConflictPolicy::Counter && version.taken_from().increments().any(is_unknown)
     }
-
-    /// Whether a total counts an increment that a node has made up to `last`. An import deducts those that its bucket has, and no others.
-    fn still_counts(&self, held: &Held<'_>, last: &LastIncrement, deleted: &[Total]) -> bool {
-        let (total, is_in_bucket) = (
-            self.with_origin(held.total),
-            last.is_in(self.birth_of(&held.total).origin),
-        );
-        let mut deductions = deleted.iter().filter(|part| total.includes(part));
-        if held.version.is_strong_total() {
-            is_in_bucket
-        } else if last.origin == ANY {
-            deductions.next().is_none()
-        } else {
-            let is_same_total =
-                is_in_bucket && total.last.actor.node == last.dot.actor.node && total.end.is_some() == last.expires;
-            is_same_total && total.first <= last.dot && deductions.all(|part| part.last < last.dot)
-        }
-    }
-
-    fn with_origin(&self, mut total: Total) -> Total {
-        total.origin.get_or_insert(self.receiver.origin);
-        total
-    }
-}
-
-/// Whether the bucket of a reset got the writes of this one.
-fn follows(reset: &Held<'_>, bucket: Origin) -> bool {
-    reset.version.sharers().any(|sharer| sharer == bucket)
 }
 
 /// Only the later of two competing resets counts. But that of one source must not take along what a hub's copy has of its other sources.
-fn supersedes_too_much(reset: &Held<'_>, copy: &Held<'_>) -> bool {
-    let (lineage, mut sources) = (copy.version.taken_from(), copy.version.sharers().skip(1));
-    reset.version.rank(reset.dot) > copy.version.rank(copy.dot)
-        && sources.any(|source| lineage.names(source) && !follows(reset, source))
+fn supersedes_too_much(reset: &Traced<'_>, copy: &Traced<'_>) -> bool {
+    let rank = |traced: &Traced<'_>| traced.held.version.rank(traced.held.dot);
+    let mut sources = copy.held.version.sharers().skip(1);
+    reset.competes_with(copy)
+        && rank(reset) > rank(copy)
+        && sources.any(|source| copy.taken_from.names(source) && !reset.follows(source))
 }

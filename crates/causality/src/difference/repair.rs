@@ -94,7 +94,7 @@ impl Sides<'_> {
             why,
         } in only_here.iter().filter(is_lost)
         {
-            let is_uncountable = |total| self.may_overlap(birth, why) || self.has_deduction_of(&total);
+            let is_uncountable = |total| self.may_overlap(&total, why) || self.has_deduction_of(&total);
             if self.receiver.policy == ConflictPolicy::Counter && Total::of(dot, version).is_some_and(is_uncountable) {
                 return Err(Difference::Uncountable);
             }
@@ -138,7 +138,8 @@ impl Sides<'_> {
 
     /// Whether a total of the source may include increments of a lost one. A node adds only to its own totals, and to those of its earlier
     /// incarnations only once they are closed.
-    fn may_overlap(&self, lost: Birth, why: Difference) -> bool {
+    fn may_overlap(&self, total: &Total, why: Difference) -> bool {
+        let lost = self.birth_of(total);
         let overlaps = |birth: Birth| {
             let original = birth.of_original();
             if writer(original) == writer(lost) {
@@ -149,8 +150,11 @@ impl Sides<'_> {
         };
         let mut totals = self.live_there().filter(|(_, version)| !version.is_deduction());
         // An import may have brought the lost increments back.
-        let is_reset = |birth: Birth, version| Total::of(birth.dot, version).is_some_and(|total| total.is_reset());
-        totals.any(|(birth, version)| overlaps(birth) || (is_reset(birth, version) && !self.is_held(birth)))
+        let is_reset = |birth: Birth, version| Total::of(birth.dot, version).is_some_and(|total| total.includes_reset);
+        // A strong bucket goes on from an earlier state of the lost total at once.
+        let is_continued = self.totals_there().any(|there| there.includes(total));
+        (is_continued
+            || totals.any(|(birth, version)| overlaps(birth) || (is_reset(birth, version) && !self.is_held(birth))))
             && !planted(Mutant::LostTotalCountsTwice)
     }
 }

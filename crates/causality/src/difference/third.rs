@@ -46,7 +46,7 @@ impl Sides<'_> {
 
     fn brings_reset(&self) -> bool {
         self.totals_there()
-            .any(|total| total.is_reset() && !self.is_held(self.birth_of(&total)))
+            .any(|total| total.includes_reset && !self.is_held(self.birth_of(&total)))
     }
 
     /// Whether the source has versions of an origin that a repair has withdrawn here, and that has not returned since.

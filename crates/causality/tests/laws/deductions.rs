@@ -2,6 +2,7 @@
 //! of a counter says exactly which ones it has.
 
 mod copies;
+mod strong;
 
 use std::num::NonZeroI64;
 
@@ -21,6 +22,8 @@ struct Node {
     sharers: Vec<Origin>,
     /// The counter of its last dot when its disk was damaged.
     damaged_at: u64,
+    /// Whether it stands for the group of a strong bucket.
+    is_strong: bool,
 }
 
 impl Node {
@@ -31,6 +34,7 @@ impl Node {
             object: Object::default(),
             sharers: vec![Origin(cluster)],
             damaged_at: 0,
+            is_strong: false,
         }
     }
 
@@ -61,6 +65,9 @@ impl Node {
     }
 
     fn change(&mut self, change: &Change, millis: u64) {
+        if self.is_strong {
+            return self.write_strong(Some(change), millis);
+        }
         let contribution = (self.object).change(change, self.coordinator(millis), Lifetime::Endless, None);
         self.store(contribution.unwrap());
     }

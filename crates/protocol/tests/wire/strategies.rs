@@ -433,7 +433,7 @@ fn reply() -> impl Strategy<Value = Reply> {
         .prop_map(
             |(versions, etag, token, (answered, n, unconfirmed), (seen, spread, region, behind))| Found {
                 parts: versions.iter().skip(1).cloned().collect(),
-                lineage: Lineage::default().with_strong(annulus_causality::Origin(versions.len() as u64)),
+                lineage: Lineage::parse(&format!("{:x}.2.3.4.0", versions.len())).unwrap(),
                 versions,
                 etag,
                 token,

@@ -7,13 +7,16 @@ use proptest::prelude::*;
 use super::{Node, wary};
 
 proptest! {
-    /// Each increment is another octal digit, so the value shows how often it counts.
+    #![proptest_config(ProptestConfig::with_cases(2_000))]
+
+    /// Each increment is another octal digit, so the value shows how often it counts. The hub's two owners merge without asking each other.
     #[test]
     fn a_hub_counts_no_increment_twice_however_its_sources_copy_and_follow_each_other(
-        steps in vec((0..5, 0..4_usize, 0..4_usize), 0..21),
+        steps in vec((0..6, 0..4_usize, 0..4_usize), 0..21),
+        strong_shops in 0..3_u64,
     ) {
-        let mut shops = [1, 2, 3, 4].map(|cluster| Node::new(cluster, 1));
-        let (mut hub, mut has_copies) = (Node::new(9, 1), false);
+        let mut shops = [1, 2, 3, 4].map(|cluster| Node { is_strong: cluster <= strong_shops, ..Node::new(cluster, 1) });
+        let (mut hub, mut has_copies) = ([1, 2].map(|node| Node::new(9, node)), false);
         for (number, (step, one, other)) in (0..).zip(steps) {
             let shop = shops[one].clone();
             let caution = Caution {
@@ -27,11 +30,18 @@ proptest! {
                     shops[other].import(&shop, number);
                     has_copies = true;
                 }
-                2 if one != other => _ = shops[other].follow(&shop, &caution),
-                _ => prop_assert!(hub.follow(&shop, &caution).is_ok() || has_copies),
+                2 if one != other && !shops[other].is_strong => _ = shops[other].follow(&shop, &caution),
+                _ => prop_assert!(hub[other % 2].follow(&shop, &caution).is_ok() || has_copies),
             }
-            let digits = format!("{:o}", hub.value());
-            prop_assert!(digits.chars().all(|digit| digit <= '1'), "{digits}");
+            let mut both = hub[0].clone();
+            both.hear(&hub[1]);
+            for node in hub.iter().chain([&both]) {
+                let digits = format!("{:o}", node.value());
+                prop_assert!(digits.chars().all(|digit| digit <= '1'), "{digits}");
+            }
+            if step == 5 {
+                hub[0] = both;
+            }
         }
     }
 }
@@ -123,4 +133,27 @@ fn a_hub_notices_a_copy_that_another_owner_has_merged_at_the_same_time() {
     let mut other_owner = Node::new(3, 2);
     assert!(hub.hear(&original) && other_owner.hear(&copy) && hub.hear(&other_owner));
     assert!(!hub.hear(&original) && !hub.hear(&copy));
+    assert_eq!(hub.value(), 100);
+    copy.change(&Change::Reset(5, Lineage::default()), 2);
+    assert_eq!((hub.hear(&copy), hub.value()), (true, 105));
+}
+
+#[test]
+fn an_import_counts_once_if_another_owner_merges_its_original_at_the_same_time() {
+    let [mut source, mut importing, mut merging] = [(1, 1), (2, 1), (2, 2)].map(|(of, node)| Node::new(of, node));
+    source.add(100);
+    importing.import(&source, 1);
+    assert!(merging.hear(&source) && merging.hear(&importing));
+    assert_eq!((merging.hear(&source), merging.value()), (false, 100));
+}
+
+#[test]
+fn a_copy_waits_for_the_owners_that_have_its_original() {
+    let [mut away, mut merging, mut source] = [(1, 1), (1, 2), (2, 1)].map(|(of, node)| Node::new(of, node));
+    away.add(100);
+    source.import(&away, 1);
+    assert!(!merging.hear(&source));
+    away.delete();
+    assert!(merging.hear(&away) && merging.hear(&source));
+    assert_eq!(merging.value(), 100);
 }

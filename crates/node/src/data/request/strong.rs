@@ -15,7 +15,6 @@ use annulus_protocol::{Ask, Message, Told, Wish};
 use annulus_ring::{Group, NodeId, Placement};
 
 use super::{Behaviour, Requests};
-use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
 use crate::data::strong::{Asker, unknown};
 use crate::data::{Context, DataPath};
@@ -392,9 +391,7 @@ fn answer_of(cx: &Context<'_>, work: &StrongWork, mut transacted: Transacted) ->
     let bucket = &work.transaction.bucket;
     let config = cx.catalog.bucket_config(cx.cluster, bucket);
     let (versions, parts, lineage) = match result {
-        Some(LineResult::Found(version, taken_from)) if config.conflicts == ConflictPolicy::Counter => {
-            let own = origin(cx.cluster, bucket, config.placement);
-            let lineage = own.map(|own| taken_from.with_strong(own)).unwrap_or_default();
+        Some(LineResult::Found(version, lineage)) if config.conflicts == ConflictPolicy::Counter => {
             (vec![(*version).clone()], vec![*version], lineage)
         }
         Some(LineResult::Found(version, _)) => (vec![*version], Vec::new(), Lineage::default()),

@@ -118,7 +118,7 @@ impl Groups {
             let (mut deletes, mut freed) = (Vec::new(), 0);
             for Expiring { address, .. } in expired {
                 let Address { bucket, key, .. } = address;
-                let Ok(Some(version)) = serving.read(cx, bucket, key) else {
+                let Ok(Some((_, version))) = serving.read(cx, bucket, key) else {
                     continue;
                 };
                 match serving.timer.end_of(&version) {

@@ -6,7 +6,7 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use annulus_causality::{ConflictPolicy, Count, Lineage, Reader, Timestamp, Version};
+use annulus_causality::{ChangeError, ConflictPolicy, Count, Dot, Lineage, Origin, Reader, Timestamp, Version};
 use annulus_coordinator::{
     Action, BucketConfig, Condition, Failure, IDEMPOTENCY_LIFETIME, Idempotency, Line, LineResult, Transacted,
     Transaction, is_forever,
@@ -18,23 +18,31 @@ use annulus_storage::KeyWrite;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::catalog::origins::origin;
+use crate::cluster::Cluster;
+
 /// The values that one transaction reads may have this size together.
 const MAX_READ_BYTES: usize = 32 << 20;
 /// What a remembered answer takes beyond its value.
 const ANSWER_OVERHEAD: u64 = 100;
+
+/// The version of a key with its dot, if it has one.
+pub(super) type Present = Option<(Dot, Version)>;
 
 /// What the leader has found of a key.
 #[derive(Clone, Debug, Default)]
 pub(super) enum Stored {
     #[default]
     Nothing,
-    Live(Version),
+    Live(Dot, Version),
     /// Its `ttl` is over. It counts as absent, but only in an answer that waits for its delete.
     Due,
 }
 
 pub(super) struct Judge<'a> {
     pub(super) config: &'a BucketConfig,
+    /// See [`counted_in`].
+    pub(super) counted_in: Option<Origin>,
     /// The revision and the time of all writes.
     pub(super) revision: u64,
     pub(super) wall_millis: u64,
@@ -50,7 +58,7 @@ impl Judge<'_> {
     pub(super) fn judge(&self, transaction: Transaction, stored: &[Stored]) -> Verdict {
         let Transaction { bucket, lines, .. } = transaction;
         let present = |stored: &'_ Stored| match stored {
-            Stored::Live(version) => Some(version.clone()),
+            Stored::Live(dot, version) => Some((*dot, version.clone())),
             Stored::Nothing | Stored::Due => None,
         };
         let keys: Vec<Key> = lines.iter().map(|line| line.key.clone()).collect();
@@ -77,16 +85,12 @@ impl Judge<'_> {
     }
 
     /// What each line writes, if anything, and its result.
-    fn carry_out(
-        &self,
-        lines: Vec<Line>,
-        present: Vec<Option<Version>>,
-    ) -> Result<(Vec<Written>, Vec<LineResult>), Failure> {
+    fn carry_out(&self, lines: Vec<Line>, present: Vec<Present>) -> Result<(Vec<Written>, Vec<LineResult>), Failure> {
         let mut read = 0;
         for ((line, present), number) in lines.iter().zip(&present).zip(1..) {
             let revision = present
                 .as_ref()
-                .and_then(|version| version.revision)
+                .and_then(|(_, version)| version.revision)
                 .map(NonZeroU64::get);
             if !line
                 .condition
@@ -98,7 +102,7 @@ impl Judge<'_> {
             read += present
                 .as_ref()
                 .filter(|_| line.action == Action::Get)
-                .map_or(0, |version| version.value.len());
+                .map_or(0, |(_, version)| version.value.len());
         }
         if read > MAX_READ_BYTES && lines.len() > 1 {
             let detail =
@@ -112,7 +116,7 @@ impl Judge<'_> {
             .collect()
     }
 
-    fn line(&self, line: Line, present: Option<Version>) -> Result<(Written, LineResult), Failure> {
+    fn line(&self, line: Line, present: Present) -> Result<(Written, LineResult), Failure> {
         let asked = line.expires.or(line.ttl.or(self.config.ttl).map(|ttl| self.after(ttl)));
         let expires = asked.filter(|expires| !is_forever(*expires));
         let put = |value, content_type, meta| {
@@ -121,31 +125,35 @@ impl Judge<'_> {
         };
         Ok(match (line.action, present) {
             (Action::Get | Action::Touch, None) => (None, LineResult::Absent),
-            (Action::Get, Some(version)) => (None, LineResult::found(version, self.config.conflicts)),
+            (Action::Get, Some((dot, version))) => (None, found(dot, version, self.counted_in)),
             (Action::Check, _) => (None, LineResult::Checked),
             (Action::Delete, _) => (Some(None), LineResult::Written { expires: None }),
             (Action::Put(new), _) => put(new.value, new.content_type, new.meta),
-            (Action::Touch, Some(version)) => put(version.value, version.content_type, version.meta),
-            // A counter's window begins with its first increment, and later ones do not change it.
-            (Action::Increment(by), Some(version)) => self.count(
-                version.count() + i128::from(by.get()),
-                &version.taken_from(),
-                version.expires,
-            )?,
-            (Action::Increment(by), None) => self.count(i128::from(by.get()), &Lineage::default(), expires)?,
+            (Action::Touch, Some((_, version))) => put(version.value, version.content_type, version.meta),
+            (Action::Increment(by), Some((dot, version))) => {
+                self.count(version.incremented(dot, by.get(), self.modified()))?
+            }
+            (Action::Increment(by), None) => {
+                self.count(Version::of_count(by.get().into(), None, self.modified(), expires))?
+            }
             (Action::Reset(to, lineage), present) => {
                 let is_exact = line.expires.is_some() || asked.is_some_and(is_forever);
-                let window = present.and_then(|version| version.expires).filter(|_| !is_exact);
-                self.count(to, &lineage, window.or(expires))?
+                let window = present.and_then(|(_, version)| version.expires).filter(|_| !is_exact);
+                self.count(Version::of_count(
+                    to,
+                    Some(&lineage),
+                    self.modified(),
+                    window.or(expires),
+                ))?
             }
         })
     }
 
-    fn count(&self, value: i128, taken_from: &Lineage, expires: Option<u64>) -> Result<(Written, LineResult), Failure> {
-        let version = Version::of_count(value, taken_from, self.modified(), expires);
+    fn count(&self, version: Result<Version, ChangeError>) -> Result<(Written, LineResult), Failure> {
         let version = version.map_err(|error| Failure::LimitReached {
             detail: format!("{error}; count in larger units, or start another counter"),
         })?;
+        let (value, expires) = (version.count(), version.expires);
         Ok((
             Some(Some(self.stamped(version))),
             LineResult::Counted(Count { value, expires }),
@@ -186,6 +194,21 @@ impl Judge<'_> {
 
 /// `None` if the key stays as it is, and `Some(None)` if it is deleted.
 type Written = Option<Option<Version>>;
+
+/// The origin of a bucket, if its keys are counters.
+pub(super) fn counted_in(cluster: &Cluster, config: &BucketConfig, bucket: &Bucket) -> Option<Origin> {
+    let has_counters = config.conflicts == ConflictPolicy::Counter;
+    has_counters.then(|| origin(cluster, bucket, config.placement).ok())?
+}
+
+/// The result of a `get` that has found this version.
+pub(super) fn found(dot: Dot, version: Version, counted_in: Option<Origin>) -> LineResult {
+    let (lineage, shown) = match counted_in {
+        Some(own) => (version.lineage(dot, own), version.shown_as(ConflictPolicy::Counter)),
+        None => (Lineage::default(), version),
+    };
+    LineResult::Found(Box::new(shown), lineage)
+}
 
 fn holds(condition: &Condition, revision: Option<u64>) -> bool {
     let holds = match condition {

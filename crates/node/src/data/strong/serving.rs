@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use annulus_causality::{CausalContext, Instant, MAX_REVISION, MAX_SKEW, Version};
+use annulus_causality::{CausalContext, Instant, MAX_REVISION, MAX_SKEW};
 use annulus_consensus::log::{Point, Replica};
 use annulus_coordinator::{
     Action, BucketConfig, Failure, LineResult, ListRequest, MAX_PAGE, Outcome, Page, Transacted, Transaction,
@@ -17,7 +17,7 @@ use annulus_protocol::{Ask, Successor, Told, Wish};
 use annulus_ring::{Address, Bucket, Group, Key, NodeId, Placement};
 use annulus_storage::{EngineError, Frontier, KeyWrite, Writes};
 
-use super::judge::{self, Judge, Stored, Verdict};
+use super::judge::{self, Judge, Present, Stored, Verdict};
 use super::lifetime::Timer;
 use super::{Groups, Held};
 use crate::cluster::disk_space::Stores;
@@ -95,7 +95,7 @@ pub(super) struct Lead {
     /// Whether it has proposed a write.
     has_reign: bool,
     /// The last write of each key that is not applied yet, with the index of its entry.
-    proposed: BTreeMap<(Key, Bucket), (u64, Option<Version>)>,
+    proposed: BTreeMap<(Key, Bucket), (u64, Present)>,
     proposed_bytes: usize,
     readers: Vec<Reader>,
     timer: Option<Timer>,
@@ -119,24 +119,22 @@ impl Lead {
     }
 
     /// Proposes an entry without writes.
-    pub(super) fn propose_frontier(&mut self, replica: &mut Replica, after: Frontier) {
+    pub(super) fn propose_frontier(&mut self, replica: &mut Replica, group: Group, after: Frontier) {
         let writes = Vec::new();
-        self.propose(replica, Writes { writes, after });
+        self.propose(replica, group, Writes { writes, after });
     }
 
-    fn propose(&mut self, replica: &mut Replica, writes: Writes) -> Option<Point> {
+    fn propose(&mut self, replica: &mut Replica, group: Group, writes: Writes) -> Option<Point> {
         let data = writes.to_bytes();
         let bytes = data.len();
         let entry = replica.propose(data)?;
         self.proposed_bytes += bytes;
         self.has_reign |= !writes.writes.is_empty();
-        for KeyWrite {
-            bucket, key, version, ..
-        } in writes.writes
-        {
-            self.proposed.insert((key, bucket), (entry.index, version));
+        self.tip = Some(writes.after.clone());
+        for (dot, write) in writes.with_dots(group) {
+            let present = write.version.map(|version| (dot, version));
+            self.proposed.insert((write.key, write.bucket), (entry.index, present));
         }
-        self.tip = Some(writes.after);
         Some(entry)
     }
 
@@ -207,12 +205,7 @@ impl Held {
 
 impl Serving<'_> {
     /// The version of a key after all proposed entries.
-    pub(super) fn read(
-        &mut self,
-        cx: &mut Context<'_>,
-        bucket: &Bucket,
-        key: &Key,
-    ) -> Result<Option<Version>, Failure> {
+    pub(super) fn read(&mut self, cx: &mut Context<'_>, bucket: &Bucket, key: &Key) -> Result<Present, Failure> {
         if !self.lead.proposed.is_empty()
             && !planted(Mutant::PendingIgnored)
             && let Some((index, version)) = self.lead.proposed.get(&(key.clone(), bucket.clone()))
@@ -249,7 +242,7 @@ impl Serving<'_> {
             remembered_bytes: before.remembered_bytes.saturating_add_signed(remembered),
             ..before
         };
-        self.lead.propose(self.replica, Writes { writes, after })
+        self.lead.propose(self.replica, self.group, Writes { writes, after })
     }
 
     /// Judges a transaction. The writes of the verdict include the answer, if it must be remembered.
@@ -265,7 +258,7 @@ impl Serving<'_> {
             idempotency.map(|idempotency| (judge::answer_key(self.group, bucket, first, idempotency), idempotency));
         if let Some((key, idempotency)) = &once
             && !planted(Mutant::RetryDoneAgain)
-            && let Some(remembered) = self.read(cx, &Bucket::internal(), key)?
+            && let Some((_, remembered)) = self.read(cx, &Bucket::internal(), key)?
         {
             cx.outbox.counters.retries_recognised += 1;
             return Ok((
@@ -287,12 +280,13 @@ impl Serving<'_> {
             };
             stored.push(match version {
                 None => Stored::Nothing,
-                Some(version) if self.timer.end_of(&version).is_some_and(|end| end <= now) => Stored::Due,
-                Some(version) => Stored::Live(version),
+                Some((_, version)) if self.timer.end_of(&version).is_some_and(|end| end <= now) => Stored::Due,
+                Some((dot, version)) => Stored::Live(dot, version),
             });
         }
         let judge = Judge {
             config,
+            counted_in: judge::counted_in(cx.cluster, config, &transaction.bucket),
             revision: self.next_revision(cx),
             wall_millis: self.timer.wall_millis(now),
         };
@@ -613,12 +607,7 @@ fn dots_of(store: &Store, groups: &[Group]) -> CausalContext {
     dots
 }
 
-fn read_applied(
-    cx: &mut Context<'_>,
-    placement: Placement,
-    bucket: &Bucket,
-    key: &Key,
-) -> Result<Option<Version>, Failure> {
+fn read_applied(cx: &mut Context<'_>, placement: Placement, bucket: &Bucket, key: &Key) -> Result<Present, Failure> {
     let address = Address::new(
         bucket.clone(),
         key.clone(),
@@ -626,7 +615,7 @@ fn read_applied(
         cx.store.replica.layout().partitions(),
     );
     match cx.store.replica.read(&address) {
-        Ok(object) => Ok(object.latest().cloned()),
+        Ok(object) => Ok(object.latest_with_dot().cloned()),
         Err(error) => Err(cx
             .store
             .on_damaged_record(cx.cluster, cx.outbox, address.partition, &error)),
@@ -641,7 +630,9 @@ fn read_stale(cx: &mut Context<'_>, config: &BucketConfig, bucket: &Bucket, key:
     }
     let long_ago = cx.cluster.wall_millis().saturating_sub(MAX_SKEW.as_millis() as u64);
     let result = match read_applied(cx, config.placement, bucket, key) {
-        Ok(Some(version)) if !version.is_expired(long_ago) => LineResult::found(version, config.conflicts),
+        Ok(Some((dot, version))) if !version.is_expired(long_ago) => {
+            judge::found(dot, version, judge::counted_in(cx.cluster, config, bucket))
+        }
         Ok(_) => LineResult::Absent,
         Err(failure) => return *later(failure),
     };

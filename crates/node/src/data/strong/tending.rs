@@ -223,7 +223,7 @@ impl Groups {
             Some(frontier)
                 if replica.is_established() && lead.tip.is_none() && store.has_caught_up_in(cluster, group) =>
             {
-                lead.propose_frontier(replica, frontier.inheriting(group, store.clock_of(group)));
+                lead.propose_frontier(replica, group, frontier.inheriting(group, store.clock_of(group)));
             }
             Some(_) => return true,
         }
@@ -231,7 +231,7 @@ impl Groups {
         if let Some(after) = tip.and_then(|tip| store.with_reigns_closed(cluster, group, tip))
             && cx.store.try_allow_closing(cluster, cx.catalog)
         {
-            lead.propose_frontier(replica, after);
+            lead.propose_frontier(replica, group, after);
         }
         let is_moving = !replica.config().learners.is_empty() || replica.config().is_joint();
         replica.ask_again(|node| is_reachable(node) && !full.contains(&node)) || replica.is_handing_over() || is_moving

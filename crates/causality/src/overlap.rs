@@ -1,0 +1,134 @@
+//! Says whether two totals of a counter have increments in common, because at least one is a copy. Their [lineages](Lineage) show that.
+//!
+//! A link refuses to bring two such totals together. They can still meet, if two owners store one each at the same time. Then readers count only one.
+
+use std::cmp::Reverse;
+
+use annulus_mutants::{Mutant, planted};
+
+use crate::birth::Origin;
+use crate::counter::Held;
+use crate::lineage::{ANY, LastIncrement, Lineage};
+use crate::total::{Author, Total};
+
+/// A total that counts, with where its amount comes from.
+pub(crate) struct Traced<'a> {
+    pub(crate) held: Held<'a>,
+    pub(crate) origin: Origin,
+    pub(crate) taken_from: Lineage,
+}
+
+impl Traced<'_> {
+    /// The buckets whose counts come or came here, as far as this total shows.
+    fn sources(&self) -> impl Iterator<Item = Origin> {
+        let version = self.held.version;
+        version.sharers().chain(version.noted_sources()).chain([self.origin])
+    }
+
+    /// Whether this is a reset whose bucket got the writes of that one.
+    pub(crate) fn follows(&self, bucket: Origin) -> bool {
+        self.held.version.sharers().any(|sharer| sharer == bucket)
+    }
+
+    /// Whether these are resets of linked buckets. The later one supersedes the other, if they are about the same part.
+    pub(crate) fn competes_with(&self, other: &Traced<'_>) -> bool {
+        let are_linked = self.follows(other.origin) || other.follows(self.origin);
+        self.held.total.is_reset() && other.held.total.is_reset() && are_linked && !self.origin.stems_from(other.origin)
+    }
+
+    /// Whether this is the reset of one part, and was meant to leave the other total as it is.
+    fn spares(&self, other: &Traced<'_>) -> bool {
+        matches!(self.held.total.author, Author::Reset(scope) if !scope.is_whole)
+            && self.held.total.end != other.held.total.end
+            && (self.held.total.origin.is_none() || self.follows(other.origin))
+    }
+
+    /// Whether this is a reset that competes with one in a strong bucket. Neither can supersede the other, because increments are added to that one.
+    fn competes_with_strong(&self, other: &Traced<'_>) -> bool {
+        let is_strong_reset = other.held.total.includes_reset && !other.held.total.is_reset();
+        is_strong_reset && self.follows(other.origin) && !self.spares(other) && self.held.total.amount != 0
+    }
+}
+
+/// What is known of a counter, beside its totals.
+pub(crate) struct Overlaps<'a> {
+    /// The bucket.
+    pub(crate) own: Origin,
+    /// The totals that deductions name.
+    pub(crate) deleted: &'a [Total],
+}
+
+impl Overlaps<'_> {
+    pub(crate) fn trace<'a>(&self, mut held: Held<'a>) -> Traced<'a> {
+        held.total.includes_reset &= self.deductions_of(held.total).next().is_none();
+        Traced {
+            held,
+            origin: held.total.origin.unwrap_or(self.own),
+            taken_from: held.taken_from(),
+        }
+    }
+
+    /// Whether one total is a copy of the other, or both are copies from a source.
+    pub(crate) fn between(&self, one: &Traced<'_>, other: &Traced<'_>) -> bool {
+        if one.origin.stems_from(other.origin) || one.competes_with(other) || planted(Mutant::CopyAddedToOriginal) {
+            return false;
+        }
+        let repeats = |copy: &Traced<'_>, original| {
+            let mut increments = copy.taken_from.increments();
+            increments.any(|last| self.still_counts(original, last)) || copy.competes_with_strong(original)
+        };
+        let mut sources = (one.sources().chain(other.sources()))
+            .chain(self.deleted.iter().map(|part| part.origin.unwrap_or(self.own)));
+        repeats(one, other)
+            || repeats(other, one)
+            || sources.any(|source| one.taken_from.names(source) && other.taken_from.names(source))
+    }
+
+    /// Whether a total counts an increment that a node has made up to `last`. An import deducts those that its bucket has, and no others.
+    fn still_counts(&self, traced: &Traced<'_>, last: &LastIncrement) -> bool {
+        let total = traced.held.total;
+        let mut deductions = self.deductions_of(total);
+        if last.origin == ANY {
+            return deductions.next().is_none();
+        }
+        let is_same_total = last.is_in(traced.origin)
+            && total.last.actor.node == last.dot.actor.node
+            && total.end.is_some() == last.expires;
+        is_same_total && total.first <= last.dot && deductions.all(|part| part.last < last.dot)
+    }
+
+    fn deductions_of(&self, total: Total) -> impl Iterator<Item = &Total> {
+        let total = total.in_bucket(self.own);
+        self.deleted
+            .iter()
+            .filter(move |part| total.includes(&part.in_bucket(self.own)))
+    }
+}
+
+/// Of totals that overlap, keeps one: that of this bucket, or else the latest copy. Readers then see what they would if a link had refused the others.
+pub(crate) fn without_overlaps<'a>(mut totals: Vec<Held<'a>>, deleted: &[Total]) -> Vec<Held<'a>> {
+    let is_own = |held: &&Held<'_>| held.total.origin.is_none();
+    let has_one_origin = totals.iter().all(|held| held.total.origin == totals[0].total.origin);
+    if has_one_origin || !totals.iter().any(Held::is_copy) {
+        return totals;
+    }
+    // Only a reset names its own bucket. Links see to it that no copy meets an original from here.
+    let own = (totals.iter().filter(is_own)).find_map(|held| held.version.sharers().next());
+    let overlaps = Overlaps {
+        own: own.unwrap_or(Origin::NOBODY),
+        deleted,
+    };
+    totals.sort_by_key(|held| Reverse((is_own(&held), held.is_copy(), held.version.rank(held.dot))));
+    let mut kept: Vec<Traced<'_>> = Vec::new();
+    for mut next in totals.into_iter().map(|held| overlaps.trace(held)) {
+        // A suspicion is enough to stop a link, but not to hide a total.
+        if !next.taken_from.is_exact() {
+            next.taken_from = Lineage::default();
+        }
+        let hides = |kept: &Traced<'_>| overlaps.between(kept, &next) && !kept.spares(&next) && !next.spares(kept);
+        if !kept.iter().any(hides) {
+            kept.push(next);
+        }
+    }
+    kept.into_iter().map(|traced| traced.held).collect()
+}
