@@ -2,6 +2,7 @@
 
 mod clients;
 mod clusters;
+mod counter_copies;
 mod mishaps;
 mod promises;
 mod standby;
@@ -120,6 +121,9 @@ impl Run<'_> {
         self.check_eventually(promises::EQUAL, Self::compare)?;
         if self.links.for_all && self.links.shape == Shape::Chain {
             self.check_whole_cluster()?;
+        }
+        if !self.links.for_all && self.links.shape == Shape::Hub {
+            self.check_counter_copies()?;
         }
         Ok(())
     }
