@@ -187,7 +187,12 @@ fn a_followed_bucket_moves_but_does_not_become_strong() {
     assert!(refused.text().contains("another cluster follows bucket b"));
     source.write("b/before", "v");
     follower.await_value("b/before", Some("v"));
+    assert_eq!(
+        source.put(0, "/v1/buckets/b", br#"{"consistency":"strong"}"#).status,
+        409
+    );
     source.command("bucket declare b --n 2 --wait");
+    assert_eq!(source.put(0, "/v1/buckets/b", b"{}").status, 409);
     source.remove("/v1/kv/b/before");
     follower.await_value("b/before", None);
     follower.command("link verify l");

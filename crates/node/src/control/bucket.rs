@@ -141,7 +141,11 @@ fn start_declare(
         return control.reply(requester, Err(failure));
     }
     let is_moved = changes_placement(cluster, control.catalog, &bucket, config.as_ref());
-    if is_moved && let Err(failure) = control.catalog.check_origin_may_change(&bucket) {
+    // If there is a check for keys, its refusal comes first: removing the link would not help.
+    if is_moved
+        && check.is_none()
+        && let Err(failure) = control.catalog.check_origin_may_change(&bucket)
+    {
         return control.reply(requester, Err(failure));
     }
     let known = control.catalog.buckets().get(&bucket).cloned();
@@ -272,6 +276,9 @@ fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
     let work = &mut task.work;
     let bucket = &work.record.bucket;
     let is_moved = changes_placement(control.cluster, control.catalog, bucket, work.record.config.as_ref());
+    if is_moved && let Err(failure) = control.catalog.check_origin_may_change(bucket) {
+        return refuse_declaration(control, *task, failure);
+    }
     // Of declarations that run at the same time, only the one that would win goes on. One that keeps the placement asks for no holds, so it
     // yields to every pending hold.
     let is_beaten = control
