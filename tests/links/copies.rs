@@ -99,8 +99,34 @@ fn the_follower_of_a_strong_counter_may_import_and_delete_it() {
 fn an_import_without_lineages_warns_if_its_bucket_is_followed() {
     let [source, follower] = [(); 2].map(|()| Cluster::start(1));
     let import = concat!("import ", env!("CARGO_MANIFEST_DIR"), "/tests/released/4bfe135.archive");
-    let warns = || source.command(import).contains("adds up both");
+    let warns = || source.command(import).contains("counts them twice");
     assert!(!warns());
     follower.follow("up", "*", &source, json!({}));
     eventually("the import warns", warns);
+}
+
+#[test]
+fn a_reset_at_a_source_does_not_take_along_what_a_hub_has_of_the_others() {
+    for consistency in ["eventual", "strong"] {
+        let (north, south, hub) = (shop(3), Cluster::start(1), Cluster::start(1));
+        south.command(&format!(
+            "bucket declare stock --conflicts counter --consistency {consistency}"
+        ));
+        south.increment_all(1, 40);
+        hub.declare("stock", "counter");
+        for (name, source) in [("north", &north), ("south", &south)] {
+            hub.follow(name, "stock", source, json!({}));
+            hub.await_following(name);
+        }
+        hub.await_value("stock/0", Some("43"));
+        hub.request(0, "POST", "/v1/kv/stock/0?op=reset&to=43", &[], b"");
+        // The later reset must have a later time.
+        std::thread::sleep(std::time::Duration::from_millis(5));
+        south.request(0, "POST", "/v1/kv/stock/0?op=reset&to=100", &[], b"");
+        hub.await_difference("south");
+        hub.request(0, "DELETE", "/v1/kv/stock/0", &[], b"");
+        hub.await_following("south");
+        hub.increment_all(1, 3);
+        hub.await_value("stock/0", Some("103"));
+    }
 }

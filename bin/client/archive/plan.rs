@@ -195,13 +195,14 @@ fn wanted<'a>(archive: Inventory<'a>, selection: &'a Selection) -> Result<Vec<Ar
 }
 
 impl Archived<'_> {
-    /// Only a lineage lets a hub tell a copy from a count of its own. `link add` warns of links that come later.
+    /// Only a lineage lets a hub tell a copy from a count of its own. `link add` warns of links that come later. An account that may not
+    /// list the followers gets the warning too.
     async fn warn_of_hubs(&self, client: &Client) {
         let lacks_lineage = self.needs.is_some_and(|needs| needs.lacks_lineage);
         if lacks_lineage && !followers(client, self.name).await.is_ok_and(|all| all.is_empty()) {
             eprintln!(
-                "warning: bucket {}: an earlier version has exported these counters, so a hub that follows this cluster and the exported one \
-                 adds up both; see \"A hub\" in docs/links.md",
+                "warning: bucket {}: these counters have no lineage, so a hub that follows both this cluster and their original one \
+                 counts them twice; see \"A hub\" in docs/links.md",
                 self.name
             );
         }

@@ -133,15 +133,20 @@ impl Object {
     /// The totals that count at this time, each without what was deleted of it.
     pub(crate) fn counted(&self, wall_ms: u64) -> Vec<Held<'_>> {
         let deleted = self.deleted_totals();
-        without_overlaps(self.totals_less(&deleted, wall_ms), &deleted)
+        without_overlaps(self.totals_after_deductions(&deleted, wall_ms), &deleted)
     }
 
     /// Like [`Object::counted`], but with all totals that [overlap](crate::overlap).
     pub(crate) fn live_totals(&self, wall_ms: u64) -> Vec<Held<'_>> {
-        self.totals_less(&self.deleted_totals(), wall_ms)
+        self.totals_after_deductions(&self.deleted_totals(), wall_ms)
     }
 
-    fn totals_less(&self, deleted: &[Total], wall_ms: u64) -> Vec<Held<'_>> {
+    /// How many totals do not count because they overlap others.
+    pub(crate) fn hidden_totals(&self, wall_ms: u64) -> usize {
+        self.live_totals(wall_ms).len() - self.counted(wall_ms).len()
+    }
+
+    fn totals_after_deductions(&self, deleted: &[Total], wall_ms: u64) -> Vec<Held<'_>> {
         let now = self.time_of_totals(wall_ms);
         let mut totals = self.current_totals();
         totals.retain_mut(|Held { version, total, .. }| {
@@ -345,8 +350,12 @@ impl Object {
             amount: checked(to)?,
             end,
         };
+        let mut version = total.version(coordinator, lineage);
+        if to != 0 {
+            version.note_sources(self.sources_of_reset(&replaced, lineage, coordinator));
+        }
         let mut contribution = self.remove_totals(&self.with_superseded_resets(replaced), coordinator);
-        (contribution.versions).push(total.version(coordinator, lineage));
+        contribution.versions.push(version);
         Ok(contribution)
     }
 
@@ -358,7 +367,9 @@ impl Object {
         lineage: &Lineage,
         coordinator: Coordinator<'_>,
     ) -> Result<Contribution, ChangeError> {
-        let mut contribution = self.remove_totals(&self.totals().map(|held| held.dot).collect(), coordinator);
+        let replaced = self.totals().map(|held| held.dot).collect();
+        let sources = self.sources_of_reset(&replaced, lineage, coordinator);
+        let mut contribution = self.remove_totals(&replaced, coordinator);
         for (at, (end, sum)) in parts.iter().enumerate() {
             let total = NewTotal {
                 first: None,
@@ -369,9 +380,25 @@ impl Object {
                 amount: checked(*sum)?,
                 end: *end,
             };
-            contribution.versions.push(total.version(coordinator, lineage));
+            let mut version = total.version(coordinator, lineage);
+            version.note_sources(sources.iter().copied());
+            contribution.versions.push(version);
         }
         Ok(contribution)
+    }
+
+    /// The sources whose counts a reset replaces or copies.
+    fn sources_of_reset(
+        &self,
+        replaced: &CausalContext,
+        lineage: &Lineage,
+        coordinator: Coordinator<'_>,
+    ) -> BTreeSet<Origin> {
+        let totals = self.totals().filter(|held| replaced.contains(held.dot));
+        let of_totals = totals.flat_map(|held| held.version.noted_sources().chain(held.total.origin));
+        of_totals
+            .chain(lineage.among(coordinator.sharers.iter().skip(1)))
+            .collect()
     }
 
     /// The contribution that deletes the versions of a counter that `seen` covers. `self` is all that its coordinator knows of the key, filled.

@@ -194,6 +194,14 @@ impl Object {
         if receiver.policy == ConflictPolicy::Counter {
             export.note_sources(caution);
         }
+        let admitted = self.resolve(export, caution, receiver)?;
+        if self.would_hide_total(&admitted, receiver) {
+            return Err(Difference::Uncountable);
+        }
+        Ok(admitted)
+    }
+
+    fn resolve(&self, export: Export, caution: &Caution, receiver: Receiver) -> Result<Admitted, Difference> {
         let sides = Sides {
             here: self,
             there: &export,
@@ -431,8 +439,6 @@ impl<'a> Sides<'a> {
                 Some(Difference::LostThere)
             } else if self.may_have_missed_delete(birth) {
                 Some(Difference::Withdrawn)
-            } else if self.copies_unknown_total(version) {
-                Some(Difference::Uncountable)
             } else {
                 caution
                     .past_here

@@ -15,7 +15,7 @@ use crate::version::Version;
 /// The metadata name of a total that is a copy. It sorts after the other names of a total.
 const TAKEN_FROM: &str = "taken-from";
 
-/// The metadata name of the buckets in a copy's lineage that a link has known as sources.
+/// The metadata name of the [sources](Version::note_sources) of a reset.
 const SOURCES: &str = "sources";
 
 /// A longer lineage is replaced by one that has only [`ANY`], so that it fits in a URL.
@@ -137,6 +137,14 @@ impl Lineage {
         self.0.is_empty()
     }
 
+    /// Those of these buckets that it names for certain.
+    pub(crate) fn among<'a>(&self, buckets: impl IntoIterator<Item = &'a Origin>) -> Vec<Origin> {
+        let buckets = buckets.into_iter().copied();
+        buckets
+            .filter(|bucket| self.is_exact() && self.names(*bucket))
+            .collect()
+    }
+
     /// Whether it names each total, and was not too long for that.
     pub(crate) fn is_exact(&self) -> bool {
         self.increments().all(|last| last.origin != ANY)
@@ -168,7 +176,7 @@ impl Version {
     }
 
     /// Whether a total began as the copy of a counter. In a strong bucket, each reset counts as one, even if its lineage is empty.
-    pub(crate) fn is_copy(&self) -> bool {
+    pub(crate) fn has_lineage(&self) -> bool {
         self.lineage_meta().is_some()
     }
 
@@ -179,11 +187,10 @@ impl Version {
             .unwrap_or_default()
     }
 
-    /// Notes in a copy which of these buckets it has increments of. Readers know no links, but must not add up two copies from a source.
-    pub(crate) fn note_sources(&mut self, sources: impl Iterator<Item = Origin>) {
-        let lineage = self.taken_from();
-        let named = sources.filter(|source| lineage.is_exact() && lineage.names(*source));
-        let all = BTreeSet::from_iter(named.chain(self.noted_sources()));
+    /// Records that the amount of a reset stands for counts of these sources. A read cannot see the links of a bucket, and a link cannot see what a
+    /// reset has replaced.
+    pub(crate) fn note_sources(&mut self, sources: impl IntoIterator<Item = Origin>) {
+        let all = BTreeSet::from_iter(sources.into_iter().chain(self.noted_sources()));
         if !all.is_empty() {
             let words = Vec::from_iter(all.iter().map(|origin| format!("{:x}", origin.0)));
             let others = self.meta.iter().filter(|(name, _)| name != SOURCES).cloned();
@@ -209,14 +216,14 @@ impl Version {
 }
 
 impl Held<'_> {
-    /// Like [`Version::is_copy`], unless the copied amount was deleted.
+    /// Whether it began as a copy, and the copied amount was not deleted.
     pub(crate) fn is_copy(&self) -> bool {
-        self.total.includes_reset && self.version.is_copy()
+        self.total.includes_reset && self.version.has_lineage()
     }
 
     /// Like [`Version::taken_from`], unless the copied amount was deleted.
     pub(crate) fn taken_from(&self) -> Lineage {
-        if self.is_copy() {
+        if self.total.includes_reset {
             self.version.taken_from()
         } else {
             Lineage::default()

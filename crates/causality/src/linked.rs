@@ -229,13 +229,18 @@ impl Object {
         if here + there <= limit {
             return None;
         }
+        Some(size(&self.if_merged(own, admitted).versions)).filter(|merged| *merged > limit)
+    }
+
+    /// The key after a [merge](Object::merge), only to be looked at.
+    pub(crate) fn if_merged(&self, own: Origin, admitted: &Admitted) -> Object {
         // Real dots that are never written would leave holes in the clock.
         let mut counter = 0;
         let any_dot = || {
             counter += 1;
             place(counter)
         };
-        Some(size(&self.merge(own, admitted.clone(), any_dot).object.versions)).filter(|merged| *merged > limit)
+        self.merge(own, admitted.clone(), any_dot).object
     }
 
     /// Whether linked clusters that have merged `other` would learn nothing from this object that they need.

@@ -25,9 +25,9 @@ impl Traced<'_> {
         version.sharers().chain(version.noted_sources()).chain([self.origin])
     }
 
-    /// Whether this is a reset whose bucket got the writes of that one.
+    /// Whether this reset was made in `bucket`, or in one that follows it.
     pub(crate) fn follows(&self, bucket: Origin) -> bool {
-        self.held.version.sharers().any(|sharer| sharer == bucket)
+        self.held.version.sharers().any(|sharer| bucket.stems_from(sharer))
     }
 
     /// Whether these are resets of linked buckets. The later one supersedes the other, if they are about the same part.
@@ -63,14 +63,15 @@ impl Overlaps<'_> {
         held.total.includes_reset &= self.deductions_of(held.total).next().is_none();
         Traced {
             held,
-            origin: held.total.origin.unwrap_or(self.own),
+            origin: (held.total.origin.or(held.version.sharers().next())).unwrap_or(self.own),
             taken_from: held.taken_from(),
         }
     }
 
     /// Whether one total is a copy of the other, or both are copies from a source.
     pub(crate) fn between(&self, one: &Traced<'_>, other: &Traced<'_>) -> bool {
-        if one.origin.stems_from(other.origin) || one.competes_with(other) || planted(Mutant::CopyAddedToOriginal) {
+        let is_same_bucket = one.held.total.origin == other.held.total.origin || one.origin.stems_from(other.origin);
+        if is_same_bucket || one.competes_with(other) || planted(Mutant::CopyAddedToOriginal) {
             return false;
         }
         let repeats = |copy: &Traced<'_>, original| {
@@ -107,21 +108,20 @@ impl Overlaps<'_> {
 
 /// Of totals that overlap, keeps one: that of this bucket, or else the latest copy. Readers then see what they would if a link had refused the others.
 pub(crate) fn without_overlaps<'a>(mut totals: Vec<Held<'a>>, deleted: &[Total]) -> Vec<Held<'a>> {
-    let is_own = |held: &&Held<'_>| held.total.origin.is_none();
+    let is_own = |held: &Held<'_>| held.total.origin.is_none();
     let has_one_origin = totals.iter().all(|held| held.total.origin == totals[0].total.origin);
     if has_one_origin || !totals.iter().any(Held::is_copy) {
         return totals;
     }
-    // Only a reset names its own bucket. Links see to it that no copy meets an original from here.
-    let own = (totals.iter().filter(is_own)).find_map(|held| held.version.sharers().next());
+    // A key does not know its own bucket. So it is left to links to refuse the copy of a local total.
     let overlaps = Overlaps {
-        own: own.unwrap_or(Origin::NOBODY),
+        own: Origin::NOBODY,
         deleted,
     };
-    totals.sort_by_key(|held| Reverse((is_own(&held), held.is_copy(), held.version.rank(held.dot))));
+    totals.sort_by_key(|held| Reverse((is_own(held), held.is_copy(), held.version.rank(held.dot))));
     let mut kept: Vec<Traced<'_>> = Vec::new();
     for mut next in totals.into_iter().map(|held| overlaps.trace(held)) {
-        // A suspicion is enough to stop a link, but not to hide a total.
+        // An overlong lineage matches every total, so readers ignore it.
         if !next.taken_from.is_exact() {
             next.taken_from = Lineage::default();
         }

@@ -6,12 +6,12 @@ use crate::dot::Dot;
 use crate::lineage::Lineage;
 use crate::object::ConflictPolicy;
 use crate::time::Timestamp;
-use crate::total::{Author, Total, checked, checked_amount, encode_amount, since};
+use crate::total::{Author, Total, checked, decode_amount, encode_amount, since};
 use crate::typed::ChangeError;
 use crate::version::Version;
 
 impl Version {
-    /// The version with which a strong counter begins. `reset_from` is `None` if that is an increment.
+    /// The version with which a strong counter begins. `reset_from` is `None` if an increment creates it.
     ///
     /// # Errors
     /// [`ChangeError::Overflow`].
@@ -40,7 +40,7 @@ impl Version {
 
     /// The value of a strong counter. 0 for other versions.
     pub fn count(&self) -> i128 {
-        self.value.get(1..).and_then(checked_amount).unwrap_or(0)
+        self.value.get(1..).and_then(decode_amount).unwrap_or(0)
     }
 
     /// What a reader gets of the version of a key in a strong bucket.

@@ -15,7 +15,7 @@ use crate::typed::{ChangeError, Coordinator};
 use crate::version::Version;
 
 /// Limit for the amount that one node has added to a counter, in either direction. It keeps the sum of all totals within an `i128`.
-pub(crate) const MAX_AMOUNT: i128 = 1 << 96;
+const MAX_AMOUNT: i128 = 1 << 96;
 
 /// The metadata name of a total that has more than one increment. Its value names the first one.
 const SINCE: &str = "since";
@@ -63,7 +63,7 @@ impl Total {
     /// The total that a version is, if it is stored under this dot.
     pub(crate) fn of(dot: Dot, version: &Version) -> Option<Total> {
         let (tag, amount) = version.value.split_first()?;
-        let amount = checked_amount(amount)?;
+        let amount = decode_amount(amount)?;
         let birth = version.birth();
         let last = birth.map_or(dot, |birth| birth.dot);
         let meta = version.meta.first().map(|(name, text)| (&**name, &**text));
@@ -83,7 +83,7 @@ impl Total {
             last,
             author,
             amount,
-            includes_reset: matches!(author, Author::Reset(_)) || version.is_copy(),
+            includes_reset: matches!(author, Author::Reset(_)) || version.has_lineage(),
             end: version.expires,
         })
     }
@@ -136,7 +136,7 @@ impl Total {
         };
         let (origin, end) = (optional()?.map(Origin), optional()?);
         let (first, last) = (Dot::decode(reader)?, Dot::decode(reader)?);
-        let amount = value.last_chunk::<16>().and_then(|amount| checked_amount(amount));
+        let amount = value.last_chunk::<16>().and_then(|amount| decode_amount(amount));
         Ok(Total {
             origin,
             first,
@@ -191,7 +191,7 @@ impl Version {
         self.origins_in(RESET)
     }
 
-    /// The hexadecimal words of the metadata with this name.
+    /// The origins in the metadata with this name. Words that are not hexadecimal, such as [`WHOLE`], are skipped.
     pub(crate) fn origins_in(&self, name: &str) -> impl Iterator<Item = Origin> {
         let named = self.meta.iter().filter(move |(any, _)| any == name);
         let words = named.flat_map(|(_, words)| words.split(' '));
@@ -227,7 +227,7 @@ pub(crate) fn checked(amount: i128) -> Result<i128, ChangeError> {
     is_within.then_some(amount).ok_or(ChangeError::Overflow)
 }
 
-pub(crate) fn checked_amount(bytes: &[u8]) -> Option<i128> {
+pub(crate) fn decode_amount(bytes: &[u8]) -> Option<i128> {
     checked(i128::from_be_bytes(bytes.try_into().ok()?)).ok()
 }
 

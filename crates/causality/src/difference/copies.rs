@@ -2,22 +2,29 @@
 
 use std::collections::BTreeSet;
 
-use super::{Caution, Sides};
+use super::{Caution, Receiver, Sides};
 use crate::birth::{Birth, Origin};
+use crate::context::CausalContext;
 use crate::lineage::LastIncrement;
-use crate::linked::Export;
+use crate::linked::{Admitted, Export};
 use crate::object::{ConflictPolicy, Object};
 use crate::overlap::{Overlaps, Traced};
 use crate::total::Total;
-use crate::version::Version;
 
 impl Object {
     /// Whether the export of a counter has a copy that is not here, not even in an earlier state.
     pub fn lacks_copy(&self, export: &Export, own: Origin) -> bool {
-        let copies = export.versions.iter().filter(|(_, version)| version.is_copy());
+        let copies = export.versions.iter().filter(|(_, version)| version.has_lineage());
         let mut copies =
             copies.filter_map(|(birth, version)| Some(Total::of(birth.dot, version)?.in_bucket(birth.origin)));
         copies.any(|copy| !self.totals().any(|held| copy.includes(&held.total.in_bucket(own))))
+    }
+
+    /// Whether a merge would make readers leave out a total. No link may do that silently.
+    pub(super) fn would_hide_total(&self, admitted: &Admitted, receiver: Receiver) -> bool {
+        let hidden = |object: &Object| object.hidden_totals(receiver.wall_ms);
+        has_secondhand_totals(self, &admitted.export, receiver)
+            && hidden(&self.if_merged(receiver.origin, admitted)) > hidden(self)
     }
 
     /// Whether the export has versions of an origin that has none here.
@@ -28,10 +35,21 @@ impl Object {
 }
 
 impl Export {
-    /// See [`Version::note_sources`].
+    /// Whether it has a copy of increments that were made in the bucket `own`, and that are not among the `known` dots.
+    pub fn copies_unknown_increments(&self, own: Origin, known: &CausalContext) -> bool {
+        let is_unknown = |last: &LastIncrement| last.origin == own && !known.contains(last.dot);
+        self.versions
+            .iter()
+            .any(|(_, version)| version.taken_from().increments().any(is_unknown))
+    }
+
+    /// Records in each copy which sources of the receiver it includes.
     pub(super) fn note_sources(&mut self, caution: &Caution) {
-        for (_, copy) in self.versions.iter_mut().filter(|(_, version)| version.is_copy()) {
-            copy.note_sources(caution.other_sources.iter().chain(&caution.former_sources).copied());
+        for (_, copy) in self.versions.iter_mut().filter(|(_, version)| version.has_lineage()) {
+            copy.note_sources(
+                copy.taken_from()
+                    .among(caution.other_sources.iter().chain(&caution.former_sources)),
+            );
         }
     }
 }
@@ -39,9 +57,7 @@ impl Export {
 impl Sides<'_> {
     /// The totals here that have increments in common with a total of the source.
     pub(super) fn copied_totals(&self) -> BTreeSet<Birth> {
-        let here = self.here.versions().iter().map(|(_, version)| version);
-        let mut versions = here.chain(self.live_there().map(|(_, version)| version));
-        if self.receiver.policy != ConflictPolicy::Counter || !versions.any(|version| version.is_copy()) {
+        if !has_secondhand_totals(self.here, self.there, self.receiver) {
             return BTreeSet::new();
         }
         let (own, there) = (self.receiver.origin, self.there.as_object());
@@ -68,20 +84,22 @@ impl Sides<'_> {
         });
         ours.iter().map(birth).collect()
     }
-
-    /// Whether a version is the copy of increments that were made here, and that only owners which are away can have.
-    pub(super) fn copies_unknown_total(&self, version: &Version) -> bool {
-        let is_unknown =
-            |last: &LastIncrement| last.origin == self.receiver.origin && !self.here.context().contains(last.dot);
-        self.receiver.policy == ConflictPolicy::Counter && version.taken_from().increments().any(is_unknown)
-    }
 }
 
-/// Only the later of two competing resets counts. But that of one source must not take along what a hub's copy has of its other sources.
-fn supersedes_too_much(reset: &Traced<'_>, copy: &Traced<'_>) -> bool {
+/// Whether any total is a copy, or stands for those of other buckets. Most counters have none.
+fn has_secondhand_totals(here: &Object, there: &Export, receiver: Receiver) -> bool {
+    let versions = here.versions().iter().map(|(_, version)| version);
+    let mut versions = versions.chain(there.versions.iter().map(|(_, version)| version));
+    receiver.policy == ConflictPolicy::Counter
+        && versions.any(|version| version.has_lineage() || version.noted_sources().next().is_some())
+}
+
+/// Only the later of two competing resets counts. But that of one source must not take along what a hub's reset has of its other sources.
+fn supersedes_too_much(of_source: &Traced<'_>, of_hub: &Traced<'_>) -> bool {
     let rank = |traced: &Traced<'_>| traced.held.version.rank(traced.held.dot);
-    let mut sources = copy.held.version.sharers().skip(1);
-    reset.competes_with(copy)
-        && rank(reset) > rank(copy)
-        && sources.any(|source| copy.taken_from.names(source) && !reset.follows(source))
+    let is_other = |source| source != of_hub.origin && !of_source.follows(source);
+    of_source.competes_with(of_hub)
+        && rank(of_source) > rank(of_hub)
+        && !of_source.follows(of_hub.origin)
+        && of_hub.held.version.noted_sources().any(is_other)
 }

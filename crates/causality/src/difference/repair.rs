@@ -23,11 +23,8 @@ impl Sides<'_> {
         // Another link brings these totals, and would not notice that they are gone.
         let is_followed = |stray: &Stray<(Dot, &Version)>| {
             let (_, version) = stray.version;
-            // A copy stands for the totals that its import has replaced.
-            let replaced = version.sharers().filter(|sharer| version.taken_from().names(*sharer));
-            let mut origins = replaced.chain([stray.birth.origin]);
-            stray.why == Difference::Uncountable
-                && origins.any(|origin| self.caution.other_sources.contains(&origin) && self.is_third(origin))
+            let mut origins = version.noted_sources().chain([stray.birth.origin]);
+            stray.why == Difference::Uncountable && origins.any(|origin| self.comes_by_other_link(origin))
         };
         if only_here.iter().any(is_followed) {
             return Err(Difference::Uncountable);
@@ -36,7 +33,7 @@ impl Sides<'_> {
         let drops_copy_of = |origin| {
             only_here
                 .iter()
-                .any(|stray| stray.birth.origin == origin && stray.version.1.is_copy())
+                .any(|stray| stray.birth.origin == origin && stray.version.1.has_lineage())
         };
         // A deduction that has had no effect so far would hide a total that comes back.
         let deductions = self.here.born(own).filter(|(dot, birth, version)| {
@@ -150,11 +147,13 @@ impl Sides<'_> {
         };
         let mut totals = self.live_there().filter(|(_, version)| !version.is_deduction());
         // An import may have brought the lost increments back.
-        let is_reset = |birth: Birth, version| Total::of(birth.dot, version).is_some_and(|total| total.includes_reset);
+        let includes_reset =
+            |birth: Birth, version| Total::of(birth.dot, version).is_some_and(|total| total.includes_reset);
         // A strong bucket goes on from an earlier state of the lost total at once.
         let is_continued = self.totals_there().any(|there| there.includes(total));
         (is_continued
-            || totals.any(|(birth, version)| overlaps(birth) || (is_reset(birth, version) && !self.is_held(birth))))
+            || totals
+                .any(|(birth, version)| overlaps(birth) || (includes_reset(birth, version) && !self.is_held(birth))))
             && !planted(Mutant::LostTotalCountsTwice)
     }
 }

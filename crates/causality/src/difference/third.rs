@@ -1,6 +1,6 @@
 //! Judges the versions that neither the bucket nor its source has written. A source may lack them without having lost or deleted them.
 
-use super::{Demand, Sides};
+use super::{Caution, Demand, Sides};
 use crate::birth::{Birth, Origin};
 use crate::dot::Dot;
 use crate::version::Version;
@@ -9,6 +9,20 @@ impl Sides<'_> {
     pub(super) fn is_third(&self, origin: Origin) -> bool {
         let mut both = self.caution.source.into_iter().chain([self.receiver.origin]);
         !both.any(|side| origin.stems_from(side))
+    }
+
+    /// Whether another link reads this origin, or may bring its writes from a cluster in between.
+    pub(super) fn comes_by_other_link(&self, origin: Origin) -> bool {
+        let Caution {
+            other_sources,
+            former_sources,
+            ..
+        } = self.caution;
+        let mut explained = self.there.origins().chain(former_sources.iter().copied());
+        let may_be_relayed = !other_sources.is_empty()
+            && !explained.any(|known| origin.stems_from(known))
+            && !self.there.replaced.has_ever_withdrawn_from(origin);
+        self.is_third(origin) && (other_sources.contains(&origin) || may_be_relayed)
     }
 
     /// Whether the source has had a version that it lacks now, and may have forgotten its delete.

@@ -148,12 +148,41 @@ fn an_import_counts_once_if_another_owner_merges_its_original_at_the_same_time()
 }
 
 #[test]
-fn a_copy_waits_for_the_owners_that_have_its_original() {
-    let [mut away, mut merging, mut source] = [(1, 1), (1, 2), (2, 1)].map(|(of, node)| Node::new(of, node));
+fn a_copy_shows_that_another_owner_has_its_original() {
+    let [mut away, merging, mut source] = [(1, 1), (1, 2), (2, 1)].map(|(of, node)| Node::new(of, node));
     away.add(100);
     source.import(&away, 1);
-    assert!(!merging.hear(&source));
-    away.delete();
-    assert!(merging.hear(&away) && merging.hear(&source));
-    assert_eq!(merging.value(), 100);
+    let export = source.object.export(source.cluster, away.cluster);
+    let must_ask = |owner: Node| export.copies_unknown_increments(owner.cluster, owner.object.context());
+    assert_eq!([away, merging].map(must_ask), [false, true]);
+}
+
+#[test]
+fn no_link_makes_readers_hide_a_total_that_has_counted() {
+    let [mut stock, mut north, mut south, mut relay, mut hub] = [1, 2, 3, 4, 5].map(|cluster| Node::new(cluster, 1));
+    stock.add(100);
+    for shop in [&mut north, &mut south] {
+        shop.import(&stock, 1);
+        hub.hear(shop);
+    }
+    relay.hear(&stock);
+    relay.delete();
+    assert_eq!((hub.hear(&relay), hub.value()), (false, 200));
+}
+
+#[test]
+fn a_repair_keeps_what_another_link_relays() {
+    let [mut far, mut relay, mut importer, mut hub] = [1, 2, 3, 4].map(|cluster| Node::new(cluster, 1));
+    far.add(100);
+    importer.import(&far, 2);
+    far.add(50);
+    assert!(relay.hear(&far) && hub.hear(&relay));
+    let repair = Caution {
+        other_sources: vec![relay.cluster],
+        ..wary(&importer, Demand::SourceIntact, Some(Keep::Source))
+    };
+    assert_eq!(hub.follow(&importer, &repair), Err(Difference::Uncountable));
+    hub.sharers.extend([far.cluster, relay.cluster, importer.cluster]);
+    hub.change(&Change::Reset(150, Lineage::default()), 1);
+    assert_eq!(hub.follow(&importer, &repair), Err(Difference::Uncountable));
 }

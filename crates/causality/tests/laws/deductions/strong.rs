@@ -1,4 +1,4 @@
-//! The follower of a strong counter deletes and resets it like any other.
+//! Deletes and resets at the follower of a strong counter.
 
 use annulus_causality::{Change, ConflictPolicy, Demand, Difference, Keep, Lineage, Timestamp, Version};
 use proptest::collection::vec;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use annulus_causality::{
     Admitted, Caution, ConflictPolicy, Demand, Export, Merge, MergeEffect, Object, Origin, Receiver,
 };
-use annulus_coordinator::{Answer, Failure};
+use annulus_coordinator::{Answer, Counted, Failure};
 use annulus_protocol::{Delta, DeltaKind};
 use annulus_ring::Address;
 
@@ -61,6 +61,12 @@ impl Requests {
         if merge.found.is_none()
             && (is_behind || merge.caution.needs_other_owners() || may_be_deleted() || may_meet_copy())
         {
+            let mut options = options;
+            if brings_copy && merge.export.copies_unknown_increments(own, known.context()) {
+                // The original may be only in a region that is away.
+                options.r = u8::try_from(cluster.owner_count(address.partition)).unwrap_or(u8::MAX);
+                options.reads = Counted::All;
+            }
             let read = NewRead {
                 address,
                 options,

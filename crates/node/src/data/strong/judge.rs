@@ -198,7 +198,7 @@ type Written = Option<Option<Version>>;
 /// The origin of a bucket, if its keys are counters.
 pub(super) fn counted_in(cluster: &Cluster, config: &BucketConfig, bucket: &Bucket) -> Option<Origin> {
     let has_counters = config.conflicts == ConflictPolicy::Counter;
-    has_counters.then(|| origin(cluster, bucket, config.placement).ok())?
+    has_counters.then(|| origin(cluster, bucket, config.placement).unwrap_or(Origin::NOBODY))
 }
 
 /// The result of a `get` that has found this version.

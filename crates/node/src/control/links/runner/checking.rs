@@ -166,7 +166,7 @@ impl Runner {
                 Difference::OfThirdCluster => "the source lacks a third cluster's value, which it has lost, withdrawn or never had",
                 Difference::Withdrawn => "a repair has withdrawn a third cluster's value, which the source has kept, and which may be deleted by now",
                 Difference::Undroppable => "the source lacks a third cluster's value that an earlier repair has brought back here",
-                Difference::Uncountable => "both sides may have counted the same increments, after a loss or an import, so they cannot be added up",
+                Difference::Uncountable => "both sides may have counted the same increments, after a loss, an import or a reset, so they cannot be added up",
                 Difference::Unproven => "the source has lost or deleted a value that this bucket has, and cannot prove which",
             };
             let (keep, effect) = match why {
