@@ -126,7 +126,13 @@ fn a_reset_at_a_source_does_not_take_along_what_a_hub_has_of_the_others() {
         hub.await_difference("south");
         hub.request(0, "DELETE", "/v1/kv/stock/0", &[], b"");
         hub.await_following("south");
-        hub.increment_all(1, 3);
-        hub.await_value("stock/0", Some("103"));
+        hub.request(0, "POST", "/v1/kv/stock/0?op=reset&to=103", &[], b"");
+        south.increment_all(1, 1);
+        hub.await_value("stock/0", Some("104"));
+        north.request(0, "POST", "/v1/kv/stock/0?op=reset&to=3", &[], b"");
+        hub.await_difference("north");
+        hub.request(0, "POST", "/v1/kv/stock/0?op=reset&to=104", &[], b"");
+        hub.await_following("north");
+        assert_eq!(hub.counts(1), ["104"]);
     }
 }

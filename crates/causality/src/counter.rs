@@ -19,7 +19,7 @@ use std::num::NonZeroI64;
 
 use annulus_mutants::{Mutant, planted};
 
-use crate::birth::Origin;
+use crate::birth::{Origin, Replaced};
 use crate::context::CausalContext;
 use crate::dot::{Actor, Dot};
 use crate::lineage::Lineage;
@@ -351,9 +351,7 @@ impl Object {
             end,
         };
         let mut version = total.version(coordinator, lineage);
-        if to != 0 {
-            version.note_sources(self.sources_of_reset(&replaced, lineage, coordinator));
-        }
+        version.note_sources(self.sources_of_reset(&replaced, lineage, coordinator));
         let mut contribution = self.remove_totals(&self.with_superseded_resets(replaced), coordinator);
         contribution.versions.push(version);
         Ok(contribution)
@@ -387,7 +385,7 @@ impl Object {
         Ok(contribution)
     }
 
-    /// The sources whose counts a reset replaces or copies.
+    /// The sources whose counts a reset replaces or copies. It may also make up for those that were deleted before.
     fn sources_of_reset(
         &self,
         replaced: &CausalContext,
@@ -397,6 +395,7 @@ impl Object {
         let totals = self.totals().filter(|held| replaced.contains(held.dot));
         let of_totals = totals.flat_map(|held| held.version.noted_sources().chain(held.total.origin));
         of_totals
+            .chain(self.replaced().into_iter().flat_map(Replaced::origins_abroad))
             .chain(lineage.among(coordinator.sharers.iter().skip(1)))
             .collect()
     }

@@ -368,24 +368,14 @@ impl<'a> Sides<'a> {
             is_ours(total) && !self.there.has_live(own, birth) && !self.there.has_dead(own, birth)
         };
         let is_unknown_here = |total: &Total| {
-            let is_known = |origin| {
-                self.here.has_replaced(Birth {
-                    origin,
-                    dot: total.last,
-                }) || self.here.totals().any(|held| total.includes(&held.total))
-                    || (total.includes_reset && self.here.deductions().any(|(_, deleted)| total.includes(&deleted)))
-            };
-            total.origin.is_some_and(|origin| origin != own && !is_known(origin))
+            total.origin.is_some_and(|origin| origin != own)
+                && !self.here.totals().any(|held| total.includes(&held.total))
         };
-        let totals = |object: &Object| {
-            object
-                .live_totals(wall_ms)
-                .into_iter()
-                .map(|held| held.total)
-                .collect::<Vec<_>>()
-        };
-        let (mut ours, mut theirs) = (totals(self.here), totals(&self.there.as_object()));
-        ours.retain(is_unknown_there);
+        let totals = |object: &Object| Vec::from_iter(object.live_totals(wall_ms).into_iter().map(|held| held.total));
+        // What a reset or a delete here cancels cannot count twice.
+        let merged = self.here.if_merged(own, &self.there.clone().into());
+        let (mut ours, mut theirs) = (totals(self.here), totals(&merged));
+        ours.retain(|total| is_unknown_there(total) && !(total.is_reset() && total.amount == 0));
         theirs.retain(is_unknown_here);
         // Between the source and a third cluster, even a reset in a linked bucket may be an import.
         let is_of_third = ours.iter().any(|total| self.is_third(self.birth_of(total).origin));

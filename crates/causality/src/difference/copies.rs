@@ -79,10 +79,27 @@ impl Sides<'_> {
                 .iter()
                 .filter(|theirs| may_have_raced || !self.is_held(birth(theirs)));
             judged.any(|theirs| {
-                overlaps.between(ours, theirs) || supersedes_too_much(ours, theirs) || supersedes_too_much(theirs, ours)
+                overlaps.between(ours, theirs)
+                    || self.supersedes_too_much(ours, theirs)
+                    || self.supersedes_too_much(theirs, ours)
             })
         });
         ours.iter().map(birth).collect()
+    }
+
+    /// Only the later of two competing resets counts. But that of one source must not take along what a hub's reset has of its other sources.
+    fn supersedes_too_much(&self, of_source: &Traced<'_>, of_hub: &Traced<'_>) -> bool {
+        let rank = |traced: &Traced<'_>| traced.held.version.rank(traced.held.dot);
+        // For example, the old primary of a promoted source.
+        let is_predecessor = |source| {
+            of_source.held.version.noted_sources().any(|noted| noted == source) && !self.comes_by_other_link(source)
+        };
+        let is_other = |source| source != of_hub.origin && !of_source.follows(source) && !is_predecessor(source);
+        of_source.competes_with(of_hub)
+            && rank(of_source) > rank(of_hub)
+            && !of_source.follows(of_hub.origin)
+            && of_hub.held.total.amount != 0
+            && of_hub.held.version.noted_sources().any(is_other)
     }
 }
 
@@ -92,14 +109,4 @@ fn has_secondhand_totals(here: &Object, there: &Export, receiver: Receiver) -> b
     let mut versions = versions.chain(there.versions.iter().map(|(_, version)| version));
     receiver.policy == ConflictPolicy::Counter
         && versions.any(|version| version.has_lineage() || version.noted_sources().next().is_some())
-}
-
-/// Only the later of two competing resets counts. But that of one source must not take along what a hub's reset has of its other sources.
-fn supersedes_too_much(of_source: &Traced<'_>, of_hub: &Traced<'_>) -> bool {
-    let rank = |traced: &Traced<'_>| traced.held.version.rank(traced.held.dot);
-    let is_other = |source| source != of_hub.origin && !of_source.follows(source);
-    of_source.competes_with(of_hub)
-        && rank(of_source) > rank(of_hub)
-        && !of_source.follows(of_hub.origin)
-        && of_hub.held.version.noted_sources().any(is_other)
 }

@@ -122,7 +122,23 @@ fn an_import_at_one_source_does_not_supersede_what_a_hub_has_imported_of_another
     };
     assert_eq!(hub.follow(&north, &repair), Err(Difference::Uncountable));
     hub.change(&Change::Reset(110, Lineage::default()), 3);
-    assert_eq!((hub.hear(&north), hub.value()), (true, 110));
+    let review = Caution { keep: None, ..repair };
+    assert_eq!((hub.follow(&north, &review), hub.value()), (Ok(()), 110));
+    hub.delete();
+    hub.change(&Change::Reset(110, Lineage::default()), 4);
+    north.import(&north.clone(), 5);
+    assert!(!hub.hear(&north));
+}
+
+#[test]
+fn the_reset_of_a_promoted_source_speaks_for_its_old_primary() {
+    let [mut old, mut promoted, mut follower] = [1, 2, 3].map(|cluster| Node::new(cluster, 1));
+    old.add(100);
+    assert!(promoted.hear(&old) && follower.hear(&promoted));
+    follower.sharers.push(promoted.cluster);
+    follower.change(&Change::Reset(50, Lineage::default()), 1);
+    promoted.change(&Change::Reset(7, Lineage::default()), 2);
+    assert_eq!((follower.hear(&promoted), follower.value()), (true, 7));
 }
 
 #[test]
