@@ -83,6 +83,20 @@ fn a_confirmation_for_an_earlier_incarnation_deletes_no_hint() {
 }
 
 #[test]
+fn a_write_fails_over_if_only_its_first_owner_lacks_a_quorum() {
+    let mut world = World::formed(4);
+    let (owners, fallbacks) = world.preference("k");
+    world.cut(owners[0], owners[1]);
+    world.cut(owners[0], owners[2]);
+    let options = Options {
+        mode: Some(Mode::Strict),
+        ..Options::default()
+    };
+    world.put(fallbacks[0], "k", "v", None, options).unwrap();
+    assert_eq!(values(&world.get(owners[2], "k", options).unwrap()), ["v"]);
+}
+
+#[test]
 fn a_failed_failover_does_not_hide_a_successful_write() {
     let mut world = World::formed(4);
     let (owners, fallbacks) = world.preference("k");

@@ -73,6 +73,15 @@ impl ForwardWork {
         self.outcome() == Outcome::Unknown && wrote_nothing(reply)
     }
 
+    /// Whether a coordinator has done nothing for lack of a quorum, although the remaining candidates would make one. It may still be connecting to them.
+    fn has_quorum_elsewhere(&self, reply: &Reply, is_reachable: impl Fn(NodeId) -> bool) -> bool {
+        let Err(Failure::QuorumUnreachable { required, .. }) = reply else {
+            return false;
+        };
+        let reachable = self.candidates.iter().filter(|&&node| is_reachable(node)).count();
+        self.attempts.are_resolved() && !self.attempts.may_have_written() && reachable >= usize::from(*required).max(1)
+    }
+
     /// Whether the request is a DELETE.
     fn deletes(&self) -> bool {
         matches!(self.request.operation, Operation::Write { value: None, .. })
@@ -314,6 +323,9 @@ impl Requests {
         }
         let others = !work.candidates.is_empty() || work.attempts.any_pending();
         match reply {
+            Some(reply) if work.has_quorum_elsewhere(&reply, |node| cx.cluster.is_reachable(node)) => {
+                self.forward_to_next(cx, task);
+            }
             Some(reply) if !(work.may_be_wrong(&reply) || others && is_refusal(&reply)) => {
                 self.latency.observe(from, task.started, cx.cluster.now());
                 self.end_forward(cx, task, reply);
