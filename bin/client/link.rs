@@ -89,6 +89,9 @@ pub(crate) struct Add {
     /// Refuse clients' writes to the bucket until it is promoted
     #[arg(long)]
     standby: bool,
+    /// Add counters from old archives to what other clusters have counted, instead of stopping; a copy of those counts would count twice
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    trust_imports: Option<bool>,
     /// Exit with 1 if the link is failing, or leaves buckets out; it stays all the same
     #[arg(long)]
     check: bool,
@@ -195,6 +198,7 @@ impl Add {
             from: self.from,
             bucket: self.bucket.unwrap_or_else(|| ALL_BUCKETS.to_owned()),
             accounts: self.accounts.then_some(true),
+            trust_imports: self.trust_imports,
             source_bucket: self.source_bucket,
             standby: self.standby.then_some(true),
             token: self.source_token_file.as_deref().map(read_text).transpose()?,
@@ -228,7 +232,7 @@ impl Add {
         }
         if is_new && let Ok(Some(bucket)) = hub_of_counters(&client, &link).await {
             eprintln!(
-                "annulus: bucket {bucket} has several sources now; a counter may count twice if it was copied between them with an old archive, or by a program; see \"A hub\" in docs/links.md"
+                "annulus: bucket {bucket} has several sources now; a counter may count twice if a program or an earlier version of this command has copied it between them; see \"A hub\" in docs/links.md"
             );
         }
         let has_no_answer = (self.check && link.source_cluster.is_none()).then_some("its source has not answered");
@@ -267,7 +271,7 @@ fn check_complete(link: &Shown) -> Result<(), Failure> {
 }
 
 /// The links of other clusters that follow a bucket, by the names of their consumers. For all buckets, one consumer stands for each cluster.
-pub(super) async fn followers(client: &Client, bucket: &str) -> Result<Vec<String>, Failure> {
+async fn followers(client: &Client, bucket: &str) -> Result<Vec<String>, Failure> {
     let mut links = client.consumers().await?;
     links.retain(|consumer| consumer.name.starts_with(LINK_CONSUMER_PREFIX));
     if bucket == ALL_BUCKETS {
@@ -319,7 +323,7 @@ async fn other_sources(client: &Client, link: &Shown) -> Result<Vec<Shown>, Fail
     Ok(links)
 }
 
-/// A bucket in which this link and another one bring counters. No node can know whether one source has imported what the other has counted.
+/// A bucket in which this link and another one bring counters. No node can know whether a program has copied counts from one source to the other.
 async fn hub_of_counters(client: &Client, link: &Shown) -> Result<Option<String>, Failure> {
     let others = other_sources(client, link).await?;
     if others.is_empty() {
@@ -332,10 +336,14 @@ async fn hub_of_counters(client: &Client, link: &Shown) -> Result<Option<String>
     Ok(counters.find(|bucket| link.concerns(bucket) && others.iter().any(|other| other.concerns(bucket))))
 }
 
-/// Whether a bucket has keys, although it neither follows another cluster nor is followed by one.
-async fn has_unlinked_keys(client: &Client, bucket: &str) -> Result<bool, Failure> {
+/// Whether a bucket follows another cluster, or is followed by one.
+pub(super) async fn is_linked(client: &Client, bucket: &str) -> Result<bool, Failure> {
     let follows = client.links().await?.iter().any(|link| link.concerns(bucket));
-    if follows || !followers(client, bucket).await?.is_empty() {
+    Ok(follows || !followers(client, bucket).await?.is_empty())
+}
+
+async fn has_unlinked_keys(client: &Client, bucket: &str) -> Result<bool, Failure> {
+    if is_linked(client, bucket).await? {
         return Ok(false);
     }
     let names = match bucket {
@@ -465,7 +473,13 @@ fn show(links: &[Shown]) -> Result<(), Failure> {
         let covered = link
             .buckets
             .map(|buckets| format!("buckets that it follows: {buckets}{accounts}"));
-        for text in covered.iter().chain(&link.error).chain(&link.warning).chain(&task) {
+        let trust = link
+            .trust_imports
+            .then(|| "it adds up counters of unknown origin (--trust-imports)".to_owned());
+        for text in [&covered, &trust, &link.error, &link.warning, &task]
+            .into_iter()
+            .flatten()
+        {
             output::line(format!("{}: {text}", link.name))?;
         }
     }

@@ -15,7 +15,7 @@ use crate::{
     client::{
         bucket::{declaration_of, is_strong},
         failure::Failure,
-        link::followers,
+        link::is_linked,
         output,
         report::Report,
     },
@@ -92,7 +92,7 @@ impl Plan {
             let conflicts = conflicts_of(declaration);
             if conflicts == Conflicts::Counter {
                 bucket.check_resets(client).await?;
-                bucket.warn_of_hubs(client).await;
+                bucket.warn_of_links(client).await;
             }
             let target = Target {
                 conflicts,
@@ -195,14 +195,12 @@ fn wanted<'a>(archive: Inventory<'a>, selection: &'a Selection) -> Result<Vec<Ar
 }
 
 impl Archived<'_> {
-    /// Only a lineage lets a hub tell a copy from a count of its own. `link add` warns of links that come later. An account that may not
-    /// list the followers gets the warning too.
-    async fn warn_of_hubs(&self, client: &Client) {
-        let lacks_lineage = self.needs.is_some_and(|needs| needs.lacks_lineage);
-        if lacks_lineage && !followers(client, self.name).await.is_ok_and(|all| all.is_empty()) {
+    /// An account that may not see links and followers gets the warning too.
+    async fn warn_of_links(&self, client: &Client) {
+        if self.needs.is_some_and(|needs| needs.lacks_lineage) && is_linked(client, self.name).await.unwrap_or(true) {
             eprintln!(
-                "warning: bucket {}: these counters have no lineage, so a hub that follows both this cluster and their original one \
-                 counts them twice; see \"A hub\" in docs/links.md",
+                "warning: bucket {}: the archive does not say where its counters were counted, so a link stops before it adds them to \
+                 those of another cluster; see \"Counters of unknown origin\" in docs/links.md",
                 self.name
             );
         }

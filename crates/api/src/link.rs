@@ -29,6 +29,9 @@ pub struct LinkSettings {
     /// Whether a link for all buckets also copies accounts, so that their tokens work here. By default, a new link does not, and an existing one stays as it is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub accounts: Option<bool>,
+    /// Whether the link adds imported counters of unknown origin to what other clusters have counted. By default, a new link stops at them, and an existing one stays as it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trust_imports: Option<bool>,
     /// The token of an account at the source that may read the bucket, or of an administrator for all buckets. An existing link keeps its own if `from` stays the same.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schemars(extend("writeOnly" = true)))]
@@ -47,6 +50,7 @@ impl fmt::Debug for LinkSettings {
             .field("source_bucket", &self.source_bucket)
             .field("standby", &self.standby)
             .field("accounts", &self.accounts)
+            .field("trust_imports", &self.trust_imports)
             .finish_non_exhaustive()
     }
 }
@@ -89,6 +93,9 @@ pub struct Link {
     /// Whether it copies accounts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accounts: bool,
+    /// Whether it adds imported counters of unknown origin to what other clusters have counted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub trust_imports: bool,
     /// For `*`: how many buckets it follows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub buckets: Option<u64>,

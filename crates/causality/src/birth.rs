@@ -15,6 +15,8 @@ impl Origin {
     pub const NOBODY: Origin = Origin(u64::MAX);
     /// No bucket has this one either. See [`Replaced::withdraw`].
     pub(crate) const WITHDRAWN: Origin = Origin(u64::MAX - 1);
+    /// Nor this one. See [`Lineage::UNKNOWN`](crate::Lineage::UNKNOWN).
+    pub(crate) const UNKNOWN: Origin = Origin(u64::MAX - 2);
 
     /// Whether this is `bucket`, or the origin of [copies](Birth::of_copy) of its versions.
     pub(crate) fn stems_from(self, bucket: Origin) -> bool {

@@ -31,6 +31,8 @@ pub struct Caution {
     pub is_standby: bool,
     /// Whether the bucket has no other link.
     pub is_only_link: bool,
+    /// Whether an operator has said that no [copy of unknown origin](crate::Lineage::UNKNOWN) includes what the other side has counted.
+    pub trusts_imports: bool,
     /// The origins that its other links read directly.
     pub other_sources: Vec<Origin>,
     /// The origins that only removed links have brought.
@@ -108,6 +110,8 @@ pub enum Difference {
     Withdrawn,
     /// Both sides have totals of a counter that may include the same increments.
     Uncountable,
+    /// One side has the copy of a counter, and nobody knows whether that includes what the other side has counted.
+    UnknownCopy,
     /// Only a closed span says that the source has replaced a version that is here. Or its delete may be one that a repair has undone.
     Unproven,
 }
@@ -123,6 +127,13 @@ pub struct Receiver {
     pub wall_ms: u64,
     /// The last millisecond before the cluster has last lost data.
     pub before_loss_ms: u64,
+}
+
+impl Difference {
+    /// Whether increments may count twice if both sides are kept.
+    fn is_overlap(self) -> bool {
+        matches!(self, Difference::Uncountable | Difference::UnknownCopy)
+    }
 }
 
 impl Caution {
@@ -267,11 +278,10 @@ impl<'a> Sides<'a> {
             let is_expected = caution.demand == Demand::Equal
                 || (caution.demand > Demand::Nothing && caution.source == Some(birth.origin))
                 || caution.past_there.includes(birth, version);
-            if copied.contains(&birth)
-                || (own_count_twice && birth.origin == own)
-                || (third_count_twice && self.may_share_import(birth))
-            {
+            if (own_count_twice && birth.origin == own) || (third_count_twice && self.may_share_import(birth)) {
                 Some(Difference::Uncountable)
+            } else if let Some(why) = copied.get(&birth) {
+                Some(*why)
             } else if !is_expected && !self.is_orphaned(dot, birth) {
                 None
             } else if birth.origin == own {

@@ -18,7 +18,7 @@ const TAKEN_FROM: &str = "taken-from";
 /// The metadata name of the [sources](Version::note_sources) of a reset.
 const SOURCES: &str = "sources";
 
-/// A longer lineage is replaced by one that has only [`ANY`], so that it fits in a URL.
+/// A longer lineage is replaced by one that names [`ANY`], so that it fits in a URL.
 const MAX_TOTALS: usize = 64;
 
 /// Stands for every bucket.
@@ -57,6 +57,11 @@ impl LastIncrement {
         ),
     };
 
+    const UNKNOWN: LastIncrement = LastIncrement {
+        origin: Origin::UNKNOWN,
+        ..LastIncrement::ANYWHERE
+    };
+
     /// Whether it may have been made in this bucket.
     pub(crate) fn is_in(&self, bucket: Origin) -> bool {
         self.origin == ANY || self.origin.stems_from(bucket)
@@ -64,11 +69,15 @@ impl LastIncrement {
 }
 
 impl Lineage {
+    /// The lineage of a copy that does not say where it was counted, as text. Copies of that copy inherit it.
+    pub const UNKNOWN: &str = "unknown";
+
     fn of(increments: impl IntoIterator<Item = LastIncrement>) -> Lineage {
         let mut latest_first = Vec::from_iter(BTreeSet::from_iter(increments).into_iter().rev());
         latest_first.dedup_by_key(|last| (last.expires, last.origin, last.dot.actor.node));
         if latest_first.len() > MAX_TOTALS {
-            return Lineage([LastIncrement::ANYWHERE].into());
+            latest_first.retain(|last| *last == LastIncrement::UNKNOWN);
+            latest_first.insert(0, LastIncrement::ANYWHERE);
         }
         Lineage(latest_first.into_iter().rev().collect())
     }
@@ -87,6 +96,9 @@ impl Lineage {
     /// Reads what `to_string` has written, unless that is empty.
     pub fn parse(text: &str) -> Option<Lineage> {
         let last = |text: &str| {
+            if text == Lineage::UNKNOWN {
+                return Some(LastIncrement::UNKNOWN);
+            }
             let numbers: Option<Vec<u64>> = text.split('.').map(|hex| u64::from_str_radix(hex, 16).ok()).collect();
             let [origin, node, incarnation, counter @ (1..), expires @ (0 | 1)] = numbers?[..] else {
                 return None;
@@ -137,6 +149,11 @@ impl Lineage {
         self.0.is_empty()
     }
 
+    /// Whether a part of the number has an [unknown](Lineage::UNKNOWN) origin.
+    pub(crate) fn is_unknown(&self) -> bool {
+        self.0.contains(&LastIncrement::UNKNOWN)
+    }
+
     /// Those of these buckets that it names for certain.
     pub(crate) fn among<'a>(&self, buckets: impl IntoIterator<Item = &'a Origin>) -> Vec<Origin> {
         let buckets = buckets.into_iter().copied();
@@ -158,15 +175,21 @@ impl Lineage {
 
 impl fmt::Display for Lineage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, &LastIncrement { expires, origin, dot }) in self.0.iter().enumerate() {
-            let (separator, Actor { node, incarnation }) = (if at == 0 { "" } else { "-" }, dot.actor);
-            let (origin, counter, expires) = (origin.0, dot.counter, u8::from(expires));
-            write!(
-                f,
-                "{separator}{origin:x}.{node:x}.{incarnation:x}.{counter:x}.{expires}"
-            )?;
+        for (at, last) in self.0.iter().enumerate() {
+            write!(f, "{}{last}", if at == 0 { "" } else { "-" })?;
         }
         Ok(())
+    }
+}
+
+impl fmt::Display for LastIncrement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == LastIncrement::UNKNOWN {
+            return f.write_str(Lineage::UNKNOWN);
+        }
+        let Actor { node, incarnation } = self.dot.actor;
+        let (origin, counter, expires) = (self.origin.0, self.dot.counter, u8::from(self.expires));
+        write!(f, "{origin:x}.{node:x}.{incarnation:x}.{counter:x}.{expires}")
     }
 }
 

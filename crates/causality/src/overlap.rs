@@ -36,6 +36,12 @@ impl Traced<'_> {
         self.held.total.is_reset() && other.held.total.is_reset() && are_linked && !self.origin.stems_from(other.origin)
     }
 
+    /// Whether these are totals of two buckets, and neither supersedes the other.
+    pub(crate) fn adds_to(&self, other: &Traced<'_>) -> bool {
+        let is_same_bucket = self.held.total.origin == other.held.total.origin || self.origin.stems_from(other.origin);
+        !is_same_bucket && !self.competes_with(other)
+    }
+
     /// Whether this is the reset of one part, and was meant to leave the other total as it is.
     fn spares(&self, other: &Traced<'_>) -> bool {
         matches!(self.held.total.author, Author::Reset(scope) if !scope.is_whole)
@@ -70,8 +76,7 @@ impl Overlaps<'_> {
 
     /// Whether one total is a copy of the other, or both are copies from a source.
     pub(crate) fn between(&self, one: &Traced<'_>, other: &Traced<'_>) -> bool {
-        let is_same_bucket = one.held.total.origin == other.held.total.origin || one.origin.stems_from(other.origin);
-        if is_same_bucket || one.competes_with(other) || planted(Mutant::CopyAddedToOriginal) {
+        if !one.adds_to(other) || planted(Mutant::CopyAddedToOriginal) {
             return false;
         }
         let repeats = |copy: &Traced<'_>, original| {

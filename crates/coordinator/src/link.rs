@@ -105,6 +105,8 @@ pub struct Link {
     pub covers: Covers,
     /// Whether it copies the source's accounts. Only one that covers a cluster can.
     pub accounts: bool,
+    /// See [`Caution::trusts_imports`](annulus_causality::Caution::trusts_imports).
+    pub trusts_imports: bool,
     /// Whether clients may write.
     pub role: LinkRole,
     /// For a standby: the version since which its buckets have refused writes without a break, by this link or earlier ones. `None` if a node
@@ -179,6 +181,8 @@ pub struct LinkSpec {
     pub covers: Covers,
     /// See [`Link::accounts`]. `None` leaves an existing link as it is.
     pub accounts: Option<bool>,
+    /// See [`Link::trusts_imports`]. `None` leaves an existing link as it is.
+    pub trusts_imports: Option<bool>,
     /// `None` leaves an existing link as it is, so that nobody promotes a standby by changing its addresses.
     pub is_standby: Option<bool>,
     /// An existing link keeps those that are missing here. It keeps its token only if its addresses or its authority stay the same.
@@ -272,6 +276,8 @@ pub struct LinkView {
     pub covers: Covers,
     /// See [`Link::accounts`].
     pub accounts: bool,
+    /// See [`Link::trusts_imports`].
+    pub trusts_imports: bool,
     /// If it covers a cluster: how many buckets it follows.
     pub buckets: Option<u64>,
     /// If it covers a cluster: the buckets that it cannot follow, because they are strong on either side.

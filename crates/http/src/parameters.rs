@@ -180,7 +180,12 @@ pub(crate) fn lineage(given: Given<'_>) -> Result<Lineage, Problem> {
         return Ok(Lineage::default());
     };
     let parsed = Lineage::parse(&text("lineage", &given)?);
-    parsed.ok_or_else(|| invalid("lineage", "it must be the `lineage` of a read with siblings=exact"))
+    parsed.ok_or_else(|| {
+        invalid(
+            "lineage",
+            "it must be the `lineage` of a read with siblings=exact, or `unknown`",
+        )
+    })
 }
 
 /// The value of a parameter, if the client gave one.

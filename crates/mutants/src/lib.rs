@@ -213,6 +213,8 @@ mutants! {
     StrongTotalBeginsAnew,
     /// A hub adds an imported counter to its original.
     CopyAddedToOriginal,
+    /// A hub adds up a copy of unknown origin, although no operator has allowed that.
+    UnknownCopyTrusted,
     /// A repair brings back a lost value whose key a client has deleted since.
     DeleteMissesLostValue,
     /// A delete of a counter leaves no deduction for a total that another node may add to.

@@ -396,7 +396,14 @@ fn link(source: usize, bucket: &str, is_standby: Option<bool>) -> Request {
 
 /// Makes a bucket follow one that may have another name.
 fn link_into(bucket: &str, (source, source_bucket): (usize, &str), is_standby: Option<bool>) -> Request {
-    let spec = LinkSpec {
+    put_link(
+        (source, source_bucket),
+        link_spec(bucket, (source, source_bucket), is_standby),
+    )
+}
+
+fn link_spec(bucket: &str, (source, source_bucket): (usize, &str), is_standby: Option<bool>) -> LinkSpec {
+    LinkSpec {
         from: (0..3).map(|node| clusters::address(source, node)).collect(),
         covers: match bucket {
             ALL => Covers::Cluster,
@@ -406,9 +413,13 @@ fn link_into(bucket: &str, (source, source_bucket): (usize, &str), is_standby: O
             },
         },
         accounts: (bucket == ALL).then_some(true),
+        trusts_imports: None,
         is_standby,
         credentials: SourceCredentials::default(),
-    };
+    }
+}
+
+fn put_link((source, source_bucket): (usize, &str), spec: LinkSpec) -> Request {
     Request::Links(Box::new(LinkRequest::Put(link_name(source, source_bucket), spec)))
 }
 

@@ -1,8 +1,10 @@
 //! Finds a counter that would be added to its own copy, by the [lineage](crate::Lineage) that an import or a restore has given it.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use super::{Caution, Receiver, Sides};
+use annulus_mutants::{Mutant, planted};
+
+use super::{Caution, Difference, Receiver, Sides};
 use crate::birth::{Birth, Origin};
 use crate::context::CausalContext;
 use crate::lineage::LastIncrement;
@@ -35,12 +37,15 @@ impl Object {
 }
 
 impl Export {
-    /// Whether it has a copy of increments that were made in the bucket `own`, and that are not among the `known` dots.
-    pub fn copies_unknown_increments(&self, own: Origin, known: &CausalContext) -> bool {
-        let is_unknown = |last: &LastIncrement| last.origin == own && !known.contains(last.dot);
+    /// Whether it may have a copy of increments that were made in the bucket `own`, and that are not among the `seen` dots.
+    pub fn may_copy_unseen_increments(&self, own: Origin, seen: &CausalContext, caution: &Caution) -> bool {
+        let is_unseen = |last: &LastIncrement| match last.origin {
+            Origin::UNKNOWN => !caution.trusts_imports && !caution.is_standby,
+            origin => origin == own && !seen.contains(last.dot),
+        };
         self.versions
             .iter()
-            .any(|(_, version)| version.taken_from().increments().any(is_unknown))
+            .any(|(_, version)| version.taken_from().increments().any(is_unseen))
     }
 
     /// Records in each copy which sources of the receiver it includes.
@@ -55,10 +60,10 @@ impl Export {
 }
 
 impl Sides<'_> {
-    /// The totals here that have increments in common with a total of the source.
-    pub(super) fn copied_totals(&self) -> BTreeSet<Birth> {
+    /// The totals here that have increments in common with a total of the source, or may have.
+    pub(super) fn copied_totals(&self) -> BTreeMap<Birth, Difference> {
         if !has_secondhand_totals(self.here, self.there, self.receiver) {
-            return BTreeSet::new();
+            return BTreeMap::new();
         }
         let (own, there) = (self.receiver.origin, self.there.as_object());
         let deductions = self.here.deductions().chain(there.deductions());
@@ -66,25 +71,53 @@ impl Sides<'_> {
             own,
             deleted: &Vec::from_iter(deductions.map(|(_, total)| total)),
         };
-        let [mut ours, mut theirs] = [self.here, &there].map(|object| {
+        let [ours, mut theirs] = [self.here, &there].map(|object| {
             let totals = object.live_totals(self.receiver.wall_ms).into_iter();
             Vec::from_iter(totals.map(|held| overlaps.trace(held)))
         });
         let birth = |traced: &Traced<'_>| self.birth_of(&traced.held.total);
         theirs.retain(|theirs| theirs.origin != own && !self.here.has_replaced(birth(theirs)));
-        ours.retain(|ours| {
+        let why = |ours: &Traced<'_>| {
             // Another link or an import may have stored it at the same time as one of theirs, through another owner.
             let may_have_raced = self.is_third(ours.origin) || ours.held.total.is_reset();
             let mut judged = theirs
                 .iter()
                 .filter(|theirs| may_have_raced || !self.is_held(birth(theirs)));
-            judged.any(|theirs| {
+            let is_certain = judged.any(|theirs| {
                 overlaps.between(ours, theirs)
                     || self.supersedes_too_much(ours, theirs)
                     || self.supersedes_too_much(theirs, ours)
-            })
-        });
-        ours.iter().map(birth).collect()
+            });
+            if is_certain {
+                return Some(Difference::Uncountable);
+            }
+            let is_possible = theirs.iter().any(|theirs| self.meets_unknown_copy(ours, theirs));
+            is_possible.then_some(Difference::UnknownCopy)
+        };
+        ours.iter().filter_map(|ours| Some((birth(ours), why(ours)?))).collect()
+    }
+
+    /// Whether one total is a copy of unknown origin, and may include the other. It includes nothing that a bucket has counted or accepted while
+    /// it had the copy.
+    fn meets_unknown_copy(&self, ours: &Traced<'_>, theirs: &Traced<'_>) -> bool {
+        if self.caution.trusts_imports || !ours.adds_to(theirs) || planted(Mutant::UnknownCopyTrusted) {
+            return false;
+        }
+        let own = self.receiver.origin;
+        let is_state_of = |copy: &Traced<'_>, total: Total| {
+            let (copy, total) = (copy.held.total.in_bucket(own), total.in_bucket(own));
+            copy.includes(&total) || total.includes(&copy)
+        };
+        let is_new_there = || !self.totals_there().any(|total| is_state_of(ours, total));
+        let is_new_here = || !self.here.totals().any(|held| is_state_of(theirs, held.total));
+        // Two owners may have stored one each at the same time. In a mesh, the source would have counts of that origin too.
+        let may_have_raced = || {
+            self.caution.is_wary()
+                && self.is_third(ours.origin)
+                && self.totals_there().all(|total| total.origin != Some(ours.origin))
+        };
+        (ours.taken_from.is_unknown() && is_new_there())
+            || (theirs.taken_from.is_unknown() && (is_new_here() || may_have_raced()))
     }
 
     /// Only the later of two competing resets counts. But that of one source must not take along what a hub's reset has of its other sources.

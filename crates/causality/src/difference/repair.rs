@@ -21,13 +21,13 @@ impl Sides<'_> {
     ) -> Result<(), Difference> {
         let own = self.receiver.origin;
         // Another link brings these totals, and would not notice that they are gone.
-        let is_followed = |stray: &Stray<(Dot, &Version)>| {
+        let is_followed = |stray: &&Stray<(Dot, &Version)>| {
             let (_, version) = stray.version;
             let mut origins = version.noted_sources().chain([stray.birth.origin]);
-            stray.why == Difference::Uncountable && origins.any(|origin| self.comes_by_other_link(origin))
+            stray.why.is_overlap() && origins.any(|origin| self.comes_by_other_link(origin))
         };
-        if only_here.iter().any(is_followed) {
-            return Err(Difference::Uncountable);
+        if let Some(stray) = only_here.iter().find(is_followed) {
+            return Err(stray.why);
         }
         // An import has deducted the totals that its copy replaces.
         let drops_copy_of = |origin| {
@@ -77,8 +77,8 @@ impl Sides<'_> {
         only_there: &[Stray<()>],
         decided: &mut Admitted,
     ) -> Result<(), Difference> {
-        if only_here.iter().any(|stray| stray.why == Difference::Uncountable) {
-            return Err(Difference::Uncountable);
+        if let Some(stray) = only_here.iter().find(|stray| stray.why.is_overlap()) {
+            return Err(stray.why);
         }
         let is_lost = |stray: &&Stray<(Dot, &Version)>| {
             stray.why == Difference::Unproven

@@ -3,6 +3,7 @@
 
 mod copies;
 mod strong;
+mod unknown_copies;
 
 use std::num::NonZeroI64;
 
@@ -79,6 +80,13 @@ impl Node {
     fn import(&mut self, from: &Node, millis: u64) {
         self.change(
             &Change::Reset(from.value(), from.object.lineage(0, from.cluster)),
+            millis,
+        );
+    }
+
+    fn import_old_archive(&mut self, from: &Node, millis: u64) {
+        self.change(
+            &Change::Reset(from.value(), Lineage::parse(Lineage::UNKNOWN).unwrap()),
             millis,
         );
     }

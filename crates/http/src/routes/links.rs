@@ -166,6 +166,7 @@ fn parse(name: &LinkName, body: &[u8]) -> Result<LinkSpec, Problem> {
         from,
         covers,
         accounts: given.accounts,
+        trusts_imports: given.trust_imports,
         is_standby: given.standby,
         credentials: SourceCredentials {
             token,
@@ -240,6 +241,7 @@ pub(super) fn document(view: LinkView) -> api::Link {
         bucket: view.covers.bucket().to_owned(),
         source_bucket: view.covers.source_bucket().to_owned(),
         accounts: view.accounts,
+        trust_imports: view.trusts_imports,
         buckets: view.buckets,
         left_out: view.left_out.iter().map(Bucket::to_string).collect(),
         from: view.from,

@@ -62,6 +62,7 @@ wire_struct!(Caution {
     demand,
     is_standby,
     is_only_link,
+    trusts_imports,
     other_sources,
     former_sources,
     doubt,
@@ -98,6 +99,7 @@ wire_enum!(Difference {
     6 => OfThirdCluster,
     7 => Undroppable,
     8 => Withdrawn,
+    9 => UnknownCopy,
 });
 
 wire_enum!(LinkTask {
@@ -192,7 +194,8 @@ wire_struct!(Link {
     declared since 11,
     order since 11,
     accounts since 11,
-    standby_since since 11
+    standby_since since 11,
+    trusts_imports since 11
 });
 wire_struct!(LinkRecord {
     name,

@@ -46,6 +46,7 @@ fn record() -> LinkRecord {
                 source_bucket: carts(),
             },
             accounts: false,
+            trusts_imports: false,
             role: LinkRole::Standby,
             standby_since: Some(8),
             credentials: SourceCredentials {
@@ -267,6 +268,7 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
         },
         from,
         accounts: false,
+        trusts_imports: false,
         role,
         standby_since: None,
         credentials: SourceCredentials { token, authority },

@@ -169,7 +169,8 @@ fn a_copy_shows_that_another_owner_has_its_original() {
     away.add(100);
     source.import(&away, 1);
     let export = source.object.export(source.cluster, away.cluster);
-    let must_ask = |owner: Node| export.copies_unknown_increments(owner.cluster, owner.object.context());
+    let must_ask =
+        |owner: Node| export.may_copy_unseen_increments(owner.cluster, owner.object.context(), &Caution::default());
     assert_eq!([away, merging].map(must_ask), [false, true]);
 }
 

@@ -73,10 +73,14 @@ fn put_link(control: &mut Control<'_>, name: LinkName, spec: LinkSpec) -> Result
         Covers::Bucket { .. } => {}
         Covers::Cluster => control.cluster.check_all_know_cluster_links()?,
     }
+    if spec.trusts_imports == Some(true) {
+        check_all_upgraded(control.cluster, "trust imports")?;
+    }
     let mut link = Link {
         from: spec.from,
         covers: spec.covers,
         accounts: spec.accounts.unwrap_or(false),
+        trusts_imports: spec.trusts_imports.unwrap_or(false),
         role: LinkRole::Active,
         standby_since: None,
         credentials: spec.credentials,
@@ -102,6 +106,7 @@ fn put_link(control: &mut Control<'_>, name: LinkName, spec: LinkSpec) -> Result
         Some((_, known)) => {
             (link.role, link.order) = (known.role, known.order);
             link.accounts = spec.accounts.unwrap_or(known.accounts);
+            link.trusts_imports = spec.trusts_imports.unwrap_or(known.trusts_imports);
             let (new, old) = (&mut link.credentials, known.credentials.clone());
             new.authority = new.authority.take().or(old.authority.clone());
             // The token must not go to servers of somebody else.
@@ -161,12 +166,7 @@ fn order_link(control: &mut Control<'_>, name: LinkName, task: LinkTask) -> Resu
         return Err(Failure::Invalid { parameter, detail });
     }
     let link = link.clone();
-    if !control.cluster.all_nodes_support_checks() {
-        let reason =
-            "a link can compare keys only once all nodes of this cluster run this version; upgrade the others first"
-                .to_owned();
-        return Err(Failure::NotReady { reason });
-    }
+    check_all_upgraded(control.cluster, "compare keys")?;
     next_link_record(control, name, |version| {
         let order = Some(LinkOrder { version, task });
         Some(Link { order, ..link })
@@ -215,6 +215,16 @@ fn next_link_record(
         created: existing.map_or(version, |known| known.created),
         link: link(version),
     })
+}
+
+/// `ability` is what nodes of protocol 10 lack.
+fn check_all_upgraded(cluster: &Cluster, ability: &str) -> Result<(), Failure> {
+    if cluster.all_nodes_support_checks() {
+        return Ok(());
+    }
+    let reason =
+        format!("a link can {ability} only once all nodes of this cluster run this version; upgrade the others first");
+    Err(Failure::NotReady { reason })
 }
 
 /// Under other addresses, the runner recognises this cluster by its ID.

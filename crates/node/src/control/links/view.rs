@@ -54,6 +54,7 @@ pub(super) fn link_view(cluster: &Cluster, catalog: &Catalog, store: &Store, nam
         from: link.from.clone(),
         covers: link.covers.clone(),
         accounts: link.accounts,
+        trusts_imports: link.trusts_imports,
         buckets: (link.covers == Covers::Cluster).then_some(report.buckets),
         left_out: report.left_out,
         is_standby: link.role == LinkRole::Standby,

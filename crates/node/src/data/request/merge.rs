@@ -62,7 +62,11 @@ impl Requests {
             && (is_behind || merge.caution.needs_other_owners() || may_be_deleted() || may_meet_copy())
         {
             let mut options = options;
-            if brings_copy && merge.export.copies_unknown_increments(own, known.context()) {
+            if brings_copy
+                && merge
+                    .export
+                    .may_copy_unseen_increments(own, known.context(), &merge.caution)
+            {
                 // The original may be only in a region that is away.
                 options.r = u8::try_from(cluster.owner_count(address.partition)).unwrap_or(u8::MAX);
                 options.reads = Counted::All;

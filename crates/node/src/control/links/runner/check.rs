@@ -311,7 +311,7 @@ impl Check {
 
     fn count(&mut self, key: Key, why: Difference) {
         self.standings.insert(hash(&key), Standing::Different);
-        self.has_unproven |= why >= Difference::Uncountable;
+        self.has_unproven |= matches!(why, Difference::Uncountable | Difference::Unproven);
         self.tally.different += 1;
         if self.tally.keys.len() < Verified::MAX_KEYS {
             self.tally.keys.push(key.clone());

@@ -167,6 +167,7 @@ impl Runner {
                 Difference::Withdrawn => "a repair has withdrawn a third cluster's value, which the source has kept, and which may be deleted by now",
                 Difference::Undroppable => "the source lacks a third cluster's value that an earlier repair has brought back here",
                 Difference::Uncountable => "both sides may have counted the same increments, after a loss, an import or a reset, so they cannot be added up",
+                Difference::UnknownCopy => "one side has a counter of unknown origin, as from an old archive, which may include what the other side has counted",
                 Difference::Unproven => "the source has lost or deleted a value that this bucket has, and cannot prove which",
             };
             let (keep, effect) = match why {
@@ -178,9 +179,14 @@ impl Runner {
                 Difference::OfThirdCluster => ("…", "resolves them; after a loss at the source, `--keep source` may drop their last copies"),
                 _ => ("…", "resolves them"),
             };
+            let advice = if *why == Difference::UnknownCopy {
+                format!("`annulus link add {name} … --trust-imports` adds them up; first see \"Counters of unknown origin\" in docs/links.md")
+            } else {
+                format!("`annulus link repair {name} --keep {keep}` {effect}")
+            };
             format!(
                 "the bucket differs from its source at key \"{key:.100}\": {what}; the link has stopped, and has deleted nothing; \
-                 `annulus link verify {name}` counts such keys, and `annulus link repair {name} --keep {keep}` {effect}"
+                 `annulus link verify {name}` counts such keys, and {advice}"
             )
         });
         let before = std::mem::replace(&mut self.progress.checks.difference, text);
@@ -245,6 +251,7 @@ impl Runner {
             demand,
             is_standby: self.link.role == LinkRole::Standby,
             is_only_link: catalog.links().of_bucket(&self.link.bucket).count() == 1,
+            trusts_imports: self.link.trusts_imports,
             other_sources: others.iter().filter_map(|other| other.source.origin).collect(),
             former_sources: catalog.links().former_origins_of(&self.link.bucket),
             doubt: Doubt::About(doubted),

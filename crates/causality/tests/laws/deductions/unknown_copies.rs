@@ -1,0 +1,83 @@
+//! No link adds a copy of unknown origin to what it may include, unless an operator allows that.
+
+use annulus_causality::{Caution, Demand, Difference, Keep};
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use super::{Node, wary};
+
+fn clusters<const N: usize>(strong: u64) -> [Node; N] {
+    std::array::from_fn(|at| Node {
+        is_strong: (at as u64) < strong,
+        ..Node::new(at as u64 + 1, 1)
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(2_000))]
+
+    /// Each increment is another octal digit, so the value shows how often it counts.
+    #[test]
+    fn no_increment_counts_twice(steps in vec((0..6, 0..4_usize, 0..4_usize), 0..21), strong in 0..3_u64) {
+        let mut all: [Node; 4] = clusters(strong);
+        for (number, (step, one, other)) in (0..).zip(steps) {
+            let source = all[one].clone();
+            let caution = Caution {
+                source: Some(source.cluster),
+                other_sources: all.iter().map(|any| any.cluster).collect(),
+                ..Caution::default()
+            };
+            match step {
+                0 => all[other].add(1 << (3 * number)),
+                1 => all[other].import_old_archive(&source, number),
+                2 => all[other].import(&source, number),
+                _ if one == other || all[other].is_strong => {}
+                _ => _ = all[other].follow(&source, &caution),
+            }
+            let digits = format!("{:o}", all[other].value());
+            prop_assert!(digits.chars().all(|digit| digit <= '1'), "{digits}");
+        }
+    }
+
+    #[test]
+    fn no_link_stops_once_all_clusters_have_the_copy(steps in vec((0..3_usize, 0..3_usize), 0..21), strong in 0..2_u64) {
+        let [importer, left, right, mut old] = clusters(strong);
+        let mut mesh = [importer, left, right];
+        old.add(100);
+        mesh[0].import_old_archive(&old, 1);
+        for (one, other) in [(0, 1), (1, 2)].into_iter().chain(steps) {
+            let source = mesh[one].clone();
+            if one == other || mesh[other].is_strong {
+                mesh[other].add(1);
+            } else {
+                prop_assert!(mesh[other].hear(&source));
+            }
+        }
+    }
+}
+
+#[test]
+fn only_a_link_that_trusts_imports_adds_it_up() {
+    let [mut original, mut copy, mut known_copy, empty, follower] = clusters(0);
+    original.add(100);
+    copy.import_old_archive(&original, 1);
+    known_copy.import(&original, 1);
+    let trusting = Caution {
+        trusts_imports: true,
+        ..Caution::default()
+    };
+    for (first, second) in [(&original, &copy), (&copy, &original)] {
+        let (mut hub, mut follower) = (empty.clone(), follower.clone());
+        assert!(hub.hear(first) && follower.hear(&hub));
+        for keep in [None, Some(Keep::Both), Some(Keep::Source)] {
+            let caution = Caution {
+                other_sources: vec![first.cluster],
+                ..wary(second, Demand::SourceIntact, keep)
+            };
+            assert_eq!(hub.follow(second, &caution), Err(Difference::UnknownCopy));
+        }
+        assert_eq!((hub.follow(second, &trusting), hub.value()), (Ok(()), 200));
+        assert_eq!((follower.hear(&hub), follower.value()), (true, 200));
+        assert_eq!(hub.follow(&known_copy, &trusting), Err(Difference::Uncountable));
+    }
+}
