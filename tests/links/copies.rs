@@ -96,13 +96,26 @@ fn the_follower_of_a_strong_counter_may_import_and_delete_it() {
 }
 
 #[test]
-fn an_import_without_lineages_warns_if_its_bucket_is_followed() {
-    let [source, follower] = [(); 2].map(|()| Cluster::start(1));
+fn counters_from_an_old_archive_add_up_only_while_the_link_trusts_imports() {
+    let [north, south, hub] = [(); 3].map(|()| Cluster::start(1));
     let import = concat!("import ", env!("CARGO_MANIFEST_DIR"), "/tests/released/4bfe135.archive");
-    let warns = || source.command(import).contains("counts them twice");
-    assert!(!warns());
-    follower.follow("up", "*", &source, json!({}));
-    eventually("the import warns", warns);
+    let warns = |shop: &Cluster| shop.command(import).contains("Counters of unknown origin");
+    assert!(!warns(&north) && !warns(&south));
+    hub.follow("north", "*", &north, json!({"standby": true}));
+    hub.await_following("north");
+    eventually("the import warns", || warns(&north));
+    let add = |flag: &str| hub.command(&format!("link add south --all {flag} --from {}", south.urls()));
+    add("--standby");
+    hub.await_difference("south");
+    assert!(hub.command("link list").contains("--trust-imports` adds them up"));
+    hub.await_value("counts/window", Some("7"));
+    add("--trust-imports");
+    hub.await_value("counts/window", Some("14"));
+    assert!(add("--standby").contains("it adds up counters of unknown origin"));
+    hub.await_following("south");
+    add("--trust-imports=false");
+    south.request(0, "POST", "/v1/kv/counts/window?op=increment", &[], b"");
+    hub.await_difference("south");
 }
 
 #[test]

@@ -151,7 +151,7 @@ impl Load {
             bucket,
             &entry.key.0,
             contents(entry, target)?,
-            entry.lineage.as_deref(),
+            entry.lineage(target),
             seen,
             &options,
         );

@@ -33,14 +33,7 @@ impl Load {
             let (to, expires) = (total.parsed()?, total.expires.as_deref());
             self.learn(
                 self.client
-                    .reset_part(
-                        bucket,
-                        key,
-                        to,
-                        expires,
-                        entry.lineage.as_deref(),
-                        &self.options(target),
-                    )
+                    .reset_part(bucket, key, to, expires, entry.lineage(target), &self.options(target))
                     .await,
             )?;
         }

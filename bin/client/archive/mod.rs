@@ -25,7 +25,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use annulus_causality::{ConflictPolicy, Object, Origin};
+use annulus_causality::{ConflictPolicy, Lineage, Object, Origin};
 use annulus_client::{Bucket, Conflicts, JsonKey, Value};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -189,6 +189,11 @@ impl Entry {
             .map(|versions| versions.iter().map(Stored::from).collect());
         let lineage = (policy == ConflictPolicy::Counter).then(|| object.lineage(now_ms, origin).to_string());
         Self::new(bucket, key.to_vec(), values, parts, lineage)
+    }
+
+    /// The lineage that a counter gets when it is restored.
+    fn lineage(&self, target: plan::Target) -> Option<&str> {
+        (target.conflicts == Conflicts::Counter).then(|| self.lineage.as_deref().unwrap_or(Lineage::UNKNOWN))
     }
 
     /// The parts of a counter.

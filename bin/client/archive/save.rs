@@ -132,8 +132,8 @@ impl Save<'_> {
             if lacks_lineage && conflicts == Conflicts::Counter {
                 eprintln!(
                     "warning: bucket {bucket}: nodes of an earlier version show only the sum of a counter. If a part of one expires before the \
-                     rest, it lasts as long as the rest after an import. They also do not say where it was counted, so a hub may add the \
-                     copy to its original."
+                     rest, it lasts as long as the rest after an import. They also do not say where it was counted, so its copy may stop \
+                     a link."
                 );
             }
             if self.bucket.is_some() && writer.keys == before && declaration.is_none() && report.failures() == 0 {
