@@ -75,6 +75,8 @@ class Link:
     """How many buckets a link for all buckets follows. `None` for other links."""
     left_out: list[str] = field(default_factory=list)
     """The buckets whose keys a link for all buckets does not copy, because they are strong on either side."""
+    trust_imports: bool = False
+    """Whether the link adds imported counters of unknown origin to what other clusters have counted."""
 
 
 class Links(BaseClient):
@@ -90,6 +92,7 @@ class Links(BaseClient):
         source_bucket: str | None = None,
         standby: bool | None = None,
         accounts: bool | None = None,
+        trust_imports: bool | None = None,
         token: str | None = None,
         authority: File | None = None,
     ) -> Plan[Link]:
@@ -102,6 +105,9 @@ class Links(BaseClient):
         The `bucket` `"*"` follows all buckets of the source, also later ones. With `accounts`, such a link also copies
         accounts. If you leave that out, a new link does not, and an existing one stays as it is.
 
+        With `trust_imports`, the link adds imported counters of unknown origin to what other clusters have counted.
+        If you leave that out, a new link stops at them, and an existing one stays as it is.
+
         `token` belongs to an account at the source that may read the bucket, or to an administrator for all buckets.
         `authority` is the source's authority: a path such as `ca.pem`, or PEM text. An existing link keeps both if you
         leave them out and keep `source_urls`.
@@ -113,6 +119,7 @@ class Links(BaseClient):
             "source_bucket": source_bucket,
             "standby": standby,
             "accounts": accounts,
+            "trust_imports": trust_imports,
             "token": None if token is None else token.strip(),
             "authority": None if authority is None else pem_of(authority),
         }
@@ -210,6 +217,7 @@ def link_of(members: Mapping[str, Any]) -> Link:
         verified=verification_of(members["verified"]) if members.get("verified") else None,
         waits_for=members.get("waits_for"),
         accounts=members.get("accounts", False),
+        trust_imports=members.get("trust_imports", False),
         buckets=members.get("buckets"),
         left_out=members.get("left_out", []),
     )

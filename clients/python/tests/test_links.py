@@ -300,6 +300,8 @@ def test_one_link_follows_all_buckets() -> None:
         assert follower.put_link("dr", "*", theirs, accounts=True).accounts
         assert follower.put_link("dr", "*", theirs).accounts
         assert not follower.put_link("dr", "*", theirs, accounts=False).accounts
+        assert follower.put_link("dr", "*", theirs, trust_imports=True).trust_imports
+        assert not follower.put_link("dr", "*", theirs, trust_imports=False).trust_imports
 
 
 def test_strong_bucket_lacks_keys_until_the_loss_is_accepted() -> None:

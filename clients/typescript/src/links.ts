@@ -24,6 +24,11 @@ export interface LinkSettings {
    * stays as it is.
    */
   accounts?: boolean | undefined;
+  /**
+   * Whether the link adds imported counters of unknown origin to what other clusters have counted. If you leave it out,
+   * a new link stops at them, and an existing one stays as it is.
+   */
+  trustImports?: boolean | undefined;
   /** The token of an account at the source that may read the bucket, or of an administrator for all buckets. */
   token?: string | undefined;
   /** The authority of the source, such as its `ca.pem`. */
@@ -90,6 +95,8 @@ export interface Link {
   verified?: Verification | undefined;
   /** Whether the link copies accounts. */
   accounts?: boolean;
+  /** Whether it adds imported counters of unknown origin to what other clusters have counted. */
+  trustImports?: boolean;
   /** How many buckets a link for all buckets follows. `undefined` for other links. */
   buckets?: number | undefined;
   /** The buckets whose keys a link for all buckets does not copy, because they are strong on either side. */
@@ -110,6 +117,7 @@ type StoredLink = Pick<Link, "bucket" | "from" | "standby" | "state" | "received
   checking?: Link["checking"];
   waits_for?: string;
   accounts?: boolean;
+  trust_imports?: boolean;
   buckets?: number;
   left_out?: string[];
   verified?: Omit<Verification, "at" | "keys"> & { at: string; keys: (string | { base64: string })[] };
@@ -149,14 +157,16 @@ export class Links {
    * that does not answer is accepted, and the link is `"failing"` until it does.
    */
   async put(name: string, settings: LinkSettings, options: CallOptions = {}): Promise<Link> {
-    checkNames(settings, ["bucket", "from", "sourceBucket", "standby", "accounts", "token", "ca"], REPORTED);
-    const { bucket, from, sourceBucket, standby, accounts, token, ca } = settings;
+    const names = ["bucket", "from", "sourceBucket", "standby", "accounts", "trustImports", "token", "ca"] as const;
+    checkNames(settings, names, REPORTED);
+    const { bucket, from, sourceBucket, standby, accounts, trustImports, token, ca } = settings;
     const document = {
       from: typeof from === "string" ? from.split(",").map((url) => url.trim()) : from,
       bucket,
       source_bucket: sourceBucket,
       standby,
       accounts,
+      trust_imports: trustImports,
       token: token?.trim(),
       // Only the certificates. A file such as `admin.pem` also has a key, which must not leave this machine.
       authority: ca === undefined ? undefined : certificates(ca, "ca").join("\n"),
@@ -257,6 +267,7 @@ function linkOf(stored: StoredLink): Link {
     waitsFor: stored.waits_for,
     verified: verified && { ...verified, at: new Date(verified.at), keys: verified.keys.map(textOrBytes) },
     accounts: stored.accounts ?? false,
+    trustImports: stored.trust_imports ?? false,
     buckets: stored.buckets,
     leftOut: stored.left_out ?? [],
   };

@@ -296,6 +296,9 @@ test("one link follows all buckets", async (t) => {
   assert.equal((await links.put("dr", { ...link, accounts: true })).accounts, true);
   assert.equal((await links.put("dr", { bucket: "*", from })).accounts, true);
   assert.equal((await links.put("dr", { bucket: "*", from, accounts: false })).accounts, false);
+  for (const trustImports of [true, false]) {
+    assert.equal((await links.put("dr", { bucket: "*", from, trustImports })).trustImports, trustImports);
+  }
 });
 
 test("a strong bucket lacks keys until the loss is accepted", async (t) => {

@@ -170,6 +170,7 @@ interface Link {
   /** `*` if the link follows all buckets. */
   bucket: string;
   source_bucket: string;
+  trust_imports?: boolean;
   /** For `*`: whether it copies accounts, how many buckets it follows, and those whose keys it does not copy. */
   accounts?: boolean;
   buckets?: number;

@@ -166,6 +166,8 @@ test("a link for all buckets names those that it leaves out, and its actions app
     await dialog.waitFor({ state: "detached" });
     await nodes.send("PUT", "kv/local/again", "tea");
 
-    await nodes.send("PUT", "links/everything", JSON.stringify({ from: [source.url()], bucket: "*", accounts: true }));
+    const settings = { from: [source.url()], bucket: "*", accounts: true, trust_imports: true };
+    await nodes.send("PUT", "links/everything", JSON.stringify(settings));
     await see(link, /^copied$/);
+    await see(link, /^added up$/);
   }));
