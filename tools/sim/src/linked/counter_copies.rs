@@ -1,14 +1,14 @@
-//! The end of a run with a hub: it deletes a counter of its first source, and later the second source imports that counter. In half of the runs, the
-//! first source is strong.
+//! The end of a run with a hub: it deletes a counter of its first source, and later the second source imports counters, with and
+//! without their lineage. In half of the runs, the first source is strong.
 
 use annulus_causality::{Change, ConflictPolicy, Lineage};
-use annulus_coordinator::{Answer, BucketSpec, Consistency, Operation, Options, Request};
+use annulus_coordinator::{Answer, BucketSpec, Consistency, LinkSpec, Operation, Options, Request};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::clients::{self, Bucket};
 use super::promises::{STAYS_GONE, broken};
-use super::{Run, Stage, link, named};
+use super::{Run, Stage, link, link_spec, named, put_link};
 use crate::faults;
 use crate::oracles::Violation;
 use crate::queue::{MILLISECOND, SECOND};
@@ -23,6 +23,7 @@ const HUB: usize = 2;
 
 const DELETED_KEY: u32 = 0;
 const COPIED_KEY: u32 = 1;
+const UNKNOWN_KEY: u32 = 2;
 
 impl Run<'_> {
     pub(super) fn check_counter_copies(&mut self) -> Stage {
@@ -39,7 +40,8 @@ impl Run<'_> {
             self.insist(HUB, &link(source, TALLY.0, Some(false)))?;
         }
         self.check_delete_lasts(rng)?;
-        self.check_copy_counts_once(rng)
+        self.check_copy_counts_once(rng)?;
+        self.check_unknown_copy_needs_trust(rng)
     }
 
     fn check_delete_lasts(&mut self, rng: &mut StdRng) -> Stage {
@@ -60,11 +62,36 @@ impl Run<'_> {
     fn check_copy_counts_once(&mut self, rng: &mut StdRng) -> Stage {
         self.cut_sources(true);
         let (count, lineage) = self.count_up(COPIED_KEY)?;
-        self.insist(IMPORTER, &reset(count, lineage))?;
+        self.insist(IMPORTER, &reset(COPIED_KEY, count, lineage))?;
         self.cut_sources(false);
         self.restart_a_node(HUB, rng);
+        self.check_hub_stops_at(COPIED_KEY, count)?;
+        self.insist(IMPORTER, &reset(COPIED_KEY, 1000, Lineage::default()))?;
+        self.await_count(COUNTS_ONCE, COPIED_KEY, 1000 + count)
+    }
+
+    fn check_unknown_copy_needs_trust(&mut self, rng: &mut StdRng) -> Stage {
+        self.cut_sources(true);
+        let (count, _) = self.count_up(UNKNOWN_KEY)?;
+        let unknown = Lineage::parse(Lineage::UNKNOWN).unwrap_or_default();
+        self.insist(IMPORTER, &reset(UNKNOWN_KEY, count, unknown))?;
+        self.cut_sources(false);
+        self.restart_a_node(HUB, rng);
+        self.check_hub_stops_at(UNKNOWN_KEY, count)?;
+        for source in [ORIGINAL, IMPORTER].map(|cluster| (cluster, TALLY.0)) {
+            let trusting = LinkSpec {
+                trusts_imports: Some(true),
+                ..link_spec(TALLY.0, source, None)
+            };
+            self.insist(HUB, &put_link(source, trusting))?;
+        }
+        self.restart_a_node(HUB, rng);
+        self.await_count(COUNTS_ONCE, UNKNOWN_KEY, 2 * count)
+    }
+
+    fn check_hub_stops_at(&mut self, key: u32, count: u64) -> Stage {
         for step in 0..20 {
-            let shown = self.read_count((HUB, step), COPIED_KEY).map(|(shown, _)| shown);
+            let shown = self.read_count((HUB, step), key).map(|(shown, _)| shown);
             if let Some(shown) = shown.filter(|shown| *shown > count) {
                 return broken(COUNTS_ONCE, format!("the hub shows {shown}, not {count}"));
             }
@@ -76,9 +103,7 @@ impl Run<'_> {
             has_stopped
                 .then_some(())
                 .ok_or_else(|| format!("no link has stopped: {links:?}"))
-        })?;
-        self.insist(IMPORTER, &reset(1000, Lineage::default()))?;
-        self.await_count(COUNTS_ONCE, COPIED_KEY, 1000 + count)
+        })
     }
 
     fn cut_sources(&mut self, is_cut: bool) {
@@ -129,7 +154,7 @@ fn request(key: u32, operation: Operation) -> Request {
     clients::request((TALLY, key), operation, Options::default())
 }
 
-fn reset(to: u64, lineage: Lineage) -> Request {
+fn reset(key: u32, to: u64, lineage: Lineage) -> Request {
     let change = Change::Reset(to.into(), lineage);
-    request(COPIED_KEY, Operation::Change { change, token: None })
+    request(key, Operation::Change { change, token: None })
 }
