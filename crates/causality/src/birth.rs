@@ -170,6 +170,13 @@ impl Replaced {
         self.births.intersection(&self.abroad)
     }
 
+    /// Whether all versions of this origin are dead here that `other` must [pass on](Replaced::to_pass_on).
+    pub(crate) fn has_deaths_of(&self, other: &Replaced, origin: Origin) -> bool {
+        let mut news = other.to_pass_on();
+        news.remove(&self.births);
+        !news.0.contains_key(&origin)
+    }
+
     /// Notes that this cluster has replaced a version of another one.
     pub(crate) fn replace_here(&mut self, birth: Birth) {
         if !self.births.contains(birth) {

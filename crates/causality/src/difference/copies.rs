@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use annulus_mutants::{Mutant, planted};
 
 use super::{Caution, Difference, Receiver, Sides};
-use crate::birth::{Birth, Origin};
+use crate::birth::{Birth, Origin, Replaced};
 use crate::context::CausalContext;
 use crate::lineage::LastIncrement;
 use crate::linked::{Admitted, Export};
@@ -77,6 +77,11 @@ impl Sides<'_> {
         });
         let birth = |traced: &Traced<'_>| self.birth_of(&traced.held.total);
         theirs.retain(|theirs| theirs.origin != own && !self.here.has_replaced(birth(theirs)));
+        let nothing = Replaced::default();
+        let (dead_here, dead_there) = (self.here.replaced().unwrap_or(&nothing), &self.there.replaced);
+        let counts = |side: &[Traced<'_>], origin| side.iter().any(|total| total.origin.stems_from(origin));
+        let is_gone_here = |origin| !counts(&ours, origin) && dead_here.has_deaths_of(dead_there, origin);
+        let is_gone_there = |origin| !counts(&theirs, origin) && dead_there.has_deaths_of(dead_here, origin);
         let why = |ours: &Traced<'_>| {
             // Another link or an import may have stored it at the same time as one of theirs, through another owner.
             let may_have_raced = self.is_third(ours.origin) || ours.held.total.is_reset();
@@ -85,8 +90,8 @@ impl Sides<'_> {
                 .filter(|theirs| may_have_raced || !self.is_held(birth(theirs)));
             let is_certain = judged.any(|theirs| {
                 overlaps.between(ours, theirs)
-                    || self.supersedes_too_much(ours, theirs)
-                    || self.supersedes_too_much(theirs, ours)
+                    || self.supersedes_too_much(ours, theirs, is_gone_here)
+                    || self.supersedes_too_much(theirs, ours, is_gone_there)
             });
             if is_certain {
                 return Some(Difference::Uncountable);
@@ -121,11 +126,19 @@ impl Sides<'_> {
     }
 
     /// Only the later of two competing resets counts. But that of one source must not take along what a hub's reset has of its other sources.
-    fn supersedes_too_much(&self, of_source: &Traced<'_>, of_hub: &Traced<'_>) -> bool {
+    /// `is_gone` says whether the side with the source's reset has replaced all counts of an origin.
+    fn supersedes_too_much(
+        &self,
+        of_source: &Traced<'_>,
+        of_hub: &Traced<'_>,
+        is_gone: impl Fn(Origin) -> bool,
+    ) -> bool {
         let rank = |traced: &Traced<'_>| traced.held.version.rank(traced.held.dot);
         // For example, the old primary of a promoted source.
         let is_predecessor = |source| {
-            of_source.held.version.noted_sources().any(|noted| noted == source) && !self.comes_by_other_link(source)
+            of_source.held.version.noted_sources().any(|noted| noted == source)
+                && !self.comes_by_other_link(source)
+                && is_gone(source)
         };
         let is_other = |source| source != of_hub.origin && !of_source.follows(source) && !is_predecessor(source);
         of_source.competes_with(of_hub)

@@ -203,3 +203,22 @@ fn a_repair_keeps_what_another_link_relays() {
     hub.change(&Change::Reset(150, Lineage::default()), 1);
     assert_eq!(hub.follow(&importer, &repair), Err(Difference::Uncountable));
 }
+
+#[test]
+fn a_reset_does_not_speak_for_counts_of_an_old_primary_that_it_never_had() {
+    for grows_again in [false, true] {
+        let [mut old, mut promoted, mut hub, mut follower] = [1, 2, 3, 4].map(|cluster| Node::new(cluster, 1));
+        old.add(100);
+        assert!(promoted.hear(&old));
+        old.add(50);
+        assert!(hub.hear(&old) && follower.hear(&hub));
+        follower.sharers.push(promoted.cluster);
+        follower.change(&Change::Reset(150, Lineage::default()), 1);
+        promoted.change(&Change::Reset(100, Lineage::default()), 2);
+        if grows_again {
+            old.add(1);
+        }
+        assert!(hub.hear(&old) && hub.hear(&promoted));
+        assert!(!follower.hear(&promoted) && !follower.hear(&hub) && !hub.hear(&follower));
+    }
+}
