@@ -89,7 +89,7 @@ pub(crate) struct Add {
     /// Refuse clients' writes to the bucket until it is promoted
     #[arg(long)]
     standby: bool,
-    /// Add counters from old archives to what other clusters have counted, instead of stopping; a copy of those counts would count twice
+    /// Add up counters from old archives instead of stopping; what they share with another cluster counts twice
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     trust_imports: Option<bool>,
     /// Exit with 1 if the link is failing, or leaves buckets out; it stays all the same

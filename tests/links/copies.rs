@@ -107,7 +107,7 @@ fn counters_from_an_old_archive_add_up_only_while_the_link_trusts_imports() {
     let add = |flag: &str| hub.command(&format!("link add south --all {flag} --from {}", south.urls()));
     add("--standby");
     hub.await_difference("south");
-    assert!(hub.command("link list").contains("--trust-imports` adds them up"));
+    assert!(hub.command("link list").contains("--trust-imports` adds up both sides"));
     hub.await_value("counts/window", Some("7"));
     add("--trust-imports");
     hub.await_value("counts/window", Some("14"));

@@ -151,7 +151,7 @@ impl Load {
             bucket,
             &entry.key.0,
             contents(entry, target)?,
-            entry.lineage(target),
+            entry.lineage_to_restore(target),
             seen,
             &options,
         );

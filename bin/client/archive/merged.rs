@@ -33,7 +33,14 @@ impl Load {
             let (to, expires) = (total.parsed()?, total.expires.as_deref());
             self.learn(
                 self.client
-                    .reset_part(bucket, key, to, expires, entry.lineage(target), &self.options(target))
+                    .reset_part(
+                        bucket,
+                        key,
+                        to,
+                        expires,
+                        entry.lineage_to_restore(target),
+                        &self.options(target),
+                    )
                     .await,
             )?;
         }

@@ -191,8 +191,7 @@ impl Entry {
         Self::new(bucket, key.to_vec(), values, parts, lineage)
     }
 
-    /// The lineage that a counter gets when it is restored.
-    fn lineage(&self, target: plan::Target) -> Option<&str> {
+    fn lineage_to_restore(&self, target: plan::Target) -> Option<&str> {
         (target.conflicts == Conflicts::Counter).then(|| self.lineage.as_deref().unwrap_or(Lineage::UNKNOWN))
     }
 

@@ -14,6 +14,7 @@ use annulus_mutants::{Mutant, planted};
 
 use crate::birth::{Birth, Origin};
 use crate::context::CausalContext;
+use crate::counter::Held;
 use crate::dot::Dot;
 use crate::linked::{Admitted, Export};
 use crate::object::{ConflictPolicy, Object};
@@ -37,6 +38,8 @@ pub struct Caution {
     pub other_sources: Vec<Origin>,
     /// The origins that only removed links have brought.
     pub former_sources: Vec<Origin>,
+    /// For each present or former source that has the writes of several origins: these. Its own links decide whether they add up.
+    pub relays: Vec<Vec<Origin>>,
     /// Whose closed spans prove nothing.
     pub doubt: Doubt,
     /// Whether the link has a reason to doubt its source, and does not only verify it.
@@ -127,13 +130,6 @@ pub struct Receiver {
     pub wall_ms: u64,
     /// The last millisecond before the cluster has last lost data.
     pub before_loss_ms: u64,
-}
-
-impl Difference {
-    /// Whether increments may count twice if both sides are kept.
-    fn is_overlap(self) -> bool {
-        matches!(self, Difference::Uncountable | Difference::UnknownCopy)
-    }
 }
 
 impl Caution {
@@ -241,6 +237,9 @@ impl Object {
         ) {
             (None, _) => return Ok(self.with_deleted(export.into(), receiver)),
             (Some(why), None) => return Err(why),
+            (_, Some(Keep::Source)) if sides.overlaps_other_link(&only_here, Difference::UnknownCopy) => {
+                return sides.drop_former_sources(&only_here);
+            }
             (_, Some(Keep::Source)) => sides.keep_source(&only_here, &only_there, &mut decided)?,
             (_, Some(Keep::Both)) => sides.keep_both(&only_here, &only_there, &mut decided)?,
         }
@@ -381,16 +380,17 @@ impl<'a> Sides<'a> {
             total.origin.is_some_and(|origin| origin != own)
                 && !self.here.totals().any(|held| total.includes(&held.total))
         };
-        let totals = |object: &Object| Vec::from_iter(object.live_totals(wall_ms).into_iter().map(|held| held.total));
         // What a reset or a delete here cancels cannot count twice.
         let merged = self.here.if_merged(own, &self.there.clone().into());
-        let (mut ours, mut theirs) = (totals(self.here), totals(&merged));
-        ours.retain(|total| is_unknown_there(total) && !(total.is_reset() && total.amount == 0));
-        theirs.retain(is_unknown_here);
+        let (mut ours, mut theirs) = (self.here.live_totals(wall_ms), merged.live_totals(wall_ms));
+        ours.retain(|Held { total, .. }| is_unknown_there(total) && !(total.is_reset() && total.amount == 0));
+        theirs.retain(|held| is_unknown_here(&held.total));
         // Between the source and a third cluster, even a reset in a linked bucket may be an import.
-        let is_of_third = ours.iter().any(|total| self.is_third(self.birth_of(total).origin));
-        let may_be_import = |total: &Total| {
-            total.includes_reset && (is_of_third || !matches!(total.author, Author::Reset(scope) if scope.is_linked))
+        let is_of_third = ours.iter().any(|held| self.is_third(self.birth_of(&held.total).origin));
+        let may_be_import = |held: &Held<'_>| {
+            let is_linked = matches!(held.total.author, Author::Reset(scope) if scope.is_linked);
+            // `copied_totals` judges a copy of unknown origin.
+            held.total.includes_reset && (is_of_third || !(is_linked || held.taken_from().has_unknown_part()))
         };
         !ours.is_empty() && !theirs.is_empty() && ours.iter().chain(&theirs).any(may_be_import)
     }

@@ -150,7 +150,7 @@ impl Lineage {
     }
 
     /// Whether a part of the number has an [unknown](Lineage::UNKNOWN) origin.
-    pub(crate) fn is_unknown(&self) -> bool {
+    pub(crate) fn has_unknown_part(&self) -> bool {
         self.0.contains(&LastIncrement::UNKNOWN)
     }
 

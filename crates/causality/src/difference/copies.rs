@@ -115,14 +115,16 @@ impl Sides<'_> {
         };
         let is_new_there = || !self.totals_there().any(|total| is_state_of(ours, total));
         let is_new_here = || !self.here.totals().any(|held| is_state_of(theirs, held.total));
-        // Two owners may have stored one each at the same time. In a mesh, the source would have counts of that origin too.
-        let may_have_raced = || {
+        // The bucket may have both because its link has trusted imports, or because two owners have stored one each at the same time.
+        let may_be_unjudged = || {
+            let has_both = |origins: &Vec<Origin>| origins.contains(&ours.origin) && origins.contains(&theirs.origin);
             self.caution.is_wary()
                 && self.is_third(ours.origin)
+                && !self.caution.relays.iter().any(has_both)
                 && self.totals_there().all(|total| total.origin != Some(ours.origin))
         };
-        (ours.taken_from.is_unknown() && is_new_there())
-            || (theirs.taken_from.is_unknown() && (is_new_here() || may_have_raced()))
+        (ours.taken_from.has_unknown_part() && is_new_there())
+            || (theirs.taken_from.has_unknown_part() && (is_new_here() || may_be_unjudged()))
     }
 
     /// Only the later of two competing resets counts. But that of one source must not take along what a hub's reset has of its other sources.

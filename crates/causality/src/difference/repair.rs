@@ -12,6 +12,12 @@ use crate::object::ConflictPolicy;
 use crate::total::Total;
 use crate::version::Version;
 
+impl<V> Stray<V> {
+    fn may_count_twice(&self) -> bool {
+        matches!(self.why, Difference::Uncountable | Difference::UnknownCopy)
+    }
+}
+
 impl Sides<'_> {
     pub(super) fn keep_source(
         &self,
@@ -20,14 +26,8 @@ impl Sides<'_> {
         decided: &mut Admitted,
     ) -> Result<(), Difference> {
         let own = self.receiver.origin;
-        // Another link brings these totals, and would not notice that they are gone.
-        let is_followed = |stray: &&Stray<(Dot, &Version)>| {
-            let (_, version) = stray.version;
-            let mut origins = version.noted_sources().chain([stray.birth.origin]);
-            stray.why.is_overlap() && origins.any(|origin| self.comes_by_other_link(origin))
-        };
-        if let Some(stray) = only_here.iter().find(is_followed) {
-            return Err(stray.why);
+        if self.overlaps_other_link(only_here, Difference::Uncountable) {
+            return Err(Difference::Uncountable);
         }
         // An import has deducted the totals that its copy replaces.
         let drops_copy_of = |origin| {
@@ -70,6 +70,31 @@ impl Sides<'_> {
         Ok(())
     }
 
+    /// Whether another link brings a total that differs for this reason. That link would not notice if the total were dropped.
+    pub(super) fn overlaps_other_link(&self, only_here: &[Stray<(Dot, &Version)>], why: Difference) -> bool {
+        only_here.iter().filter(|stray| stray.why == why).any(|stray| {
+            let mut origins = stray.version.1.noted_sources().chain([stray.birth.origin]);
+            origins.any(|origin| self.comes_by_other_link(origin))
+        })
+    }
+
+    /// Drops the totals of former sources that a copy may include, and merges nothing. The link must trust the copy to add it to the other totals.
+    pub(super) fn drop_former_sources(&self, only_here: &[Stray<(Dot, &Version)>]) -> Result<Admitted, Difference> {
+        let former = only_here
+            .iter()
+            .filter(|stray| stray.may_count_twice() && self.caution.former_sources.contains(&stray.birth.origin));
+        let former = Vec::from_iter(former.copied());
+        if former.is_empty()
+            || self.overlaps_other_link(&former, Difference::UnknownCopy)
+            || self.overlaps_other_link(only_here, Difference::Uncountable)
+        {
+            return Err(Difference::UnknownCopy);
+        }
+        let mut decided = Admitted::default();
+        self.keep_source(&former, &[], &mut decided)?;
+        Ok(decided)
+    }
+
     /// Versions that their origin has not lost stay as they are, because the source can take them.
     pub(super) fn keep_both(
         &self,
@@ -77,7 +102,7 @@ impl Sides<'_> {
         only_there: &[Stray<()>],
         decided: &mut Admitted,
     ) -> Result<(), Difference> {
-        if let Some(stray) = only_here.iter().find(|stray| stray.why.is_overlap()) {
+        if let Some(stray) = only_here.iter().find(|stray| stray.may_count_twice()) {
             return Err(stray.why);
         }
         let is_lost = |stray: &&Stray<(Dot, &Version)>| {

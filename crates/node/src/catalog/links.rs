@@ -246,6 +246,17 @@ impl KnownLinks {
         former.difference(&self.origins_of(bucket)).copied().collect()
     }
 
+    /// See [`Caution::relays`](annulus_causality::Caution::relays).
+    pub(crate) fn relays_of(&self, bucket: &Bucket) -> Vec<Vec<Origin>> {
+        let all = self
+            .reports
+            .of_bucket(bucket)
+            .map(brought_origins)
+            .map(BTreeSet::from_iter);
+        let relays: BTreeSet<_> = all.filter(|origins| origins.len() > 1).collect();
+        relays.into_iter().map(Vec::from_iter).collect()
+    }
+
     pub(crate) fn progress_of(&self, link: &BucketLink) -> Option<&LinkProgress> {
         let mut reports = self.reports.of_bucket(&link.bucket);
         reports.find(|report| report.created == link.created && report.name == link.name)

@@ -81,3 +81,57 @@ fn only_a_link_that_trusts_imports_adds_it_up() {
         assert_eq!(hub.follow(&known_copy, &trusting), Err(Difference::Uncountable));
     }
 }
+
+#[test]
+fn a_repair_drops_a_replaced_source_beside_one_that_stays() {
+    for was_trusted in [false, true] {
+        let [mut old, mut new, mut other, mut hub] = clusters(0);
+        old.add(100);
+        other.add(10);
+        new.import_old_archive(&old, 1);
+        assert!(hub.hear(&old) && hub.hear(&other));
+        let link = |trusts_imports, keep| Caution {
+            trusts_imports,
+            other_sources: vec![other.cluster],
+            former_sources: vec![old.cluster],
+            ..wary(&new, Demand::SourceIntact, keep)
+        };
+        if was_trusted {
+            let mistake = Caution {
+                trusts_imports: true,
+                ..Caution::default()
+            };
+            assert_eq!((hub.follow(&new, &mistake), hub.value()), (Ok(()), 210));
+        }
+        hub.follow(&new, &link(false, Some(Keep::Source))).unwrap();
+        assert_eq!(hub.follow(&new, &link(false, None)), Err(Difference::UnknownCopy));
+        assert_eq!((hub.follow(&new, &link(true, None)), hub.value()), (Ok(()), 110));
+    }
+}
+
+#[test]
+fn a_bucket_that_has_imported_before_its_first_link_may_trust_that() {
+    let [mut old, mut importer, mut source] = clusters(0);
+    old.add(100);
+    source.add(5);
+    importer.import_old_archive(&old, 1);
+    let mut link = wary(&source, Demand::SourceIntact, None);
+    assert_eq!(importer.follow(&source, &link), Err(Difference::UnknownCopy));
+    link.trusts_imports = true;
+    assert_eq!((importer.follow(&source, &link), importer.value()), (Ok(()), 105));
+}
+
+#[test]
+fn a_check_accepts_what_a_relay_has_added_to_it() {
+    let [mut old, mut importer, mut relay, mut hub] = clusters(0);
+    old.add(100);
+    importer.import_old_archive(&old, 1);
+    relay.hear(&importer);
+    relay.add(5);
+    hub.hear(&relay);
+    let check = Caution {
+        relays: vec![vec![importer.cluster, relay.cluster]],
+        ..wary(&importer, Demand::SourceIntact, None)
+    };
+    assert_eq!((hub.follow(&importer, &check), hub.value()), (Ok(()), 105));
+}

@@ -74,7 +74,7 @@ fn put_link(control: &mut Control<'_>, name: LinkName, spec: LinkSpec) -> Result
         Covers::Cluster => control.cluster.check_all_know_cluster_links()?,
     }
     if spec.trusts_imports == Some(true) {
-        check_all_upgraded(control.cluster, "trust imports")?;
+        check_links_can(control.cluster, "trust imports")?;
     }
     let mut link = Link {
         from: spec.from,
@@ -166,7 +166,7 @@ fn order_link(control: &mut Control<'_>, name: LinkName, task: LinkTask) -> Resu
         return Err(Failure::Invalid { parameter, detail });
     }
     let link = link.clone();
-    check_all_upgraded(control.cluster, "compare keys")?;
+    check_links_can(control.cluster, "compare keys")?;
     next_link_record(control, name, |version| {
         let order = Some(LinkOrder { version, task });
         Some(Link { order, ..link })
@@ -218,7 +218,7 @@ fn next_link_record(
 }
 
 /// `ability` is what nodes of protocol 10 lack.
-fn check_all_upgraded(cluster: &Cluster, ability: &str) -> Result<(), Failure> {
+fn check_links_can(cluster: &Cluster, ability: &str) -> Result<(), Failure> {
     if cluster.all_nodes_support_checks() {
         return Ok(());
     }

@@ -180,7 +180,7 @@ impl Runner {
                 _ => ("…", "resolves them"),
             };
             let advice = if *why == Difference::UnknownCopy {
-                format!("`annulus link add {name} … --trust-imports` adds them up; first see \"Counters of unknown origin\" in docs/links.md")
+                format!("`annulus link add {name} … --trust-imports` adds up both sides; first see \"Counters of unknown origin\" in docs/links.md")
             } else {
                 format!("`annulus link repair {name} --keep {keep}` {effect}")
             };
@@ -254,6 +254,7 @@ impl Runner {
             trusts_imports: self.link.trusts_imports,
             other_sources: others.iter().filter_map(|other| other.source.origin).collect(),
             former_sources: catalog.links().former_origins_of(&self.link.bucket),
+            relays: catalog.links().relays_of(&self.link.bucket),
             doubt: Doubt::About(doubted),
             is_source_doubted: false,
             past_there,
