@@ -180,7 +180,7 @@ fn names_in_the_documents_exist() {
         for word in code_words(&text) {
             let known = match word.split_at_checked(2) {
                 Some(("an", _)) if word.starts_with("annulus_") => metrics.contains(word),
-                Some(("--", _)) => options.contains(word),
+                Some(("--", _)) => options.contains(word.split_once('=').map_or(word, |(option, _)| option)),
                 _ if word.starts_with("/v1") && !word.contains(ANYTHING) => is_route(&cluster, word),
                 _ if FOLDERS.iter().any(|folder| word.starts_with(folder)) => {
                     word.contains("NAME") || root().join(word).exists()
