@@ -38,7 +38,9 @@ pub struct Caution {
     pub other_sources: Vec<Origin>,
     /// The origins that only removed links have brought.
     pub former_sources: Vec<Origin>,
-    /// For each present or former source that has the writes of several origins: these. Its own links decide whether they add up.
+    /// Like `former_sources`, and those that have lost their own link but may still be relayed.
+    pub unlinked_sources: Vec<Origin>,
+    /// For each source that has the writes of several origins: these. Its own links decide whether they add up.
     pub relays: Vec<Vec<Origin>>,
     /// Whose closed spans prove nothing.
     pub doubt: Doubt,

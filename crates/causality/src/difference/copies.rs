@@ -96,17 +96,19 @@ impl Sides<'_> {
             if is_certain {
                 return Some(Difference::Uncountable);
             }
-            let is_possible = theirs.iter().any(|theirs| self.meets_unknown_copy(ours, theirs));
-            is_possible.then_some(Difference::UnknownCopy)
+            theirs
+                .iter()
+                .filter_map(|theirs| self.judge_unknown_copy(ours, theirs))
+                .min()
         };
         ours.iter().filter_map(|ours| Some((birth(ours), why(ours)?))).collect()
     }
 
-    /// Whether one total is a copy of unknown origin, and may include the other. It includes nothing that a bucket has counted or accepted while
+    /// Refuses two totals if one is a copy of unknown origin, and may include the other. It includes nothing that a bucket has counted or accepted while
     /// it had the copy.
-    fn meets_unknown_copy(&self, ours: &Traced<'_>, theirs: &Traced<'_>) -> bool {
-        if self.caution.trusts_imports || !ours.adds_to(theirs) || planted(Mutant::UnknownCopyTrusted) {
-            return false;
+    fn judge_unknown_copy(&self, ours: &Traced<'_>, theirs: &Traced<'_>) -> Option<Difference> {
+        if !ours.adds_to(theirs) || planted(Mutant::UnknownCopyTrusted) {
+            return None;
         }
         let own = self.receiver.origin;
         let is_state_of = |copy: &Traced<'_>, total: Total| {
@@ -115,16 +117,23 @@ impl Sides<'_> {
         };
         let is_new_there = || !self.totals_there().any(|total| is_state_of(ours, total));
         let is_new_here = || !self.here.totals().any(|held| is_state_of(theirs, held.total));
+        let mut origins = ours.held.version.noted_sources().chain([ours.origin]);
+        let is_unlinked = origins.any(|origin| self.caution.unlinked_sources.contains(&origin));
+        if is_unlinked && theirs.taken_from.has_unknown_part() && is_new_here() {
+            // That is how a source is replaced, so trust does not cover it.
+            return Some(Difference::Uncountable);
+        }
         // The bucket may have both because its link has trusted imports, or because two owners have stored one each at the same time.
         let may_be_unjudged = || {
             let has_both = |origins: &Vec<Origin>| origins.contains(&ours.origin) && origins.contains(&theirs.origin);
             self.caution.is_wary()
                 && self.is_third(ours.origin)
-                && !self.caution.relays.iter().any(has_both)
+                && (is_unlinked || !self.caution.relays.iter().any(has_both))
                 && self.totals_there().all(|total| total.origin != Some(ours.origin))
         };
-        (ours.taken_from.has_unknown_part() && is_new_there())
-            || (theirs.taken_from.has_unknown_part() && (is_new_here() || may_be_unjudged()))
+        let may_include = (ours.taken_from.has_unknown_part() && is_new_there())
+            || (theirs.taken_from.has_unknown_part() && (is_new_here() || may_be_unjudged()));
+        (may_include && !self.caution.trusts_imports).then_some(Difference::UnknownCopy)
     }
 
     /// Only the later of two competing resets counts. But that of one source must not take along what a hub's reset has of its other sources.

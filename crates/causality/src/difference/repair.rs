@@ -84,10 +84,10 @@ impl Sides<'_> {
             .iter()
             .filter(|stray| stray.may_count_twice() && self.caution.former_sources.contains(&stray.birth.origin));
         let former = Vec::from_iter(former.copied());
-        if former.is_empty()
-            || self.overlaps_other_link(&former, Difference::UnknownCopy)
-            || self.overlaps_other_link(only_here, Difference::Uncountable)
-        {
+        if self.overlaps_other_link(only_here, Difference::Uncountable) {
+            return Err(Difference::Uncountable);
+        }
+        if former.is_empty() || self.overlaps_other_link(&former, Difference::UnknownCopy) {
             return Err(Difference::UnknownCopy);
         }
         let mut decided = Admitted::default();

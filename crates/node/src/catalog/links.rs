@@ -236,8 +236,7 @@ impl KnownLinks {
 
     /// The origins whose writes the present links of a bucket bring.
     pub(crate) fn origins_of(&self, bucket: &Bucket) -> BTreeSet<Origin> {
-        let reports = self.of_bucket(bucket).filter_map(|link| self.progress_of(link));
-        reports.flat_map(brought_origins).collect()
+        self.present_reports(bucket).flat_map(brought_origins).collect()
     }
 
     /// The origins whose writes only removed links have brought.
@@ -246,11 +245,27 @@ impl KnownLinks {
         former.difference(&self.origins_of(bucket)).copied().collect()
     }
 
+    /// See [`Caution::unlinked_sources`](annulus_causality::Caution::unlinked_sources).
+    pub(crate) fn unlinked_origins_of(&self, bucket: &Bucket) -> Vec<Origin> {
+        let is_linked = |origin| {
+            self.present_reports(bucket)
+                .any(|report| report.source.origin == Some(origin))
+        };
+        let removed = self.removed_from(bucket).filter_map(|report| report.source.origin);
+        let unlinked = removed
+            .filter(|origin| !is_linked(*origin))
+            .chain(self.former_origins_of(bucket));
+        Vec::from_iter(BTreeSet::from_iter(unlinked))
+    }
+
+    fn present_reports(&self, bucket: &Bucket) -> impl Iterator<Item = &LinkProgress> {
+        self.of_bucket(bucket).filter_map(|link| self.progress_of(link))
+    }
+
     /// See [`Caution::relays`](annulus_causality::Caution::relays).
     pub(crate) fn relays_of(&self, bucket: &Bucket) -> Vec<Vec<Origin>> {
         let all = self
-            .reports
-            .of_bucket(bucket)
+            .present_reports(bucket)
             .map(brought_origins)
             .map(BTreeSet::from_iter);
         let relays: BTreeSet<_> = all.filter(|origins| origins.len() > 1).collect();

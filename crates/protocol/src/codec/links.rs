@@ -65,6 +65,7 @@ wire_struct!(Caution {
     trusts_imports,
     other_sources,
     former_sources,
+    unlinked_sources,
     relays,
     doubt,
     is_source_doubted,

@@ -1,6 +1,6 @@
 //! No link adds a copy of unknown origin to what it may include, unless an operator allows that.
 
-use annulus_causality::{Caution, Demand, Difference, Keep};
+use annulus_causality::{Caution, Change, Demand, Difference, Keep, Lineage};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -94,6 +94,7 @@ fn a_repair_drops_a_replaced_source_beside_one_that_stays() {
             trusts_imports,
             other_sources: vec![other.cluster],
             former_sources: vec![old.cluster],
+            unlinked_sources: vec![old.cluster],
             ..wary(&new, Demand::SourceIntact, keep)
         };
         if was_trusted {
@@ -134,4 +135,27 @@ fn a_check_accepts_what_a_relay_has_added_to_it() {
         ..wary(&importer, Demand::SourceIntact, None)
     };
     assert_eq!((hub.follow(&importer, &check), hub.value()), (Ok(()), 105));
+}
+
+#[test]
+fn trust_does_not_cover_a_replaced_source_whose_counts_no_repair_can_drop() {
+    for has_reset in [false, true] {
+        let [mut old, mut new, mut other, mut hub] = clusters(0);
+        old.add(100);
+        other.add(10);
+        new.import_old_archive(&old, 1);
+        assert!(hub.hear(&old) && hub.hear(&other));
+        if has_reset {
+            hub.change(&Change::Reset(110, Lineage::default()), 2);
+        }
+        for keep in [None, Some(Keep::Source)] {
+            let link = Caution {
+                trusts_imports: true,
+                other_sources: vec![other.cluster],
+                unlinked_sources: vec![old.cluster],
+                ..wary(&new, Demand::SourceIntact, keep)
+            };
+            assert_eq!(hub.follow(&new, &link), Err(Difference::Uncountable));
+        }
+    }
 }

@@ -254,6 +254,7 @@ impl Runner {
             trusts_imports: self.link.trusts_imports,
             other_sources: others.iter().filter_map(|other| other.source.origin).collect(),
             former_sources: catalog.links().former_origins_of(&self.link.bucket),
+            unlinked_sources: catalog.links().unlinked_origins_of(&self.link.bucket),
             relays: catalog.links().relays_of(&self.link.bucket),
             doubt: Doubt::About(doubted),
             is_source_doubted: false,
