@@ -88,6 +88,8 @@ trait Runs {
 pub(crate) struct Links {
     runners: BTreeMap<LinkName, Runner>,
     cluster_runners: BTreeMap<LinkName, ClusterRunner>,
+    /// Whether a runner [finishes its page](Runner::must_finish_page) although its link has changed.
+    has_outdated_runner: bool,
     /// The number of the last call to a source, or request to this cluster.
     last_number: u64,
     /// The runners' requests to this cluster's change feed that have not begun, with their numbers.
@@ -143,6 +145,9 @@ impl Links {
                 runner.on_reply(tools, number, reply);
             }
         });
+        if self.has_outdated_runner {
+            self.assign(control);
+        }
     }
 
     /// Begins the runners' requests to the change feed. Returns whether there were any.
@@ -167,7 +172,15 @@ impl Links {
             .filter(|link| is_mine(&link.name))
             .cloned()
             .collect();
-        let versions = single.iter().map(|link| (&link.name, link.version));
+        let version_to_run = |link: &BucketLink| {
+            let finishing = self
+                .runners
+                .get(&link.name)
+                .filter(|runner| runner.must_finish_page(link));
+            finishing.map_or(link.version, Runs::version)
+        };
+        self.has_outdated_runner = single.iter().any(|link| version_to_run(link) != link.version);
+        let versions = single.iter().map(|link| (&link.name, version_to_run(link)));
         let versions: BTreeMap<&LinkName, u64> = versions
             .chain(for_all.iter().map(|link| (&link.name, link.version)))
             .collect();

@@ -292,6 +292,18 @@ impl Runner {
         self.progress.error = error;
         self.publish(control);
     }
+
+    /// Whether a change of the link must wait for the page that is being merged. The next runner would copy that page again, and doubt the
+    /// deletes of values that this one has brought. A change of what may be merged does not wait.
+    pub(super) fn must_finish_page(&self, changed: &BucketLink) -> bool {
+        let rules = |link: &BucketLink| (link.created, link.role, link.trusts_imports);
+        let checks = &self.progress.checks;
+        matches!(self.step, Step::Applying(_))
+            && checks.is_doubted
+            && checks.is_copy_in_order
+            && self.task().is_none()
+            && rules(&self.link) == rules(changed)
+    }
 }
 
 impl Runs for Runner {
