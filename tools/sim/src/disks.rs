@@ -55,6 +55,7 @@ impl World {
         if let Some((_, backup)) = backup.filter(|(at, _)| at + WITNESSED_WITHIN <= now) {
             self.kill(node, Death::Killed);
             self.lose(node, |disk| disk.become_copy_of(&backup));
+            self.losses.note_restore(self.processes[node].id);
             self.watch.noted_hints.retain(|(keeper, _), _| *keeper != node);
             self.note_old_disk(node);
             self.start(node);

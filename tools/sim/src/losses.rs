@@ -3,7 +3,7 @@
 //! Whenever a fault empties, replaces or damages a disk, all disks are read. A write is lost if only that disk held it durably. The disk of
 //! a node that is declared lost counts as emptied at that moment, although the node keeps its data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_causality::{CausalContext, Dot, TokenKey};
 use annulus_coordinator::Operation;
@@ -33,6 +33,8 @@ pub(crate) enum Left {
 #[derive(Debug, Default)]
 pub(crate) struct Losses {
     count: usize,
+    /// The nodes that have got an old backup as their disk.
+    restored: BTreeSet<NodeId>,
     /// Dots that at some time only owners in other regions than a lost disk held, or no owners.
     near: Dots,
     /// Dots that at some time no owner's disk held any more.
@@ -65,6 +67,10 @@ impl Losses {
         }
     }
 
+    pub(crate) fn note_restore(&mut self, node: NodeId) {
+        self.restored.insert(node);
+    }
+
     /// Changes a disk, and records the writes that no disk holds afterwards.
     pub(crate) fn change<'a>(
         &mut self,
@@ -76,7 +82,11 @@ impl Losses {
         let before = Held::on(disk.copy(), layout, Damage::Ignored);
         change(disk);
         let of_other = |other: &Disk| {
-            let mut held = Held::on(other.after_power_loss(), layout, Damage::Excluded);
+            let mut held = match topology.filter(|_| self.restored.contains(&other.owner())) {
+                // A backup can have partitions that its node has handed over since. Nobody may use these: they would undo deletes.
+                Some(topology) if topology.ring().layout() == layout => Held::in_ring(other, topology),
+                _ => Held::on(other.after_power_loss(), layout, Damage::Excluded),
+            };
             if let Some(topology) = topology {
                 held.stand_in((layout, topology), other.owner(), disk.owner());
             }
