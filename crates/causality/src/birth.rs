@@ -20,7 +20,12 @@ impl Origin {
 
     /// Whether this is `bucket`, or the origin of [copies](Birth::of_copy) of its versions.
     pub(crate) fn stems_from(self, bucket: Origin) -> bool {
-        self.0 % COPY_DISTANCE == bucket.0 % COPY_DISTANCE
+        self.stem() == bucket.stem()
+    }
+
+    /// What a bucket has in common with the origins of its [copies](Birth::of_copy).
+    pub(crate) fn stem(self) -> u64 {
+        self.0 % COPY_DISTANCE
     }
 }
 

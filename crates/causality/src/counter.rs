@@ -24,7 +24,6 @@ use crate::context::CausalContext;
 use crate::dot::{Actor, Dot};
 use crate::lineage::Lineage;
 use crate::object::Object;
-use crate::overlap::without_overlaps;
 use crate::total::{Author, NewTotal, Scope, Total, checked};
 use crate::typed::{ChangeError, Contribution, Coordinator, MAX_ENTRIES};
 use crate::version::Version;
@@ -133,7 +132,7 @@ impl Object {
     /// The totals that count at this time, each without what was deleted of it.
     pub(crate) fn counted(&self, wall_ms: u64) -> Vec<Held<'_>> {
         let deleted = self.deleted_totals();
-        without_overlaps(self.totals_after_deductions(&deleted, wall_ms), &deleted)
+        self.without_overlaps(self.totals_after_deductions(&deleted, wall_ms), &deleted)
     }
 
     /// Like [`Object::counted`], but with all totals that [overlap](crate::overlap).
@@ -163,7 +162,7 @@ impl Object {
     }
 
     /// The totals that deductions name, except those that another one of them includes. Concurrent deletes may have seen the same increments.
-    fn deleted_totals(&self) -> Vec<Total> {
+    pub(crate) fn deleted_totals(&self) -> Vec<Total> {
         let mut all: Vec<(Dot, Total)> = self.deductions().collect();
         extract_included(&mut all);
         all.into_iter().map(|(_, deleted)| deleted).collect()

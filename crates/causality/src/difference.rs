@@ -4,6 +4,7 @@
 //! nothing by itself, because it also covers writes that were lost before it was closed. The link knows when it can believe closed spans,
 //! and says so in a [`Caution`]. ADR 37 has the reasons.
 
+mod clearing;
 mod copies;
 mod repair;
 mod third;
@@ -132,6 +133,8 @@ pub struct Receiver {
     pub wall_ms: u64,
     /// The last millisecond before the cluster has last lost data.
     pub before_loss_ms: u64,
+    /// Whether a node of `4bfe135` may merge the key too.
+    pub has_old_nodes: bool,
 }
 
 impl Caution {
@@ -200,10 +203,12 @@ impl Object {
     /// # Errors
     /// If the two sides differ in a way that `caution` neither allows nor resolves.
     pub fn admit(&self, mut export: Export, caution: &Caution, receiver: Receiver) -> Result<Admitted, Difference> {
-        if receiver.policy == ConflictPolicy::Counter {
-            export.note_sources(caution);
+        if receiver.policy != ConflictPolicy::Counter {
+            return self.resolve(export, caution, receiver);
         }
-        let admitted = self.resolve(export, caution, receiver)?;
+        export.note_sources(caution);
+        let mut admitted = self.resolve(export, caution, receiver)?;
+        self.clear_totals(&mut admitted, caution, receiver)?;
         if self.would_hide_total(&admitted, receiver) {
             return Err(Difference::Uncountable);
         }

@@ -15,6 +15,7 @@
 //! al., "Anti-Entropy without Merkle Trees, Deletes without Tombstones", SRDS 2017).
 
 mod birth;
+mod clearance;
 mod codec;
 mod context;
 mod counter;

@@ -163,8 +163,16 @@ impl Lineage {
     }
 
     /// Whether it names each total, and was not too long for that.
-    pub(crate) fn is_exact(&self) -> bool {
+    fn is_exact(&self) -> bool {
         self.increments().all(|last| last.origin != ANY)
+    }
+
+    /// Without the totals that it names only because it was too long.
+    pub(crate) fn without_guesses(self) -> Lineage {
+        if self.is_exact() {
+            return self;
+        }
+        Lineage::of(self.has_unknown_part().then_some(LastIncrement::UNKNOWN))
     }
 
     /// The metadata of a total that has this lineage.
@@ -214,12 +222,7 @@ impl Version {
     /// reset has replaced.
     pub(crate) fn note_sources(&mut self, sources: impl IntoIterator<Item = Origin>) {
         let all = BTreeSet::from_iter(sources.into_iter().chain(self.noted_sources()));
-        if !all.is_empty() {
-            let words = Vec::from_iter(all.iter().map(|origin| format!("{:x}", origin.0)));
-            let others = self.meta.iter().filter(|(name, _)| name != SOURCES).cloned();
-            let meta = others.chain([(SOURCES.to_owned(), words.join(" "))]).collect();
-            *self = Version::new(self.value.clone(), None, meta, self.modified, self.expires);
-        }
+        self.set_words(SOURCES, all.iter().map(|origin| format!("{:x}", origin.0)));
     }
 
     /// See [`Version::note_sources`].

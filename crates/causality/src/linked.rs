@@ -38,6 +38,8 @@ pub struct Admitted {
     pub(crate) revived: BTreeSet<Birth>,
     /// The versions of the export that a client has [deleted here while they were lost](Object::cover_lost).
     pub(crate) deleted: BTreeSet<Birth>,
+    /// The totals of the export that are here, and must be stored again with a wider [clearance](crate::clearance).
+    pub(crate) recleared: BTreeSet<Birth>,
 }
 
 impl From<Export> for Admitted {
@@ -99,8 +101,7 @@ impl Object {
             (birth, version)
         };
         let mut versions: Vec<(Birth, Version)> = versions.into_iter().map(born).collect();
-        versions.sort_by_key(|(birth, _)| *birth);
-        versions.dedup_by_key(|(birth, _)| *birth);
+        sort_by_birth(&mut versions);
         let echoed = versions.extract_if(.., |(birth, _)| {
             birth.origin == receiver && !planted(Mutant::EchoApplied)
         });
@@ -123,6 +124,7 @@ impl Object {
             marks,
             revived,
             deleted,
+            recleared,
         } = export.into();
         let mut removals = self.removals(own, &export).covering(&dropped);
         if !marks.is_empty() {
@@ -141,11 +143,12 @@ impl Object {
             let is_own = birth.origin == own && !planted(Mutant::EchoApplied);
             let is_known =
                 |birth| held.contains(&birth) || (object.has_replaced(birth) && !planted(Mutant::ReplacedReturns));
-            let is_revived = revived.contains(&birth);
+            let is_recleared = recleared.contains(&birth);
+            let is_revived = revived.contains(&birth) || (is_recleared && (is_own || object.has_replaced(birth)));
             let is_new = !(is_own || is_known(birth) || is_known(birth.of_copy()));
             if is_new && !is_revived && deleted.contains(&birth) {
                 object.replaced.get_or_insert_default().pass_on(birth);
-            } else if is_new || is_revived {
+            } else if is_new || is_revived || is_recleared {
                 version.birth = Some(Box::new(birth));
                 // Nodes of `4bfe135` pass a deduction on as it is.
                 version.translate_deduction(|origin| origin.or(Some(birth.origin)).filter(|origin| *origin != own));
@@ -215,6 +218,10 @@ impl Object {
         for Birth { origin, dot } in &births {
             let words = [origin.0, dot.actor.node, dot.actor.incarnation, dot.counter];
             hash.update(words.map(u64::to_be_bytes).as_flattened());
+        }
+        // Another cluster may have the same totals, and a clearance for them.
+        if policy == ConflictPolicy::Counter && self.hidden_totals(wall_ms) > 0 {
+            hash.update(&own.0.to_be_bytes());
         }
         (!births.is_empty()).then(|| hash.digest())
     }
@@ -351,8 +358,7 @@ impl Export {
         self.versions.extend(other.versions);
         self.versions
             .retain(|(birth, _)| !self.replaced.births.contains(*birth));
-        self.versions.sort_by_key(|(birth, _)| *birth);
-        self.versions.dedup_by_key(|(birth, _)| *birth);
+        sort_by_birth(&mut self.versions);
         self
     }
 
@@ -458,6 +464,17 @@ impl Export {
             replaced: Replaced::decode(reader)?,
         })
     }
+}
+
+/// Leaves one version of each birth.
+fn sort_by_birth(versions: &mut Vec<(Birth, Version)>) {
+    versions.sort_by_key(|(birth, _)| *birth);
+    versions.dedup_by(|(birth, twin), (kept_birth, kept)| {
+        if birth == kept_birth {
+            kept.join_clearance(twin);
+        }
+        birth == kept_birth
+    });
 }
 
 /// A dot that no write has, for a version that is only looked at.

@@ -7,8 +7,10 @@ use std::cmp::Reverse;
 use annulus_mutants::{Mutant, planted};
 
 use crate::birth::Origin;
+use crate::clearance::Clearances;
 use crate::counter::Held;
 use crate::lineage::{ANY, LastIncrement, Lineage};
+use crate::object::Object;
 use crate::total::{Author, Total};
 
 /// A total that counts, with where its amount comes from.
@@ -42,11 +44,22 @@ impl Traced<'_> {
         !is_same_bucket && !self.competes_with(other)
     }
 
+    fn is_apart_from(&self, other: &Traced<'_>) -> bool {
+        self.spares(other) || other.spares(self)
+    }
+
     /// Whether this is the reset of one part, and was meant to leave the other total as it is.
     fn spares(&self, other: &Traced<'_>) -> bool {
         matches!(self.held.total.author, Author::Reset(scope) if !scope.is_whole)
             && self.held.total.end != other.held.total.end
             && (self.held.total.origin.is_none() || self.follows(other.origin))
+    }
+
+    /// Whether either total is a copy of unknown origin, and no link has allowed their sum.
+    fn lacks_clearance(&self, other: &Traced<'_>, clearances: &Clearances) -> bool {
+        (self.taken_from.has_unknown_part() || other.taken_from.has_unknown_part())
+            && self.adds_to(other)
+            && !clearances.allow(&self.held, &other.held)
     }
 
     /// Whether this is a reset that competes with one in a strong bucket. Neither can supersede the other, because increments are added to that one.
@@ -65,6 +78,12 @@ pub(crate) struct Overlaps<'a> {
 }
 
 impl Overlaps<'_> {
+    /// A key does not know its own bucket. So it is left to links to refuse the copy of a local total.
+    fn for_readers(deleted: &[Total]) -> Overlaps<'_> {
+        let own = Origin::NOBODY;
+        Overlaps { own, deleted }
+    }
+
     pub(crate) fn trace<'a>(&self, mut held: Held<'a>) -> Traced<'a> {
         held.total.includes_reset &= self.deductions_of(held.total).next().is_none();
         Traced {
@@ -111,29 +130,44 @@ impl Overlaps<'_> {
     }
 }
 
-/// Of totals that overlap, keeps one: that of this bucket, or else the latest copy. Readers then see what they would if a link had refused the others.
-pub(crate) fn without_overlaps<'a>(mut totals: Vec<Held<'a>>, deleted: &[Total]) -> Vec<Held<'a>> {
-    let is_own = |held: &Held<'_>| held.total.origin.is_none();
-    let has_one_origin = totals.iter().all(|held| held.total.origin == totals[0].total.origin);
-    if has_one_origin || !totals.iter().any(Held::is_copy) {
-        return totals;
-    }
-    // A key does not know its own bucket. So it is left to links to refuse the copy of a local total.
-    let overlaps = Overlaps {
-        own: Origin::NOBODY,
-        deleted,
-    };
-    totals.sort_by_key(|held| Reverse((is_own(held), held.is_copy(), held.version.rank(held.dot))));
-    let mut kept: Vec<Traced<'_>> = Vec::new();
-    for mut next in totals.into_iter().map(|held| overlaps.trace(held)) {
-        // An overlong lineage matches every total, so readers ignore it.
-        if !next.taken_from.is_exact() {
-            next.taken_from = Lineage::default();
+impl Object {
+    /// Of totals that overlap or may, keeps one: that of this bucket, or else the latest copy. Readers then see what they would if a link had refused
+    /// the others.
+    pub(crate) fn without_overlaps<'a>(&self, mut totals: Vec<Held<'a>>, deleted: &[Total]) -> Vec<Held<'a>> {
+        let is_own = |held: &Held<'_>| held.total.origin.is_none();
+        let has_one_origin = totals.iter().all(|held| held.total.origin == totals[0].total.origin);
+        if has_one_origin || !totals.iter().any(Held::is_copy) {
+            return totals;
         }
-        let hides = |kept: &Traced<'_>| overlaps.between(kept, &next) && !kept.spares(&next) && !next.spares(kept);
-        if !kept.iter().any(hides) {
-            kept.push(next);
+        let (overlaps, clearances) = (Overlaps::for_readers(deleted), Clearances::stored_in(self));
+        totals.sort_by_key(|held| Reverse((is_own(held), held.is_copy(), held.version.rank(held.dot))));
+        let mut kept: Vec<Traced<'_>> = Vec::new();
+        for mut next in totals.into_iter().map(|held| overlaps.trace(held)) {
+            // An overlong lineage matches every total, so readers ignore it.
+            next.taken_from = next.taken_from.without_guesses();
+            let hides = |kept: &Traced<'_>| {
+                // A link asks all owners for such counts before it stores a copy of unknown origin.
+                let is_counted_here = is_own(&kept.held) && !kept.held.is_copy();
+                let may_overlap = !is_counted_here && kept.lacks_clearance(&next, &clearances);
+                (may_overlap || overlaps.between(kept, &next)) && !kept.is_apart_from(&next)
+            };
+            if !kept.iter().any(hides) {
+                kept.push(next);
+            }
         }
+        kept.into_iter().map(|traced| traced.held).collect()
     }
-    kept.into_iter().map(|traced| traced.held).collect()
+
+    /// Each copy of unknown origin, with each total of another bucket that is not cleared for it.
+    pub(crate) fn uncleared_pairs(&self, clearances: &Clearances, wall_ms: u64) -> Vec<[Held<'_>; 2]> {
+        let deleted = self.deleted_totals();
+        let overlaps = Overlaps::for_readers(&deleted);
+        let totals = Vec::from_iter(self.live_totals(wall_ms).into_iter().map(|held| overlaps.trace(held)));
+        let copies = totals.iter().filter(|total| total.taken_from.has_unknown_part());
+        copies
+            .flat_map(|copy| totals.iter().map(move |total| (copy, total)))
+            .filter(|(copy, total)| copy.lacks_clearance(total, clearances) && !copy.is_apart_from(total))
+            .map(|(copy, total)| [copy.held, total.held])
+            .collect()
+    }
 }

@@ -193,9 +193,27 @@ impl Version {
 
     /// The origins in the metadata with this name. Words that are not hexadecimal, such as [`WHOLE`], are skipped.
     pub(crate) fn origins_in(&self, name: &str) -> impl Iterator<Item = Origin> {
+        self.words_in(name)
+            .filter_map(|word| u64::from_str_radix(word, 16).ok().map(Origin))
+    }
+
+    pub(crate) fn words_in(&self, name: &str) -> impl Iterator<Item = &str> {
         let named = self.meta.iter().filter(move |(any, _)| any == name);
-        let words = named.flat_map(|(_, words)| words.split(' '));
-        words.filter_map(|word| u64::from_str_radix(word, 16).ok().map(Origin))
+        named.flat_map(|(_, words)| words.split(' '))
+    }
+
+    /// Replaces the metadata of a total that has this name. Without words, there is none.
+    pub(crate) fn set_words(&mut self, name: &str, words: impl IntoIterator<Item = String>) {
+        let words = Vec::from_iter(words);
+        if self.words_in(name).ne(words.iter().map(String::as_str)) {
+            let others = self.meta.iter().filter(|(any, _)| any != name).cloned();
+            let meta = others
+                .chain((!words.is_empty()).then(|| (name.to_owned(), words.join(" "))))
+                .collect();
+            let birth = self.birth.take();
+            *self = Version::new(self.value.clone(), None, meta, self.modified, self.expires);
+            self.birth = birth;
+        }
     }
 
     /// Whether it only records that a part of a counter was deleted.

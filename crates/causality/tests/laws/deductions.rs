@@ -130,10 +130,15 @@ impl Node {
             policy: ConflictPolicy::Counter,
             wall_ms: 0,
             before_loss_ms: 0,
+            has_old_nodes: false,
         };
         let to = caution.keep.map_or(self.cluster, |_| Origin::NOBODY);
         let before = self.object.clone();
-        let admitted = before.admit(source.object.clone().export(source.cluster, to), caution, receiver)?;
+        let admitted = before.admit(
+            source.object.clone().export_as(receiver.policy, source.cluster, to),
+            caution,
+            receiver,
+        )?;
         let merged = before.merge(receiver.origin, admitted, || self.next_dot());
         self.object = before.join(merged.object);
         Ok(())

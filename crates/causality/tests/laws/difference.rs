@@ -88,6 +88,7 @@ impl Side {
             policy: ConflictPolicy::Siblings,
             wall_ms: 0,
             before_loss_ms: self.before_loss_ms,
+            has_old_nodes: false,
         };
         let export = source
             .object
@@ -234,6 +235,7 @@ fn an_expired_write_that_hides_the_value_of_the_source_is_a_difference() {
         policy,
         wall_ms: 9,
         before_loss_ms: 0,
+        has_old_nodes: false,
     };
     let admitted = here
         .admit(source.object.clone().export(SOURCE, Origin::NOBODY), &caution, receiver)

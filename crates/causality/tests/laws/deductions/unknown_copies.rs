@@ -1,6 +1,6 @@
 //! No link adds a copy of unknown origin to what it may include, unless an operator allows that.
 
-use annulus_causality::{Caution, Change, Demand, Difference, Keep, Lineage};
+use annulus_causality::{Caution, Change, ConflictPolicy, Demand, Difference, Keep, Lineage, Object, Origin};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -11,6 +11,20 @@ fn clusters<const N: usize>(strong: u64) -> [Node; N] {
         is_strong: (at as u64) < strong,
         ..Node::new(at as u64 + 1, 1)
     })
+}
+
+fn joined(owner: &Node, other: &Node) -> Node {
+    let mut both = owner.clone();
+    both.hear(other);
+    both
+}
+
+fn link_from(source: &Node, trusts_imports: bool) -> Caution {
+    Caution {
+        source: Some(source.cluster),
+        trusts_imports,
+        ..Caution::default()
+    }
 }
 
 proptest! {
@@ -37,6 +51,70 @@ proptest! {
             let digits = format!("{:o}", all[other].value());
             prop_assert!(digits.chars().all(|digit| digit <= '1'), "{digits}");
         }
+    }
+
+    /// The hub's two owners merge and import without asking each other. Its sources may follow it.
+    #[test]
+    fn no_increment_counts_twice_if_owners_race(
+        steps in vec((0..9, 0..3_usize, 0..3_usize), 0..21),
+        strong in 0..3_u64,
+    ) {
+        let mut shops: [Node; 3] = clusters(strong);
+        let mut hub = [1, 2].map(|node| Node::new(9, node));
+        let link = |source: &Node| Caution {
+            source: Some(source.cluster),
+            other_sources: [1, 2, 3, 9].map(Origin).into(),
+            ..Caution::default()
+        };
+        for (number, (step, one, other)) in (0..).zip(steps) {
+            let (shop, owner) = (shops[one].clone(), other % 2);
+            match step {
+                0 => shops[one].add(1 << (3 * number)),
+                1 => shops[other].import_old_archive(&shop, number),
+                2 => hub[owner].import_old_archive(&shop, number),
+                3 if !shop.is_strong => _ = shops[one].follow(&hub[owner], &link(&hub[owner])),
+                4 if one != other && !shops[other].is_strong => _ = shops[other].follow(&shop, &link(&shop)),
+                5 => hub[owner] = joined(&hub[owner], &hub[1 - owner]),
+                _ => _ = hub[owner].follow(&shop, &link(&shop)),
+            }
+            for node in shops.iter().chain(&hub).chain([&joined(&hub[0], &hub[1])]) {
+                let digits = format!("{:o}", node.value());
+                prop_assert!(digits.chars().all(|digit| digit <= '1'), "{digits} at {:?}", node.cluster);
+            }
+        }
+    }
+
+    /// All shops have the copy before they count, or the hub trusts imports. Its follower does not.
+    #[test]
+    fn racing_owners_hide_nothing_that_may_be_added(
+        steps in vec((0..5, 0..3_usize, 0..3_usize), 0..21),
+        strong in 0..2_u64,
+        trusts_imports: bool,
+    ) {
+        let [importer, left, right, mut old, mut follower] = clusters(strong);
+        let (mut shops, mut hub) = ([importer, left, right], [1, 2].map(|node| Node::new(9, node)));
+        old.add(100);
+        shops[0].import_old_archive(&old, 1);
+        let mut expected = 100;
+        let spreading = [(1, 0, 1), (1, 1, 2)].into_iter().filter(|_| !trusts_imports);
+        for (step, one, other) in spreading.chain(steps).chain([(4, 0, 0), (4, 1, 1), (4, 2, 0)]) {
+            let (shop, owner) = (shops[one].clone(), other % 2);
+            match step {
+                0 => {
+                    shops[one].add(1);
+                    expected += 1;
+                }
+                1 if one != other && !shops[other].is_strong => {
+                    prop_assert_eq!(shops[other].follow(&shop, &link_from(&shop, trusts_imports)), Ok(()));
+                }
+                2 => hub[owner] = joined(&hub[owner], &hub[1 - owner]),
+                _ => prop_assert_eq!(hub[owner].follow(&shop, &link_from(&shop, trusts_imports)), Ok(())),
+            }
+            let both = joined(&hub[0], &hub[1]);
+            prop_assert_eq!(follower.follow(&both, &link_from(&both, false)), Ok(()));
+            prop_assert_eq!(follower.value(), both.value());
+        }
+        prop_assert_eq!(follower.value(), expected);
     }
 
     #[test]
@@ -158,4 +236,49 @@ fn trust_does_not_cover_a_replaced_source_whose_counts_no_repair_can_drop() {
             assert_eq!(hub.follow(&new, &link), Err(Difference::Uncountable));
         }
     }
+}
+
+#[test]
+fn totals_that_two_owners_have_stored_add_up_once_either_link_trusts_imports() {
+    let [mut original, mut copy, follower] = clusters(0);
+    original.add(100);
+    copy.import_old_archive(&original, 1);
+    let [mut left, mut right] = [1, 2].map(|node| Node::new(9, node));
+    assert!(left.hear(&original) && right.hear(&copy));
+    for source in [&original, &copy] {
+        let (mut hub, mut follower) = (joined(&left, &right), follower.clone());
+        let review = wary(source, Demand::SourceIntact, None);
+        assert_eq!(
+            (hub.follow(source, &review), hub.value()),
+            (Err(Difference::UnknownCopy), 100)
+        );
+        for mut node in [original.clone(), copy.clone(), follower.clone()] {
+            assert_eq!(node.follow(&hub, &link_from(&hub, false)), Err(Difference::UnknownCopy));
+        }
+        for _ in 0..2 {
+            hub.follow(source, &link_from(source, true)).unwrap();
+            assert_eq!((hub.value(), hub.object.versions().len()), (200, 3));
+        }
+        assert_eq!(
+            (follower.follow(&hub, &link_from(&hub, false)), follower.value()),
+            (Ok(()), 200)
+        );
+    }
+}
+
+#[test]
+fn an_upgrade_hides_nothing_that_an_old_node_has_merged() {
+    let [mut old, mut importer, mut relay, mut upgraded, mut follower] = clusters(0);
+    old.add(100);
+    importer.import_old_archive(&old, 1);
+    assert!(relay.hear(&importer));
+    relay.add(5);
+    let export = relay
+        .object
+        .export_as(ConflictPolicy::Counter, relay.cluster, upgraded.cluster);
+    upgraded.object = Object::default()
+        .merge(upgraded.cluster, export, || upgraded.next_dot())
+        .object;
+    follower.follow(&upgraded, &link_from(&upgraded, false)).unwrap();
+    assert_eq!([upgraded.value(), follower.value()], [105; 2]);
 }

@@ -1,0 +1,133 @@
+//! Records which totals a link has allowed beside a [copy of unknown origin](crate::Lineage::UNKNOWN).
+//!
+//! No lineage says whether such a copy includes another total, so a link judges each pair. But two owners can store one each at the same time.
+//! Nobody has cleared that pair, and [readers count only one of them](crate::overlap). ADR 36 has the reasons.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use annulus_mutants::{Mutant, planted};
+
+use crate::birth::{Birth, Origin};
+use crate::counter::Held;
+use crate::dot::Actor;
+use crate::linked::Export;
+use crate::object::{ConflictPolicy, Object};
+use crate::version::Version;
+
+/// The metadata name of a clearance. It sorts after the name that says what a total is, and before its lineage.
+const CLEARANCE: &str = "stands-beside";
+
+/// The word for a total that may be added to all others.
+const ANY: &str = "any";
+
+/// The word for a copy that may be added only to cleared totals. It never leaves its bucket, because a node of `4bfe135` would store it, and clear nothing.
+const GUARDED: &str = "guarded";
+
+/// What a total may be added to: [`ANY`], or the [names](Held::name) of copies.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Clearance(BTreeSet<String>);
+
+impl Clearance {
+    pub(crate) fn for_any() -> Clearance {
+        Clearance([ANY.to_owned()].into())
+    }
+
+    pub(crate) fn for_copies<'a>(copies: impl IntoIterator<Item = &'a Held<'a>>) -> Clearance {
+        Clearance(copies.into_iter().map(Held::name).collect())
+    }
+
+    /// What a version says, as it is.
+    pub(crate) fn written_in(version: &Version) -> Clearance {
+        Clearance(version.words_in(CLEARANCE).map(str::to_owned).collect())
+    }
+
+    /// What applies to a stored version. A node of `4bfe135` has added its copies to everything.
+    fn of_stored(version: &Version) -> Clearance {
+        let mut clearance = Clearance::written_in(version);
+        if !clearance.0.remove(GUARDED) && version.birth().is_some() && version.taken_from().has_unknown_part() {
+            return Clearance::for_any();
+        }
+        clearance
+    }
+
+    pub(crate) fn is_for_any(&self) -> bool {
+        self.0.contains(ANY)
+    }
+
+    pub(crate) fn covers(&self, other: &Clearance) -> bool {
+        self.is_for_any() || other.0.is_subset(&self.0)
+    }
+
+    /// Records it in a version that is about to be stored.
+    pub(crate) fn store_in(mut self, version: &mut Version) {
+        if !self.is_for_any() && version.taken_from().has_unknown_part() {
+            self.0.insert(GUARDED.to_owned());
+        }
+        version.set_words(CLEARANCE, self.0);
+    }
+}
+
+impl Object {
+    /// Like [`Object::export`], in a bucket with these `conflicts`. Only the metadata of a counter belongs to the store.
+    pub fn export_as(mut self, policy: ConflictPolicy, own: Origin, receiver: Origin) -> Export {
+        if policy == ConflictPolicy::Counter {
+            for (_, copy) in self.versions.iter_mut().filter(|(_, version)| version.has_lineage()) {
+                copy.set_words(CLEARANCE, Clearance::of_stored(copy).0);
+            }
+        }
+        self.export(own, receiver)
+    }
+}
+
+impl Version {
+    /// Adds the clearance with which the same total was stored under another dot.
+    pub(crate) fn join_clearance(&mut self, twin: &Version) {
+        if self.meta != twin.meta {
+            let (mine, theirs) = (Clearance::written_in(self), Clearance::written_in(twin));
+            self.set_words(CLEARANCE, &mine.0 | &theirs.0);
+        }
+    }
+}
+
+impl Held<'_> {
+    /// It is the same in all buckets, and stays while a strong counter grows.
+    fn name(&self) -> String {
+        let origin = self.version.sharers().next().or(self.total.origin);
+        let bucket = origin.unwrap_or(Origin::NOBODY).stem();
+        let Actor { node, incarnation } = self.total.first.actor;
+        format!("{bucket:x}.{node:x}.{incarnation:x}.{:x}", self.total.first.counter)
+    }
+}
+
+/// The clearances of the totals that links have brought to a counter.
+#[derive(Default)]
+pub(crate) struct Clearances(BTreeMap<Birth, Clearance>);
+
+impl Clearances {
+    pub(crate) fn stored_in(object: &Object) -> Clearances {
+        let mut clearances = Clearances::default();
+        for (_, version) in object.versions() {
+            if let Some(birth) = version.birth() {
+                clearances.add(birth, Clearance::of_stored(version));
+            }
+        }
+        clearances
+    }
+
+    pub(crate) fn add(&mut self, birth: Birth, clearance: Clearance) {
+        self.0.entry(birth).or_default().0.extend(clearance.0);
+    }
+
+    pub(crate) fn of(&self, total: &Held<'_>) -> Option<&Clearance> {
+        self.0.get(&total.version.birth()?)
+    }
+
+    /// Whether a link has cleared one of two totals for the other.
+    pub(crate) fn allow(&self, one: &Held<'_>, other: &Held<'_>) -> bool {
+        let is_cleared = |total, beside: &Held<'_>| {
+            self.of(total)
+                .is_some_and(|clearance| clearance.is_for_any() || clearance.0.contains(&beside.name()))
+        };
+        is_cleared(one, other) || is_cleared(other, one) || planted(Mutant::UnknownCopyTrusted)
+    }
+}
