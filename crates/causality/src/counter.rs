@@ -224,10 +224,12 @@ impl Object {
         resets.sort_by_key(|held| Reverse(held.version.rank(held.dot)));
         let (mut of_whole, mut of_parts) = (LaterResets::default(), BTreeMap::<_, LaterResets>::new());
         let mut superseded = CausalContext::new();
-        for Held { dot, version, total } in resets {
+        // A reset from another cluster may be stored under several dots, and does not supersede itself.
+        for twins in resets.chunk_by(|one, other| one.total == other.total) {
+            let Held { version, total, .. } = twins[0];
             let of_part = of_parts.entry(total.end).or_default();
             if of_whole.compete_with(version) || of_part.compete_with(version) {
-                superseded.insert(dot);
+                superseded.union(&twins.iter().map(|twin| twin.dot).collect());
             }
             let is_whole = matches!(total.author, Author::Reset(scope) if scope.is_whole);
             let later = if is_whole { &mut of_whole } else { of_part };
