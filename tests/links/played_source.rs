@@ -69,7 +69,11 @@ fn one_key(request: &FollowRequest, wall_ms: u64, expires: Option<u64>) -> Follo
         1,
     );
     let version = Version::new("v".into(), None, Vec::new(), Timestamp::default(), expires);
-    let export = Object::new(vec![(dot, version)], CausalContext::from_iter([dot])).export(Origin(1), request.receiver);
+    let export = Object::new(vec![(dot, version)], CausalContext::from_iter([dot])).export(
+        ConflictPolicy::Siblings,
+        Origin(1),
+        request.receiver,
+    );
     let page = FollowedPage {
         keys: Vec::from_iter(request.since.is_none().then(|| (Key::parse("k").unwrap(), export))),
         token: "next".to_owned(),

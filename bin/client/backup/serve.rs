@@ -233,7 +233,7 @@ impl Source {
         let keys = objects
             .into_iter()
             .filter(|(key, object)| !is_equal(key, object))
-            .map(|(key, object)| (key, object.export_as(conflicts, origin, receiver)));
+            .map(|(key, object)| (key, object.export(conflicts, origin, receiver)));
         let token = match &next_key {
             Some(next_key) => format!("{token}{NEXT_KEY}{}", URL_SAFE_NO_PAD.encode(next_key)),
             None => token.to_owned(),

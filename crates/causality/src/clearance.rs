@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_mutants::{Mutant, planted};
 
-use crate::birth::{Birth, Origin};
+use crate::birth::Birth;
 use crate::counter::Held;
 use crate::dot::Actor;
 use crate::linked::Export;
-use crate::object::{ConflictPolicy, Object};
+use crate::object::Object;
 use crate::version::Version;
 
 /// The metadata name of a clearance. It sorts after the name that says what a total is, and before its lineage.
@@ -20,10 +20,10 @@ const CLEARANCE: &str = "stands-beside";
 /// The word for a total that may be added to all others.
 const ANY: &str = "any";
 
-/// The word for a copy that may be added only to cleared totals. It never leaves its bucket, because a node of `4bfe135` would store it, and clear nothing.
+/// The word for a copy that may be added only to cleared totals. Exports omit it: a node of `4bfe135` would keep the word, but grant no clearances.
 const GUARDED: &str = "guarded";
 
-/// What a total may be added to: [`ANY`], or the [names](Held::name) of copies.
+/// What a total may be added to: [`ANY`], or the [names](Held::name) of other totals.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Clearance(BTreeSet<String>);
 
@@ -32,19 +32,18 @@ impl Clearance {
         Clearance([ANY.to_owned()].into())
     }
 
-    pub(crate) fn for_copies<'a>(copies: impl IntoIterator<Item = &'a Held<'a>>) -> Clearance {
-        Clearance(copies.into_iter().map(Held::name).collect())
+    pub(crate) fn for_totals<'a>(totals: impl IntoIterator<Item = Held<'a>>) -> Clearance {
+        Clearance(totals.into_iter().filter_map(|held| held.name()).collect())
     }
 
-    /// What a version says, as it is.
-    pub(crate) fn written_in(version: &Version) -> Clearance {
+    fn written_in(version: &Version) -> Clearance {
         Clearance(version.words_in(CLEARANCE).map(str::to_owned).collect())
     }
 
     /// What applies to a stored version. A node of `4bfe135` has added its copies to everything.
     fn of_stored(version: &Version) -> Clearance {
         let mut clearance = Clearance::written_in(version);
-        if !clearance.0.remove(GUARDED) && version.birth().is_some() && version.taken_from().has_unknown_part() {
+        if !clearance.0.remove(GUARDED) && version.birth().is_some() && version.is_unknown_copy() {
             return Clearance::for_any();
         }
         clearance
@@ -60,7 +59,7 @@ impl Clearance {
 
     /// Records it in a version that is about to be stored.
     pub(crate) fn store_in(mut self, version: &mut Version) {
-        if !self.is_for_any() && version.taken_from().has_unknown_part() {
+        if !self.is_for_any() && version.is_unknown_copy() {
             self.0.insert(GUARDED.to_owned());
         }
         version.set_words(CLEARANCE, self.0);
@@ -68,19 +67,30 @@ impl Clearance {
 }
 
 impl Object {
-    /// Like [`Object::export`], in a bucket with these `conflicts`. Only the metadata of a counter belongs to the store.
-    pub fn export_as(mut self, policy: ConflictPolicy, own: Origin, receiver: Origin) -> Export {
-        if policy == ConflictPolicy::Counter {
-            for (_, copy) in self.versions.iter_mut().filter(|(_, version)| version.has_lineage()) {
-                copy.set_words(CLEARANCE, Clearance::of_stored(copy).0);
-            }
+    /// Writes down what readers here assume, because the bucket that gets this counter cannot tell.
+    pub(crate) fn export_clearances(&mut self) {
+        let for_copies = Clearance::for_totals(self.totals().filter(|held| held.version.is_unknown_copy()));
+        if for_copies.0.is_empty() {
+            return;
         }
-        self.export(own, receiver)
+        for (_, version) in self.versions.iter_mut().filter(|(_, version)| !version.is_deduction()) {
+            let is_counted_here = version.birth().is_none() && !version.has_lineage();
+            let clearance = if is_counted_here {
+                for_copies.clone()
+            } else {
+                Clearance::of_stored(version)
+            };
+            version.set_words(CLEARANCE, clearance.0);
+        }
     }
 }
 
 impl Version {
-    /// Adds the clearance with which the same total was stored under another dot.
+    pub(crate) fn is_unknown_copy(&self) -> bool {
+        self.taken_from().has_unknown_part()
+    }
+
+    /// Adds the clearance with which the same birth was stored under another dot. Only in counters can their metadata differ.
     pub(crate) fn join_clearance(&mut self, twin: &Version) {
         if self.meta != twin.meta {
             let (mine, theirs) = (Clearance::written_in(self), Clearance::written_in(twin));
@@ -90,12 +100,14 @@ impl Version {
 }
 
 impl Held<'_> {
-    /// It is the same in all buckets, and stays while a strong counter grows.
-    fn name(&self) -> String {
-        let origin = self.version.sharers().next().or(self.total.origin);
-        let bucket = origin.unwrap_or(Origin::NOBODY).stem();
+    /// It is the same in all buckets, and stays while the total grows. `None` for local increments, because a key does not know its bucket.
+    fn name(&self) -> Option<String> {
+        let bucket = self.version.sharers().next().or(self.total.origin)?.stem();
         let Actor { node, incarnation } = self.total.first.actor;
-        format!("{bucket:x}.{node:x}.{incarnation:x}.{:x}", self.total.first.counter)
+        Some(format!(
+            "{bucket:x}.{node:x}.{incarnation:x}.{:x}",
+            self.total.first.counter
+        ))
     }
 }
 
@@ -114,19 +126,31 @@ impl Clearances {
         clearances
     }
 
+    pub(crate) fn with_those_of(mut self, export: &Export) -> Clearances {
+        for (birth, version) in &export.versions {
+            self.add(*birth, Clearance::written_in(version));
+        }
+        self
+    }
+
     pub(crate) fn add(&mut self, birth: Birth, clearance: Clearance) {
         self.0.entry(birth).or_default().0.extend(clearance.0);
     }
 
     pub(crate) fn of(&self, total: &Held<'_>) -> Option<&Clearance> {
-        self.0.get(&total.version.birth()?)
+        self.of_birth(total.version.birth()?)
+    }
+
+    pub(crate) fn of_birth(&self, birth: Birth) -> Option<&Clearance> {
+        self.0.get(&birth)
     }
 
     /// Whether a link has cleared one of two totals for the other.
     pub(crate) fn allow(&self, one: &Held<'_>, other: &Held<'_>) -> bool {
         let is_cleared = |total, beside: &Held<'_>| {
-            self.of(total)
-                .is_some_and(|clearance| clearance.is_for_any() || clearance.0.contains(&beside.name()))
+            self.of(total).is_some_and(|clearance| {
+                clearance.is_for_any() || beside.name().is_some_and(|name| clearance.0.contains(&name))
+            })
         };
         is_cleared(one, other) || is_cleared(other, one) || planted(Mutant::UnknownCopyTrusted)
     }

@@ -208,7 +208,7 @@ impl Object {
         }
         export.note_sources(caution);
         let mut admitted = self.resolve(export, caution, receiver)?;
-        self.clear_totals(&mut admitted, caution, receiver)?;
+        self.grant_clearances(&mut admitted, caution, receiver)?;
         if self.would_hide_total(&admitted, receiver) {
             return Err(Difference::Uncountable);
         }

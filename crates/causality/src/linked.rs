@@ -10,6 +10,7 @@ use annulus_mutants::{Mutant, planted};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::birth::{Birth, Births, Origin, Replaced};
+use crate::clearance::Clearances;
 use crate::codec::{DecodeError, Reader, put_varint};
 use crate::context::CausalContext;
 use crate::dot::{Actor, Dot};
@@ -77,7 +78,10 @@ pub struct Merge {
 
 impl Object {
     /// The key as the bucket `receiver` needs it. `self` is filled, and stored in the bucket `own`.
-    pub fn export(self, own: Origin, receiver: Origin) -> Export {
+    pub fn export(mut self, policy: ConflictPolicy, own: Origin, receiver: Origin) -> Export {
+        if policy == ConflictPolicy::Counter {
+            self.export_clearances();
+        }
         let Object {
             versions,
             context,
@@ -202,8 +206,8 @@ impl Object {
         versions.map(move |&(dot, ref version)| (dot, version.birth().unwrap_or(Birth { origin: own, dot }), version))
     }
 
-    /// A hash of the births of the versions that readers depend on. It is the same in all clusters that have these versions. `None` if there
-    /// are none.
+    /// A hash of the births of the versions that readers depend on. It is the same in all clusters that have these versions, unless one
+    /// hides a total. `None` if there are none.
     pub fn digest_of_births(&self, own: Origin, wall_ms: u64, policy: ConflictPolicy) -> Option<u64> {
         // The losers of an expired winner count, because they may outlast it.
         let policy = if policy.is_typed() {
@@ -219,7 +223,7 @@ impl Object {
             let words = [origin.0, dot.actor.node, dot.actor.incarnation, dot.counter];
             hash.update(words.map(u64::to_be_bytes).as_flattened());
         }
-        // Another cluster may have the same totals, and a clearance for them.
+        // Another cluster may have the same totals and a clearance for them, so a check must merge the key.
         if policy == ConflictPolicy::Counter && self.hidden_totals(wall_ms) > 0 {
             hash.update(&own.0.to_be_bytes());
         }
@@ -381,9 +385,20 @@ impl Export {
             );
         }
         if policy == ConflictPolicy::Counter {
+            if self.has_overlaps() {
+                return Err(
+                    "a counter of this bucket has a copy beside counts that it may include, and an earlier version would add them up; run `annulus link verify` at the source, or upgrade the follower",
+                );
+            }
             self.drop_superseded_totals();
         }
         Ok(())
+    }
+
+    /// Whether the sender's readers leave out a total of this counter.
+    fn has_overlaps(&self) -> bool {
+        let (counter, clearances) = (self.as_object(), Clearances::default().with_those_of(self));
+        counter.hidden_totals(0) > 0 || !counter.uncleared_pairs(&clearances, 0).is_empty()
     }
 
     /// Marks the superseded totals of a counter as dead. A receiver of `4bfe135` would add them up.

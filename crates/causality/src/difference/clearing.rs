@@ -1,5 +1,7 @@
 //! Gives the totals of an admitted export their [clearances](crate::clearance).
 
+use std::collections::BTreeSet;
+
 use super::{Caution, Difference, Receiver};
 use crate::birth::{Birth, Origin};
 use crate::clearance::{Clearance, Clearances};
@@ -7,61 +9,77 @@ use crate::counter::Held;
 use crate::linked::{Admitted, Export};
 use crate::object::Object;
 use crate::total::Total;
+use crate::version::Version;
 
 impl Object {
-    /// Clears each total for the copies that its source has, or for all if the link trusts imports.
+    /// Allows the sum of the totals that the source has together, or any sum if the link trusts imports.
     ///
     /// # Errors
     /// If the source has two totals that nobody has cleared for each other.
-    pub(super) fn clear_totals(
+    pub(super) fn grant_clearances(
         &self,
         admitted: &mut Admitted,
         caution: &Caution,
         receiver: Receiver,
     ) -> Result<(), Difference> {
-        let own = receiver.origin;
         let here = self.versions().iter().map(|(_, version)| version);
         let mut all = here.chain(admitted.export.versions.iter().map(|(_, version)| version));
-        let has_unknown_copy = all.any(|version| version.taken_from().has_unknown_part());
-        let merged = if has_unknown_copy {
-            self.if_merged(own, admitted)
-        } else {
-            Object::default()
-        };
-        let stored = Clearances::stored_in(self);
-        if has_unknown_copy && self.gets_uncleared_pair(&merged, &admitted.export, caution, receiver) {
-            return Err(Difference::UnknownCopy);
+        // Without a copy of unknown origin, there are no pairs to look at.
+        let mut merged = Object::default();
+        if all.any(Version::is_unknown_copy) {
+            merged = self.if_merged(receiver.origin, admitted);
+            if self.gets_uncleared_pair(&merged, &admitted.export, caution, receiver) {
+                return Err(Difference::UnknownCopy);
+            }
         }
-        let copies = merged
-            .totals()
-            .filter(|held| held.is_copy() && admitted.export.has_state_of(held, own));
-        let for_copies = Clearance::for_copies(&Vec::from_iter(copies));
-        let uncleared = merged.uncleared_pairs(&stored, receiver.wall_ms);
-        for (birth, version) in &mut admitted.export.versions {
+        let export = &mut admitted.export;
+        let together = Vec::from_iter(
+            merged
+                .totals()
+                .filter(|held| export.has_state_of(held, receiver.origin)),
+        );
+        let (mut clearances, mut wider) = (Clearances::stored_in(self), BTreeSet::new());
+        for (birth, version) in &mut export.versions {
             let Some(total) = Total::of(birth.dot, version).map(|total| total.in_bucket(birth.origin)) else {
                 continue;
             };
-            let needs_no_judge = if version.taken_from().has_unknown_part() {
-                let mut earlier_states = self.totals().filter(|held| total.includes(&held.total));
-                receiver.has_old_nodes || earlier_states.any(|held| stored.of(&held).is_some_and(Clearance::is_for_any))
-            } else {
-                // A repair brings back what this bucket has counted itself.
-                birth.origin.stems_from(own) && !version.has_lineage()
-            };
-            let clearance = if caution.trusts_imports || needs_no_judge {
+            // A repair brings back what this bucket has counted itself.
+            let is_counted_here = birth.origin.stems_from(receiver.origin) && !version.has_lineage();
+            let is_unknown_copy = version.is_unknown_copy();
+            let clearance = if caution.trusts_imports || is_counted_here || (is_unknown_copy && receiver.has_old_nodes)
+            {
                 Clearance::for_any()
+            } else if is_unknown_copy {
+                self.clearance_of_copy(total, &together, &clearances)
             } else {
-                for_copies.clone()
+                Clearance::for_totals(together.iter().copied().filter(|held| held.version.is_unknown_copy()))
             };
-            let is_outdated = |held: &Held<'_>| {
-                held.version.birth() == Some(*birth) && stored.of(held).is_some_and(|old| !old.covers(&clearance))
-            };
-            if uncleared.iter().flatten().any(is_outdated) {
-                admitted.recleared.insert(*birth);
+            match clearances.of_birth(*birth) {
+                None => clearances.add(*birth, clearance.clone()),
+                Some(stored) => wider.extend((!stored.covers(&clearance)).then_some(*birth)),
             }
             clearance.store_in(version);
         }
+        let uncleared = merged.uncleared_pairs(&clearances, receiver.wall_ms);
+        let births = uncleared.iter().flatten().filter_map(|held| held.version.birth());
+        admitted.recleared = births.filter(|birth| wider.contains(birth)).collect();
         Ok(())
+    }
+
+    /// A copy is cleared for the totals that come together with it. In a strong bucket it grows, and keeps the clearance of its earlier state.
+    fn clearance_of_copy(&self, copy: Total, together: &[Held<'_>], stored: &Clearances) -> Clearance {
+        let earlier = self.totals().find(|held| copy.includes(&held.total));
+        if earlier
+            .and_then(|held| stored.of(&held))
+            .is_some_and(Clearance::is_for_any)
+        {
+            return Clearance::for_any();
+        }
+        let cleared = self
+            .totals()
+            .filter(|held| earlier.is_some_and(|earlier| stored.allow(&earlier, held)));
+        let all = cleared.chain(together.iter().copied());
+        Clearance::for_totals(all.filter(|held| held.total.origin != copy.origin))
     }
 
     /// Whether the source has a pair that neither side has cleared. A merge would clear it, because both totals come together.
@@ -69,12 +87,9 @@ impl Object {
         let Some(source) = caution.source.filter(|_| !caution.trusts_imports) else {
             return false;
         };
-        let mut clearances = Clearances::stored_in(self);
-        for (birth, version) in &export.versions {
-            clearances.add(*birth, Clearance::written_in(version));
-        }
+        let clearances = Clearances::stored_in(self).with_those_of(export);
         let is_here = |copy: &Held<'_>| self.totals().any(|held| copy.total.includes(&held.total));
-        // A bucket takes a copy only if it has counted nothing, so no copy that it has includes its own counts.
+        // What a bucket had counted before it got the copy was judged then.
         let is_later = |total: &Held<'_>, copy: &Held<'_>| {
             let has_had_copy = total.total.origin.map_or(is_here(copy), |origin| origin == source);
             has_had_copy && !total.is_copy()

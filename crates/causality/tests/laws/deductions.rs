@@ -135,7 +135,7 @@ impl Node {
         let to = caution.keep.map_or(self.cluster, |_| Origin::NOBODY);
         let before = self.object.clone();
         let admitted = before.admit(
-            source.object.clone().export_as(receiver.policy, source.cluster, to),
+            source.object.clone().export(receiver.policy, source.cluster, to),
             caution,
             receiver,
         )?;
@@ -441,7 +441,10 @@ fn a_follower_that_knows_no_resets_gets_only_the_latest() {
     follower.hear(&one);
     other.change(&Change::Reset(4, Lineage::default()), 2);
     one.hear(&other);
-    let mut export = one.object.clone().export(one.cluster, follower.cluster);
+    let mut export = one
+        .object
+        .clone()
+        .export(ConflictPolicy::Counter, one.cluster, follower.cluster);
     export.prepare_for_old_follower(ConflictPolicy::Counter).unwrap();
     let merged = follower.object.merge(follower.cluster, export, || crate::dot(1, 9));
     assert_eq!((merged.object.versions().len(), merged.object.count(0).value), (1, 4));

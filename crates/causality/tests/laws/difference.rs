@@ -90,10 +90,11 @@ impl Side {
             before_loss_ms: self.before_loss_ms,
             has_old_nodes: false,
         };
-        let export = source
-            .object
-            .clone()
-            .export(source.origin, keep.map_or(self.origin, |_| Origin::NOBODY));
+        let export = source.object.clone().export(
+            receiver.policy,
+            source.origin,
+            keep.map_or(self.origin, |_| Origin::NOBODY),
+        );
         let admitted = self.object.admit(export, &caution, receiver)?;
         let before = self.object.clone();
         let merged = before.merge(receiver.origin, admitted, || self.next_dot());
@@ -238,7 +239,11 @@ fn an_expired_write_that_hides_the_value_of_the_source_is_a_difference() {
         has_old_nodes: false,
     };
     let admitted = here
-        .admit(source.object.clone().export(SOURCE, Origin::NOBODY), &caution, receiver)
+        .admit(
+            source.object.clone().export(policy, SOURCE, Origin::NOBODY),
+            &caution,
+            receiver,
+        )
         .unwrap();
     let repaired = here.merge(FOLLOWER, admitted, || follower.next_dot()).object;
     assert_eq!(repaired.visible(9, policy).len(), 1);
@@ -399,7 +404,10 @@ fn the_owner_that_is_ahead_says_whether_a_value_is_withdrawn() {
     let mut exports = Vec::new();
     for next in [&source, &other, &source, &other] {
         hub.follow(next, Demand::Equal, Some(Keep::Source)).unwrap();
-        let ahead = hub.object.clone().export(FOLLOWER, Origin::NOBODY);
+        let ahead = hub
+            .object
+            .clone()
+            .export(ConflictPolicy::Siblings, FOLLOWER, Origin::NOBODY);
         exports.push(ahead.clone());
         for behind in &exports {
             assert_eq!(behind.clone().join(ahead.clone()).versions(), ahead.versions());

@@ -77,7 +77,10 @@ impl Cluster {
 type Sent = (usize, Export, BTreeSet<u64>, BTreeSet<u64>);
 
 fn send(clusters: &[Cluster], from: usize, to: usize) -> Sent {
-    let export = clusters[from].object.clone().export(origin(from), origin(to));
+    let export = clusters[from]
+        .object
+        .clone()
+        .export(ConflictPolicy::Siblings, origin(from), origin(to));
     let mut bytes = Vec::new();
     export.encode(&mut bytes);
     assert_eq!(Export::decode(&mut Reader::new(bytes.into())).as_ref(), Ok(&export));
@@ -143,7 +146,11 @@ fn merged_twice(written: Object) -> (Object, [Dot; 2]) {
     let copies = [dot(5, 1), dot(6, 1)];
     let [one, other] = copies.map(|copy| {
         Object::default()
-            .merge(origin(1), written.clone().export(origin(0), origin(1)), || copy)
+            .merge(
+                origin(1),
+                written.clone().export(ConflictPolicy::Siblings, origin(0), origin(1)),
+                || copy,
+            )
             .object
     });
     (one.join(other), copies)
@@ -162,7 +169,7 @@ fn a_total_from_elsewhere_counts_once_and_is_never_added_to() {
     let (here, [copy, _]) = merged_twice(there.clone());
     assert_eq!(here.count(0).value, 5);
     let here = increment(&here, 1, Dot::new(copy.actor, 2));
-    let later = increment(&there, 2, dot(1, 2)).export(origin(0), origin(1));
+    let later = increment(&there, 2, dot(1, 2)).export(ConflictPolicy::Counter, origin(0), origin(1));
     assert_eq!(here.merge(origin(1), later, || dot(5, 3)).object.count(0).value, 8);
 }
 
@@ -186,9 +193,13 @@ fn writes_of_the_same_millisecond_have_one_winner_everywhere() {
     let written = |node, value: &'static str| crate::object([(dot(node, 1), version(value, 7))]);
     let (one, other) = (written(1, "one"), written(2, "other"));
     let winner = |own: &Object, at, theirs: &Object| -> Version {
-        let merged = own.merge(origin(at), theirs.clone().export(origin(1 - at), origin(at)), || {
-            dot(9, 1)
-        });
+        let merged = own.merge(
+            origin(at),
+            theirs
+                .clone()
+                .export(ConflictPolicy::Siblings, origin(1 - at), origin(at)),
+            || dot(9, 1),
+        );
         merged.object.shown(0, ConflictPolicy::LastWriteWins).remove(0)
     };
     assert_eq!(winner(&one, 0, &other).value, winner(&other, 1, &one).value);
@@ -197,7 +208,7 @@ fn writes_of_the_same_millisecond_have_one_winner_everywhere() {
 #[test]
 fn an_owner_that_has_only_the_removal_of_an_element_keeps_it_out() {
     let element = annulus_causality::Element::parse("v".into()).unwrap();
-    let there = crate::object([(dot(1, 1), version("v", 1))]).export(origin(0), origin(1));
+    let there = crate::object([(dot(1, 1), version("v", 1))]).export(ConflictPolicy::Siblings, origin(0), origin(1));
     let first = Object::default().merge(origin(1), there.clone(), || dot(5, 1)).object;
     let coordinator = crate::owner(dot(5, 2).actor, Timestamp::default());
     let removal = first

@@ -313,13 +313,15 @@ fn export() -> Export {
         let written = Object::default().write(dot(origin.0, 1), Some(version), None, ConflictPolicy::Siblings);
         counter += 1;
         object = object
-            .merge(own, written.export(origin, own), || dot(1, counter))
+            .merge(own, written.export(ConflictPolicy::Siblings, origin, own), || {
+                dot(1, counter)
+            })
             .object;
     }
     let last = CausalContext::from_iter([dot(1, counter)]);
     object
         .write(dot(1, 9), None, Some(&last), ConflictPolicy::Siblings)
-        .export(own, receiver)
+        .export(ConflictPolicy::Siblings, own, receiver)
 }
 
 /// Clusters are upgraded independently, so these files never change.

@@ -1,6 +1,6 @@
 //! No link adds an imported counter to its original.
 
-use annulus_causality::{Caution, Change, Demand, Difference, Keep, Lineage};
+use annulus_causality::{Caution, Change, ConflictPolicy, Demand, Difference, Keep, Lineage};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -168,7 +168,9 @@ fn a_copy_shows_that_another_owner_has_its_original() {
     let [mut away, merging, mut source] = [(1, 1), (1, 2), (2, 1)].map(|(of, node)| Node::new(of, node));
     away.add(100);
     source.import(&away, 1);
-    let export = source.object.export(source.cluster, away.cluster);
+    let export = source
+        .object
+        .export(ConflictPolicy::Counter, source.cluster, away.cluster);
     let must_ask =
         |owner: Node| export.may_copy_unseen_increments(owner.cluster, owner.object.context(), &Caution::default());
     assert_eq!([away, merging].map(must_ask), [false, true]);

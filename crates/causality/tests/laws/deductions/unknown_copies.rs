@@ -1,6 +1,6 @@
 //! No link adds a copy of unknown origin to what it may include, unless an operator allows that.
 
-use annulus_causality::{Caution, Change, ConflictPolicy, Demand, Difference, Keep, Lineage, Object, Origin};
+use annulus_causality::{Caution, Change, ConflictPolicy, Demand, Difference, Keep, Lifetime, Lineage, Object, Origin};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -275,10 +275,60 @@ fn an_upgrade_hides_nothing_that_an_old_node_has_merged() {
     relay.add(5);
     let export = relay
         .object
-        .export_as(ConflictPolicy::Counter, relay.cluster, upgraded.cluster);
+        .export(ConflictPolicy::Counter, relay.cluster, upgraded.cluster);
     upgraded.object = Object::default()
         .merge(upgraded.cluster, export, || upgraded.next_dot())
         .object;
     follower.follow(&upgraded, &link_from(&upgraded, false)).unwrap();
     assert_eq!([upgraded.value(), follower.value()], [105; 2]);
+}
+
+#[test]
+fn an_old_follower_gets_no_pair_that_readers_do_not_add_up() {
+    for import in [Node::import, Node::import_old_archive] {
+        let [mut original, mut copy, old] = clusters(0);
+        original.add(100);
+        import(&mut copy, &original, 1);
+        let [mut left, mut right] = [1, 2].map(|node| Node::new(9, node));
+        assert!(left.hear(&original) && right.hear(&copy));
+        right.add(5);
+        let is_sent = |hub: Node| {
+            let mut export = hub.object.export(ConflictPolicy::Counter, hub.cluster, old.cluster);
+            export.prepare_for_old_follower(ConflictPolicy::Counter).is_ok()
+        };
+        assert_eq!([joined(&left, &right), right].map(is_sent), [false, true]);
+    }
+}
+
+#[test]
+fn repeated_imports_do_not_make_a_counter_grow() {
+    for strong in 0..2 {
+        let [mut importer, mut idle, mut hub, mut follower] = clusters(strong);
+        idle.add(100);
+        for number in 1..5 {
+            for source in [&idle, &importer] {
+                hub.follow(source, &link_from(source, true)).unwrap();
+            }
+            follower.follow(&hub, &link_from(&hub, false)).unwrap();
+            importer.import_old_archive(&idle, number);
+        }
+        assert_eq!((follower.value(), follower.object.versions().len()), (200, 2));
+    }
+}
+
+#[test]
+fn a_copy_that_is_stored_twice_outlasts_the_reset_of_another_part() {
+    let [mut old, mut importer] = clusters(0);
+    old.add(100);
+    importer.import_old_archive(&old, 1);
+    let [mut hub, mut other_owner] = [1, 2].map(|node| Node::new(9, node));
+    assert!(hub.hear(&importer) && other_owner.hear(&importer) && hub.hear(&other_owner));
+    for millis in [2, 3] {
+        let reset = Change::Reset(5, Lineage::default());
+        let contribution = hub
+            .object
+            .change(&reset, hub.coordinator(millis), Lifetime::Until(1000), None);
+        hub.store(contribution.unwrap());
+    }
+    assert_eq!(hub.value(), 105);
 }

@@ -330,7 +330,7 @@ pub(super) fn export_event(
     let own = origin(cluster, &address.bucket, address.partition.placement);
     let object = catalog.without_expired_owned(cluster, &address.bucket, object);
     let conflicts = catalog.bucket_config(cluster, &address.bucket).conflicts;
-    let export = object.export_as(conflicts, own.map_err(|_| Refusal::NotOwner)?, receiver);
+    let export = object.export(conflicts, own.map_err(|_| Refusal::NotOwner)?, receiver);
     Ok(bare_event(address, KeyState::Exported(Box::new(export))))
 }
 
