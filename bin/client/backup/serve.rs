@@ -20,6 +20,7 @@ use super::{
     Location, catalog, lacks,
     listen::{self, Response, problem, respond},
 };
+use crate::client::when::now_ms;
 use crate::{
     client::{connect::interrupted, failure::Failure, output},
     config::Endpoint,
@@ -158,7 +159,7 @@ impl Source {
             }
         };
         if let (Ok(Ok(page)), None) = (&mut page, &request.follower)
-            && let Err(why) = page.prepare_for_old_follower(generation.facts.kind.conflicts)
+            && let Err(why) = page.prepare_for_old_follower(generation.facts.kind.conflicts, now_ms())
         {
             return problem(StatusCode::SERVICE_UNAVAILABLE, "not-ready", why);
         }
@@ -225,7 +226,7 @@ impl Source {
         } else {
             request.receiver
         };
-        let now_ms = crate::client::when::now_ms();
+        let now_ms = now_ms();
         let is_equal = |key: &Key, object: &Object| {
             matches!(held.asked, Asked::Differing(_))
                 && object.digest_of_births(origin, now_ms, conflicts) == theirs.get(key).copied()

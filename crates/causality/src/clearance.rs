@@ -12,6 +12,7 @@ use crate::counter::Held;
 use crate::dot::Actor;
 use crate::linked::Export;
 use crate::object::Object;
+use crate::total::Author;
 use crate::version::Version;
 
 /// The metadata name of a clearance. It sorts after the name that says what a total is, and before its lineage.
@@ -73,14 +74,17 @@ impl Object {
         if for_copies.0.is_empty() {
             return;
         }
-        for (_, version) in self.versions.iter_mut().filter(|(_, version)| !version.is_deduction()) {
-            let is_counted_here = version.birth().is_none() && !version.has_lineage();
-            let clearance = if is_counted_here {
-                for_copies.clone()
-            } else {
-                Clearance::of_stored(version)
-            };
-            version.set_words(CLEARANCE, clearance.0);
+        let assumed = |held: Held<'_>| match held.total.author {
+            _ if held.total.origin.is_some() => Clearance::of_stored(held.version),
+            _ if !held.version.has_lineage() => for_copies.clone(),
+            Author::Reset(scope) if !scope.is_whole => {
+                Clearance::for_totals(self.totals().filter(|other| other.total.end != held.total.end))
+            }
+            _ => Clearance::default(),
+        };
+        let mut clearances = BTreeMap::from_iter(self.totals().map(|held| (held.dot, assumed(held))));
+        for (dot, version) in &mut self.versions {
+            version.set_words(CLEARANCE, clearances.remove(dot).unwrap_or_default().0);
         }
     }
 }

@@ -378,16 +378,16 @@ impl Export {
     ///
     /// # Errors
     /// Why that receiver must not get it.
-    pub fn prepare_for_old_follower(&mut self, policy: ConflictPolicy) -> Result<(), &'static str> {
+    pub fn prepare_for_old_follower(&mut self, policy: ConflictPolicy, wall_ms: u64) -> Result<(), &'static str> {
         if self.replaced.has_withdrawals() {
             return Err(
                 "a repair has withdrawn values of this bucket, which an earlier version would not notice; upgrade the follower",
             );
         }
         if policy == ConflictPolicy::Counter {
-            if self.has_overlaps() {
+            if self.has_overlaps(wall_ms) {
                 return Err(
-                    "a counter of this bucket has a copy beside counts that it may include, and an earlier version would add them up; run `annulus link verify` at the source, or upgrade the follower",
+                    "a counter of this bucket has a copy beside counts that it may include, and an earlier version would add them up; run `annulus link verify` for the links of the source, and resolve what it finds",
                 );
             }
             self.drop_superseded_totals();
@@ -396,9 +396,9 @@ impl Export {
     }
 
     /// Whether the sender's readers leave out a total of this counter.
-    fn has_overlaps(&self) -> bool {
+    fn has_overlaps(&self, wall_ms: u64) -> bool {
         let (counter, clearances) = (self.as_object(), Clearances::default().with_those_of(self));
-        counter.hidden_totals(0) > 0 || !counter.uncleared_pairs(&clearances, 0).is_empty()
+        counter.hidden_totals(wall_ms) > 0 || !counter.uncleared_pairs(&clearances, wall_ms).is_empty()
     }
 
     /// Marks the superseded totals of a counter as dead. A receiver of `4bfe135` would add them up.

@@ -226,10 +226,10 @@ impl FollowedPage {
     ///
     /// # Errors
     /// Why that follower must not get the page.
-    pub fn prepare_for_old_follower(&mut self, conflicts: ConflictPolicy) -> Result<(), &'static str> {
+    pub fn prepare_for_old_follower(&mut self, conflicts: ConflictPolicy, wall_ms: u64) -> Result<(), &'static str> {
         self.keys
             .iter_mut()
-            .try_for_each(|(_, export)| export.prepare_for_old_follower(conflicts))
+            .try_for_each(|(_, export)| export.prepare_for_old_follower(conflicts, wall_ms))
     }
 }
 

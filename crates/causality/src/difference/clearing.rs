@@ -45,12 +45,10 @@ impl Object {
             };
             // A repair brings back what this bucket has counted itself.
             let is_counted_here = birth.origin.stems_from(receiver.origin) && !version.has_lineage();
-            let is_unknown_copy = version.is_unknown_copy();
-            let clearance = if caution.trusts_imports || is_counted_here || (is_unknown_copy && receiver.has_old_nodes)
-            {
+            let clearance = if caution.trusts_imports || is_counted_here {
                 Clearance::for_any()
-            } else if is_unknown_copy {
-                self.clearance_of_copy(total, &together, &clearances)
+            } else if version.is_unknown_copy() {
+                self.clearance_of_copy(total, &together, &clearances, receiver)
             } else {
                 Clearance::for_totals(together.iter().copied().filter(|held| held.version.is_unknown_copy()))
             };
@@ -67,12 +65,16 @@ impl Object {
     }
 
     /// A copy is cleared for the totals that come together with it. In a strong bucket it grows, and keeps the clearance of its earlier state.
-    fn clearance_of_copy(&self, copy: Total, together: &[Held<'_>], stored: &Clearances) -> Clearance {
+    fn clearance_of_copy(
+        &self,
+        copy: Total,
+        together: &[Held<'_>],
+        stored: &Clearances,
+        receiver: Receiver,
+    ) -> Clearance {
         let earlier = self.totals().find(|held| copy.includes(&held.total));
-        if earlier
-            .and_then(|held| stored.of(&held))
-            .is_some_and(Clearance::is_for_any)
-        {
+        let before = earlier.and_then(|held| stored.of(&held));
+        if before.map_or(receiver.has_old_nodes, Clearance::is_for_any) {
             return Clearance::for_any();
         }
         let cleared = self

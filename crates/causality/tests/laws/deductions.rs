@@ -445,7 +445,7 @@ fn a_follower_that_knows_no_resets_gets_only_the_latest() {
         .object
         .clone()
         .export(ConflictPolicy::Counter, one.cluster, follower.cluster);
-    export.prepare_for_old_follower(ConflictPolicy::Counter).unwrap();
+    export.prepare_for_old_follower(ConflictPolicy::Counter, 0).unwrap();
     let merged = follower.object.merge(follower.cluster, export, || crate::dot(1, 9));
     assert_eq!((merged.object.versions().len(), merged.object.count(0).value), (1, 4));
     follower.object = merged.object;

@@ -294,7 +294,7 @@ fn an_old_follower_gets_no_pair_that_readers_do_not_add_up() {
         right.add(5);
         let is_sent = |hub: Node| {
             let mut export = hub.object.export(ConflictPolicy::Counter, hub.cluster, old.cluster);
-            export.prepare_for_old_follower(ConflictPolicy::Counter).is_ok()
+            export.prepare_for_old_follower(ConflictPolicy::Counter, 0).is_ok()
         };
         assert_eq!([joined(&left, &right), right].map(is_sent), [false, true]);
     }
@@ -331,4 +331,18 @@ fn a_copy_that_is_stored_twice_outlasts_the_reset_of_another_part() {
         hub.store(contribution.unwrap());
     }
     assert_eq!(hub.value(), 105);
+}
+
+#[test]
+fn a_follower_takes_the_copy_of_one_part_beside_the_other_parts() {
+    let [mut source, mut hub, mut follower] = clusters(0);
+    source.add(100);
+    assert!(hub.hear(&source));
+    let reset = Change::Reset(5, Lineage::parse(Lineage::UNKNOWN).unwrap());
+    let contribution = hub
+        .object
+        .change(&reset, hub.coordinator(1), Lifetime::Until(1000), None);
+    hub.store(contribution.unwrap());
+    follower.follow(&hub, &link_from(&hub, false)).unwrap();
+    assert_eq!([hub.value(), follower.value()], [105; 2]);
 }

@@ -78,7 +78,7 @@ pub(super) fn changes_reply(
     let bucket = &request.bucket;
     let conflicts = cx.catalog.bucket_config(cluster, bucket).conflicts;
     if let (Ok(page), None) = (&mut page, follower) {
-        page.prepare_for_old_follower(conflicts)
+        page.prepare_for_old_follower(conflicts, cluster.wall_millis())
             .map_err(|reason| Failure::NotReady {
                 reason: reason.to_owned(),
             })?;
