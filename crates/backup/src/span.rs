@@ -93,7 +93,8 @@ impl Span {
         };
         // Only the point of a removal is after the span.
         let is_stored_late = changed_ms > self.until_ms && stored.written_ms <= Some(self.until_ms);
-        match stored.hidden_ms {
+        let written_later_ms = stored.recorded_ms.filter(|time_ms| *time_ms > self.until_ms);
+        match stored.hidden_ms.max(written_later_ms) {
             Some(hidden_ms) if self.contains(changed_ms) && hidden_ms > self.until_ms => {
                 Verdict::Kept(Kept::ChangedAgain(hidden_ms))
             }

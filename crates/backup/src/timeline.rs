@@ -37,6 +37,8 @@ pub struct StoredKey {
     pub(crate) version_gone_ms: Option<u64>,
     /// The time of its last [hidden change](HiddenChanges) after the point that was asked for.
     pub(crate) hidden_ms: Option<u64>,
+    /// The time of the latest version in any record after that point. No point shows a version that has expired before the next one.
+    pub(crate) recorded_ms: Option<u64>,
 }
 
 impl StoredKey {
@@ -119,6 +121,10 @@ impl<F: FnMut(Change<'_>)> Replay<'_, F> {
     pub(crate) fn add(&mut self, file: u64, generation: u64, object: Object, hidden: &HiddenChanges) {
         let point = self.points.partition_point(|(of_point, _)| *of_point < file);
         self.look_before(point);
+        if point > 0 {
+            let written = object.versions().iter().map(|(_, version)| version.modified.millis);
+            self.stored.recorded_ms = self.stored.recorded_ms.max(written.max());
+        }
         let joined = match self.joined.remove(&generation) {
             Some(known) => known.join(object),
             None => object,
@@ -227,4 +233,55 @@ fn has_others<'a, T: Ord>(
 ) -> bool {
     let names = LazyCell::new(|| BTreeSet::from_iter(object.versions().iter().map(|(_, version)| name(version))));
     versions.map(&name).any(|other| !names.contains(&other))
+}
+
+#[cfg(test)]
+mod tests {
+    use annulus_causality::{Actor, Dot, Timestamp};
+
+    use super::*;
+    use crate::span::{Kept, Span, Verdict};
+
+    #[test]
+    fn a_write_that_expires_between_two_points_keeps_its_key_from_an_undo() {
+        let timeline = Timeline {
+            points: vec![(1, 100), (2, 200), (4, 400)],
+            switches: [("b".to_owned(), vec![(0, Some((1, Kind::default())))])].into(),
+        };
+        let (node, incarnation) = (1, 1);
+        let mut replay = timeline.replay("b", Bytes::new(), |_| {});
+        let mut object = Object::default();
+        for (file, written_ms) in [(1, Some(90)), (2, Some(190)), (3, Some(290)), (4, None)] {
+            let version = written_ms.map(|millis| {
+                Version::new(
+                    Bytes::new(),
+                    None,
+                    Vec::new(),
+                    Timestamp { millis, logical: 0 },
+                    (file > 1).then_some(350),
+                )
+            });
+            object = object.write(
+                Dot::new(Actor { node, incarnation }, file),
+                version,
+                None,
+                ConflictPolicy::Siblings,
+            );
+            replay.add(file, 1, object.clone(), &HiddenChanges::default());
+        }
+        let stored = replay.finish();
+        let verdict = |until_ms| {
+            let span = Span {
+                from_ms: 150,
+                until_ms,
+                has_late_deletes: false,
+                trusts_values: false,
+            };
+            span.judge(&stored)
+        };
+        assert_eq!(
+            [250, 300].map(verdict),
+            [Verdict::Kept(Kept::ChangedAgain(290)), Verdict::Undo]
+        );
+    }
 }
