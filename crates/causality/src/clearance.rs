@@ -41,7 +41,7 @@ impl Clearance {
         Clearance(version.words_in(CLEARANCE).map(str::to_owned).collect())
     }
 
-    /// What applies to a stored version. A node of `4bfe135` has added its copies to everything.
+    /// The clearance of a stored version. A copy that a node of `4bfe135` has merged is not guarded, and may be added to any total.
     fn of_stored(version: &Version) -> Clearance {
         let mut clearance = Clearance::written_in(version);
         if !clearance.0.remove(GUARDED) && version.birth().is_some() && version.is_unknown_copy() {

@@ -131,7 +131,7 @@ impl Overlaps<'_> {
 }
 
 impl Object {
-    /// Of totals that overlap or may, keeps one: that of this bucket, or else the latest copy. Readers then see what they would if a link had refused
+    /// Of totals that may overlap, keeps one: that of this bucket, or else the latest copy. Readers then see what they would if a link had refused
     /// the others.
     pub(crate) fn without_overlaps<'a>(&self, mut totals: Vec<Held<'a>>, deleted: &[Total]) -> Vec<Held<'a>> {
         let is_own = |held: &Held<'_>| held.total.origin.is_none();

@@ -202,7 +202,7 @@ impl Version {
         named.flat_map(|(_, words)| words.split(' '))
     }
 
-    /// Replaces the metadata of a total that has this name. Without words, there is none.
+    /// Sets the metadata entry `name` of a total, or removes it if there are no words.
     pub(crate) fn set_words(&mut self, name: &str, words: impl IntoIterator<Item = String>) {
         let words = Vec::from_iter(words);
         if self.words_in(name).ne(words.iter().map(String::as_str)) {

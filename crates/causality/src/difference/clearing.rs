@@ -105,7 +105,7 @@ impl Object {
 }
 
 impl Export {
-    /// Whether it has a total of the bucket `receiver`, or an earlier state of it.
+    /// Whether it has this total, or an earlier state of it. `held` is stored in the bucket `receiver`.
     fn has_state_of(&self, held: &Held<'_>, receiver: Origin) -> bool {
         let total = held.total.in_bucket(receiver);
         let (origin, dot) = (total.origin.unwrap_or(receiver), total.last);
