@@ -59,10 +59,16 @@ enum Wish {
     /// The places that a bucket's declaration asks for.
     Place(Box<Declaring>),
     /// The next stage of the change in progress, or the next generation.
-    Advance,
+    Advance(Next),
     /// What a client has asked for, although it has already been told that there was no decision in time. Voters may have accepted it. If
     /// nobody went on with it, it could be decided much later, by somebody else's change.
     Finish,
+}
+
+#[derive(Debug)]
+enum Next {
+    Stage,
+    Generation,
 }
 
 /// A proposal of this node.
@@ -113,7 +119,7 @@ impl RingChanges {
     /// Begins the change that a client asks for.
     pub(crate) fn begin(&mut self, control: &mut Control<'_>, requester: Requester, spec: &api::RingChange) {
         // Without the lost nodes, the voters may never decide what this node has proposed before.
-        let is_advancing = matches!(&self.attempt, Some(attempt) if matches!(attempt.wish, Wish::Advance));
+        let is_advancing = matches!(&self.attempt, Some(attempt) if matches!(attempt.wish, Wish::Advance(_)));
         let planned = plan_change(control, spec).and_then(|planned| {
             let is_put_off = planted(Mutant::RecoveryPutOff) && spec.recover && self.attempt.is_some();
             if (self.is_free() || is_advancing || spec.recover) && !is_put_off {
@@ -143,14 +149,14 @@ impl RingChanges {
         let requester = match attempt.wish {
             Wish::Begin(requester, _) | Wish::Recover(requester, _) | Wish::Cancel(requester, _) => requester,
             Wish::Place(declaring) => declaring.requester,
-            Wish::Advance | Wish::Finish => return,
+            Wish::Advance(_) | Wish::Finish => return,
         };
         control.reply(requester, Err(undecided(control.cluster, &attempt.forgetful)));
     }
 
     /// Cancels a change for a client.
     pub(crate) fn cancel(&mut self, control: &mut Control<'_>, requester: Requester, id: &str) {
-        if matches!(&self.attempt, Some(attempt) if !matches!(attempt.wish, Wish::Advance | Wish::Finish)) {
+        if matches!(&self.attempt, Some(attempt) if !matches!(attempt.wish, Wish::Advance(_) | Wish::Finish)) {
             return control.reply(requester, Err(just_changing()));
         }
         let change = control.cluster.topology().and_then(Topology::change);
@@ -236,6 +242,20 @@ impl RingChanges {
         );
         let epoch = attempt.epoch;
         self.ask(control, &voters, epoch, ballot, &BallotStep::Prepare);
+    }
+
+    /// Asks the voters to accept a topology, unless it is the next stage and a member is no longer ready for that. A new owner may have lost
+    /// its disk, and need the old owners' copies. If voters have accepted the stage before, the next proposal finds it.
+    fn ask_to_accept_or_drop(&mut self, control: &mut Control<'_>, topology: Bytes) {
+        self.attempt.take_if(|attempt| {
+            matches!(attempt.wish, Wish::Advance(Next::Stage))
+                && attempt.topology == topology
+                && !is_stage_done(control)
+        });
+        let Some(attempt) = &self.attempt else { return };
+        let (epoch, ballot) = (attempt.epoch, attempt.proposal.ballot());
+        let voters = attempt.proposal.voters().iter().map(|voter| NodeId(*voter)).collect();
+        self.ask(control, &voters, epoch, ballot, &BallotStep::Accept { topology });
     }
 
     fn ask(
@@ -347,10 +367,7 @@ impl RingChanges {
         attempt.forgetful.remove(&from);
         match attempt.proposal.on_answer(from.0, answer) {
             Progress::Waiting => {}
-            Progress::Accept(topology) => {
-                let voters = attempt.proposal.voters().iter().map(|voter| NodeId(*voter)).collect();
-                self.ask(control, &voters, epoch, ballot, &BallotStep::Accept { topology });
-            }
+            Progress::Accept(topology) => self.ask_to_accept_or_drop(control, topology),
             Progress::Outbid(promised) => self.highest_round = self.highest_round.max(promised.round),
             Progress::Decided(topology) => on_decided(control, &topology),
         }
@@ -414,7 +431,7 @@ impl RingChanges {
         };
         let is_mine = has_decided(control.cluster, attempt.epoch, &attempt.topology);
         match attempt.wish {
-            Wish::Advance | Wish::Finish => {}
+            Wish::Advance(_) | Wish::Finish => {}
             Wish::Place(placing) => {
                 self.place(control, *placing);
                 self.place_waiting(control);
@@ -472,7 +489,7 @@ impl RingChanges {
                         ..attempt
                     });
                 }
-                (Wish::Advance | Wish::Finish, _) => {}
+                (Wish::Advance(_) | Wish::Finish, _) => {}
             }
         }
         self.retry(control);
@@ -482,7 +499,7 @@ impl RingChanges {
         if self.attempt.is_none()
             && let Some(next) = control.cluster.generation_to_begin()
         {
-            self.propose(control, Wish::Advance, &next);
+            self.propose(control, Wish::Advance(Next::Generation), &next);
         }
         self.advance_if_done(control);
     }
@@ -490,9 +507,7 @@ impl RingChanges {
     /// Proposes the next stage of a change if all members have finished their work, and it is this node's turn.
     pub(super) fn advance_if_done(&mut self, control: &mut Control<'_>) {
         let now = control.cluster.now();
-        let is_done =
-            || awaited(control.cluster, control.catalog, control.store).is_empty() || planted(Mutant::StageTooEarly);
-        if self.attempt.is_some() || !control.cluster.is_ring_changing() || !is_done() {
+        if self.attempt.is_some() || !control.cluster.is_ring_changing() || !is_stage_done(control) {
             return;
         }
         let epoch = control.cluster.epoch();
@@ -510,7 +525,7 @@ impl RingChanges {
         if turn.is_some_and(is_due)
             && let Some(next) = control.cluster.topology().and_then(Topology::advance)
         {
-            self.propose(control, Wish::Advance, &next);
+            self.propose(control, Wish::Advance(Next::Stage), &next);
         }
     }
 
@@ -520,11 +535,9 @@ impl RingChanges {
         let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.retry_at <= now) else {
             return;
         };
-        let (epoch, ballot) = (attempt.epoch, attempt.proposal.ballot());
         if let Progress::Accept(topology) = attempt.proposal.stop_waiting() {
             attempt.retry_at = now + patience(control.cluster);
-            let voters = attempt.proposal.voters().iter().map(|voter| NodeId(*voter)).collect();
-            return self.ask(control, &voters, epoch, ballot, &BallotStep::Accept { topology });
+            return self.ask_to_accept_or_drop(control, topology);
         }
         let is_outdated =
             Topology::decode(&attempt.topology).is_ok_and(|next| control.cluster.gives_up_a_live_member(&next));
@@ -534,6 +547,10 @@ impl RingChanges {
             self.begin_ballot(control)
         }
     }
+}
+
+fn is_stage_done(control: &Control<'_>) -> bool {
+    awaited(control.cluster, control.catalog, control.store).is_empty() || planted(Mutant::StageTooEarly)
 }
 
 /// How long to wait for the voters before asking again. A decision takes two round trips.
