@@ -154,7 +154,7 @@ impl Cluster {
         self.measured_round_trip_to(region).unwrap_or(UNKNOWN)
     }
 
-    /// The longest round trip to the coordinator, or to an owner that the request waits for.
+    /// The longest round trip to the coordinator, or to a reachable owner that the request waits for.
     pub(crate) fn longest_round_trip(&self, coordinator: NodeId, partition: PartitionId, counted: Counted) -> Duration {
         let owners = match (counted, self.topology()) {
             (Counted::All | Counted::EachRegion, Some(topology)) if self.round_trips.measured_at.is_some() => {
@@ -162,7 +162,10 @@ impl Cluster {
             }
             _ => &[],
         };
-        let nodes = owners.iter().chain([&coordinator]);
+        let nodes = owners
+            .iter()
+            .filter(|owner| self.is_reachable(**owner))
+            .chain([&coordinator]);
         let distances = nodes.map(|node| self.round_trip_to(self.region_of(*node)));
         distances.max().unwrap_or_default()
     }

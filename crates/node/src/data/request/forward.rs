@@ -42,7 +42,7 @@ struct ForwardWork {
     /// The number of owners. Only error messages use this and `required`.
     n: u8,
     required: u8,
-    /// Whose answers the request needs.
+    /// Whose answers the coordinator may wait for.
     counted: Counted,
 }
 
