@@ -41,6 +41,15 @@ impl World {
         self.harm.nodes.insert(disk.owner());
     }
 
+    /// The latest topology that any disk has.
+    pub(crate) fn stored_topology(&self) -> Option<Topology> {
+        let stored = self
+            .processes
+            .iter()
+            .filter_map(|process| topology_on(&process.disk, self.partitions));
+        stored.max_by_key(Topology::epoch)
+    }
+
     pub(crate) fn swap_disks(&mut self, one: usize, other: usize) {
         let disk = self.processes[one].disk.clone();
         self.processes[one].disk = std::mem::replace(&mut self.processes[other].disk, disk);
@@ -135,8 +144,11 @@ fn token_key(disk: &Disk, partitions: Partitions) -> Option<TokenKey> {
 
 /// The epoch of the ring on a disk.
 fn ring_epoch(disk: &Disk, partitions: Partitions) -> Option<u64> {
-    let record = node_record(disk, partitions, "ring")?;
-    Topology::decode(&record).ok().map(|topology| topology.epoch())
+    topology_on(disk, partitions).map(|topology| topology.epoch())
+}
+
+fn topology_on(disk: &Disk, partitions: Partitions) -> Option<Topology> {
+    Topology::decode(&node_record(disk, partitions, "ring")?).ok()
 }
 
 /// One of the records that a node keeps about itself and its cluster.

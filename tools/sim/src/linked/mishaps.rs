@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use annulus_causality::{ConflictPolicy, Keep, Object};
 use annulus_coordinator::{LinkTask, Request};
-use annulus_ring::Placement;
+use annulus_ring::{Layout, Placement, Topology};
 use annulus_storage::Replica;
 
 use super::clients::{self, Bucket, Fate, KEYS};
@@ -30,6 +30,7 @@ pub(super) struct Mishaps {
     seen: Contents,
     /// Whether an operator has told the standby to drop keys.
     may_drop: bool,
+    has_standby_lost_disk: bool,
 }
 
 impl Run<'_> {
@@ -111,6 +112,7 @@ impl Run<'_> {
         self.clients.may_return = true;
         if cluster == 1 {
             self.mishaps.seen.clear();
+            self.mishaps.has_standby_lost_disk |= mishap.what == Mishap::StandbyLosesDisk;
         }
     }
 
@@ -139,7 +141,12 @@ impl Run<'_> {
 
     /// Checks that everything which the standby had at the last look is still there, unless a client has replaced it.
     pub(super) fn look_at_standby(&mut self) {
-        let now = self.stored(1);
+        // A former owner may still have a key whose only owner has lost it. That is no copy, and will be deleted.
+        let topology = self
+            .mishaps
+            .has_standby_lost_disk
+            .then(|| self.clusters.world(1).stored_topology());
+        let now = self.stored_by(1, topology.flatten().as_ref());
         let before = std::mem::replace(&mut self.mishaps.seen, now);
         if !self.mishaps.may_drop
             && let Err(violation) = self.check_kept(ONLY_PROOF, &before, &self.mishaps.seen)
@@ -180,17 +187,24 @@ impl Run<'_> {
 
     /// What the disks of a cluster would hold together after a power loss.
     pub(super) fn stored(&mut self, cluster: usize) -> Contents {
+        self.stored_by(cluster, None)
+    }
+
+    /// The same. With a topology, only its holders of a key count.
+    fn stored_by(&mut self, cluster: usize, topology: Option<&Topology>) -> Contents {
         let (buckets, first) = (self.clients.buckets, Placement::anywhere(self.plan.replicas));
         let world = self.clusters.world(cluster);
         let disks = world.processes.iter().map(|process| process.disk.after_power_loss());
-        let replicas: Vec<_> = disks
-            .filter_map(|disk| Replica::open(disk, world.partitions()).ok())
-            .collect();
+        let (nodes, replicas): (Vec<_>, Vec<_>) = disks
+            .filter_map(|disk| Some((disk.owner(), Replica::open(disk, world.partitions()).ok()?)))
+            .unzip();
         let read = |((bucket, policy), placement, key): (Bucket, Placement, u32)| {
-            let address = |replica: &Replica<_>| replica.layout().address(named(bucket), clients::key(key), placement);
-            let objects = replicas
-                .iter()
-                .filter_map(|replica| replica.read(&address(replica)).ok());
+            let address = |layout: &Layout| layout.address(named(bucket), clients::key(key), placement);
+            let holds =
+                |node, topology: &Topology| topology.is_holder(node, address(topology.ring().layout()).partition);
+            let objects = (nodes.iter().zip(&replicas))
+                .filter(|(node, _)| topology.is_none_or(|topology| holds(**node, topology)))
+                .filter_map(|(_, replica)| replica.read(&address(replica.layout())).ok());
             let shown = objects.fold(Object::default(), Object::join).shown(0, policy);
             ((bucket, key), clients::numbers_in(policy, &shown))
         };
