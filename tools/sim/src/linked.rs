@@ -6,6 +6,7 @@ mod counter_copies;
 mod mishaps;
 mod promises;
 mod standby;
+mod unguarded;
 mod whole_cluster;
 
 use annulus_causality::ConflictPolicy;
@@ -111,6 +112,7 @@ impl Run<'_> {
             self.change_links(0, |bucket| link(1, bucket, None))?;
         }
         self.advance(15 * SECOND);
+        self.repair_unguarded_links()?;
         self.await_following()?;
         self.check_eventually(promises::EQUAL, Self::compare)?;
         self.check_no_false_difference()?;

@@ -10,6 +10,7 @@ use annulus_node::Input;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use super::unguarded::{BucketLink, Guards};
 use crate::plan::Plan;
 use crate::plan::linked::PlannedLinks;
 use crate::queue::{Nanos, Queue, SECOND};
@@ -32,6 +33,7 @@ struct Caller {
     /// The number that the node has given to it.
     number: u64,
     source: usize,
+    link: Option<BucketLink>,
 }
 
 enum Crossing {
@@ -54,6 +56,7 @@ pub(super) struct Clusters {
     pub(super) now: Nanos,
     /// The keys that sources have sent to each cluster.
     pub(super) keys_sent: Vec<u64>,
+    pub(super) guards: Guards,
     crossings: Queue<Crossing>,
     callers: BTreeMap<u64, Caller>,
     last_call: u64,
@@ -91,6 +94,7 @@ impl Clusters {
             worlds: (0..links.shape.clusters()).map(world).collect(),
             now: 0,
             keys_sent: vec![0; links.shape.clusters()],
+            guards: Guards::default(),
             crossings: Queue::new(),
             callers: BTreeMap::new(),
             last_call: CALL_NUMBERS,
@@ -165,6 +169,7 @@ impl Clusters {
                 starts,
                 number: call.number,
                 source,
+                link: self.guards.note_request(&call.request, (source, cluster)),
             };
             self.callers.insert(self.last_call, caller);
             self.crossings
@@ -239,6 +244,9 @@ impl Clusters {
         let Some(caller) = self.callers.remove(&call) else {
             return;
         };
+        if let (Some(link), Ok(answer)) = (caller.link, &result) {
+            self.guards.note_answer(link, answer);
+        }
         let world = self.world(caller.cluster);
         world.trace.line(world.now, || {
             format!("n{} hears from c{}: {result:?}", caller.node + 1, caller.source)
