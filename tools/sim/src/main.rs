@@ -241,16 +241,14 @@ fn one(plan: &Plan, arguments: &Arguments) -> bool {
     }
     // Shrinking can take minutes.
     show(&broken_lines(plan.seed, &report.violations));
-    if arguments.no_shrink {
-        return false;
-    }
-    let failure = explain(plan, report);
-    show(&failure.shrunk_lines());
+    let shrunk = (!arguments.no_shrink).then(|| explain(plan, report));
+    shrunk.iter().for_each(|failure| show(&failure.shrunk_lines()));
+    let smallest = shrunk.as_ref().map_or(plan, |failure| &failure.smallest);
     if prints_shrunk {
-        show(&run_safely(&failure.smallest, Readable::Yes).lines);
+        show(&run_safely(smallest, Readable::Yes).lines);
     }
     if let Some(path) = &arguments.save {
-        save(&failure.smallest, path);
+        save(smallest, path);
     }
     false
 }
@@ -258,8 +256,8 @@ fn one(plan: &Plan, arguments: &Arguments) -> bool {
 fn save(plan: &Plan, path: &Path) {
     let folder = path.parent().map_or(Ok(()), std::fs::create_dir_all);
     match folder.and_then(|()| std::fs::write(path, plan.write())) {
-        Ok(()) => println!("the shrunk plan was written to {}", path.display()),
-        Err(error) => eprintln!("error: cannot write the shrunk plan to {}: {error}", path.display()),
+        Ok(()) => println!("the plan was written to {}", path.display()),
+        Err(error) => eprintln!("error: cannot write the plan to {}: {error}", path.display()),
     }
 }
 
