@@ -47,7 +47,12 @@ pub(super) async fn measure(arguments: &Figures, home: &Path, measured: &mut Mea
         is_over.set(true);
         result.map(|()| (before, was, seconds, during))
     };
-    let (ran, stale, change) = tokio::join!(foreground.run(&urls), stale_reads(&urls, &is_over), change);
+    let (ran, stale, highest, change) = tokio::join!(
+        foreground.run(&urls),
+        stale_reads(&urls, &is_over),
+        highest_memory(&stage, &is_over),
+        change
+    );
     ran?;
     let ((before, was, seconds, during), is) = (change?, Totals::of(&stage).await);
 
@@ -61,21 +66,16 @@ pub(super) async fn measure(arguments: &Figures, home: &Path, measured: &mut Mea
     let sent = (is.sent - was.sent) / lacked as f64;
     measured.count(what("bytes sent, relative to its keys and values"), sent, 1.15);
     measured.plain(what("time until it has moved"), seconds, Unit::Seconds);
-    for (when, totals) in [("before", was), ("afterwards", is)] {
-        measured.plain(
-            what(&format!("memory of a node {when}")),
-            totals.memory / NODES as f64,
-            Unit::Bytes,
-        );
+    for (when, bytes) in [("before", was.memory), ("at most", highest), ("afterwards", is.memory)] {
+        measured.plain(what(&format!("memory of a node {when}")), bytes, Unit::Bytes);
     }
     measured.count(what("strict reads that miss an acknowledged write"), stale?, 0.0);
     measured.foreground(what, &before, &[("during the move", &during)]);
     Ok(())
 }
 
-/// Sums over all nodes.
 struct Totals {
-    /// Objects that were received by catching up.
+    /// Objects that all nodes have received by catching up.
     taken: f64,
     /// Bytes of all messages for that.
     sent: f64,
@@ -83,13 +83,27 @@ struct Totals {
 }
 
 impl Totals {
-    async fn of(Stage { probe, .. }: &Stage) -> Totals {
+    async fn of(stage @ Stage { probe, .. }: &Stage) -> Totals {
         Totals {
             taken: probe.all("annulus_catch_up_objects_taken_total").await,
             sent: probe.catch_up_bytes().await.iter().sum(),
-            memory: probe.all("annulus_process_resident_bytes").await,
+            memory: memory(stage).await,
         }
     }
+}
+
+/// The mean resident memory of the nodes.
+async fn memory(stage: &Stage) -> f64 {
+    stage.probe.all("annulus_process_resident_bytes").await / NODES as f64
+}
+
+async fn highest_memory(stage: &Stage, is_over: &Cell<bool>) -> f64 {
+    let mut highest = 0.0_f64;
+    while !is_over.get() {
+        highest = highest.max(memory(stage).await);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    highest
 }
 
 /// Returns when the bucket has this many copies.
