@@ -109,11 +109,33 @@ impl Cluster {
         )
     }
 
-    /// Whether no node is known to run a version that cannot move buckets. A move waits for members that are down, and they must be upgraded
-    /// to return.
+    /// Whether no node may run a version that cannot move buckets. The first move would keep that node out until it is upgraded.
     pub(crate) fn all_nodes_know_moves(&self) -> bool {
-        self.settings.newest_protocol >= MOVES_SINCE
-            && (self.nodes_before(MOVES_SINCE).is_empty() || planted(Mutant::SplitBesideOldNode))
+        self.settings.newest_protocol >= MOVES_SINCE && self.check_peers_know_moves().is_ok()
+    }
+
+    pub(crate) fn check_peers_know_moves(&self) -> Result<(), Failure> {
+        let mut older = self.nodes_before(MOVES_SINCE);
+        if !self.topology().is_some_and(Topology::has_moved_buckets) {
+            older.extend(self.unheard_of_other_versions(MOVES_SINCE));
+        }
+        older.retain(|_| !planted(Mutant::SplitBesideOldNode));
+        self.check_upgraded(&older, "moving a bucket needs this version on all nodes")
+    }
+
+    /// The peers that have not named their protocol since this node started, and last ran a version that is not known to speak this one.
+    fn unheard_of_other_versions(&self, protocol: u16) -> Vec<NodeId> {
+        let records: Vec<_> = self.shown_members().map(|(state, _)| state.record).collect();
+        let speakers = records.iter().filter(|record| self.speaks(record.id(), protocol));
+        let known: BTreeSet<&String> = speakers
+            .map(|record| &record.version)
+            .chain([&self.settings.version])
+            .collect();
+        let others = records.iter().filter(|record| !known.contains(&record.version));
+        let nodes = others.map(|record| record.id());
+        nodes
+            .filter(|node| self.membership.protocol_of(*node).is_none())
+            .collect()
     }
 
     /// Refuses a topology that some node could not read.

@@ -183,10 +183,12 @@ fn needs_of_shape(
     let is_alone = is_alone(catalog, ring.layout(), placement, &BTreeSet::from([bucket.clone()]));
     // Nodes of protocol 10 know this kind of move too.
     let is_redefinition = is_alone && has_regions && spec.regions.is_some();
-    let may_move = is_same_kind
-        && is_named
-        && (is_alone || !is_strong)
-        && (is_redefinition || (cluster.all_nodes_know_moves() && check_voters(cluster).is_ok()));
+    let is_movable = is_same_kind && is_named && (is_alone || !is_strong);
+    if is_movable && !is_redefinition && cluster.members_if_all_reachable().is_none() {
+        // The short way needs all nodes, and its refusal would hide why the bucket cannot move.
+        cluster.check_peers_know_moves()?;
+    }
+    let may_move = is_movable && (is_redefinition || (cluster.all_nodes_know_moves() && check_voters(cluster).is_ok()));
     let must_move = is_redefinition
         || is_strong
         || placement.branch() > 0

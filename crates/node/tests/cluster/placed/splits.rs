@@ -179,6 +179,28 @@ fn a_cancelled_move_brings_the_old_shape_back_in_every_stage() {
 }
 
 #[test]
+fn a_move_waits_for_a_node_that_is_down_only_if_it_can_return() {
+    for is_old in [false, true] {
+        let mut world = with_keys(World::with(3, |settings| {
+            if is_old && settings.name.as_str() == "n3" {
+                (settings.newest_protocol, settings.version) = (10, "earlier".to_owned());
+            }
+        }));
+        world.kill(id("n3"));
+        // They forget which protocols their peers speak.
+        for node in ["n1", "n2"].map(id) {
+            world.kill(node);
+            world.start(node);
+            world.advance(10 * SECOND);
+        }
+        match declare(&mut world, "carts", copies(2)) {
+            Ok(view) => assert!(!is_old && view.change.is_some()),
+            Err(failure) => assert!(is_old && failure.to_string().contains("upgrade n3"), "{failure}"),
+        }
+    }
+}
+
+#[test]
 fn a_declaration_moves_keys_only_by_what_it_names() {
     let mut world = with_keys(two_regions());
     let in_regions = regions(&[("eu", 3)], None);
