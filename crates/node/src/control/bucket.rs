@@ -140,14 +140,7 @@ fn start_declare(
         let failure = cluster.too_few_members(1, 0, Outcome::None);
         return control.reply(requester, Err(failure));
     }
-    let is_moved = changes_placement(cluster, control.catalog, &bucket, config.as_ref());
-    // If there is a check for keys, its refusal comes first: removing the link would not help.
-    if is_moved
-        && check.is_none()
-        && let Err(failure) = control.catalog.check_origin_may_change(&bucket)
-    {
-        return control.reply(requester, Err(failure));
-    }
+    let gets_other_placement = changes_placement(cluster, control.catalog, &bucket, config.as_ref());
     let known = control.catalog.buckets().get(&bucket).cloned();
     let version = control.store.next_version(control.cluster, known.as_ref());
     let said = declaring.as_ref().and_then(Declaring::lacks_keys);
@@ -162,7 +155,7 @@ fn start_declare(
             config.as_ref().map(|config| config.conflicts),
         ),
         // Nodes of protocol 10 would not pass it on.
-        placed: if is_moved && control.cluster.has_groups() {
+        placed: if gets_other_placement && control.cluster.has_groups() {
             version
         } else {
             known.map_or(0, |known| known.placed)
@@ -275,8 +268,8 @@ pub(super) fn on_checked(control: &mut Control<'_>, id: TaskId, reply: Reply) {
 fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
     let work = &mut task.work;
     let bucket = &work.record.bucket;
-    let is_moved = changes_placement(control.cluster, control.catalog, bucket, work.record.config.as_ref());
-    if is_moved && let Err(failure) = control.catalog.check_origin_may_change(bucket) {
+    let gets_other_placement = changes_placement(control.cluster, control.catalog, bucket, work.record.config.as_ref());
+    if gets_other_placement && let Err(failure) = control.catalog.check_origin_may_change(bucket) {
         return refuse_declaration(control, *task, failure);
     }
     // Of declarations that run at the same time, only the one that would win goes on. One that keeps the placement asks for no holds, so it
@@ -284,7 +277,7 @@ fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
     let is_beaten = control
         .catalog
         .pending_holds(bucket)
-        .any(|hold| !is_moved || hold.rank > work.record.rank());
+        .any(|hold| !gets_other_placement || hold.rank > work.record.rank());
     let is_overtaken = is_beaten || work.base != control.catalog.declared_version(bucket);
     let starts_over =
         |declaring: &mut Declaring| is_overtaken || declaring.is_trial() || declaring.is_outdated(control.catalog);
@@ -297,7 +290,10 @@ fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
             work.record.bucket
         );
         refuse_declaration(control, *task, Failure::NotReady { reason });
-    } else if is_moved && !work.is_held {
+    } else if work.owners == Level::All && control.cluster.members_if_all_reachable().is_none() {
+        // The other nodes would store the record, although the request fails.
+        refuse_without_all_nodes(control, *task);
+    } else if gets_other_placement && !work.is_held {
         ask_to_hold_writes(control, task);
     } else {
         let check = task.work;
@@ -309,9 +305,6 @@ fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
 
 /// Asks all nodes to hold back the bucket's writes. Then its keys are looked for again.
 fn ask_to_hold_writes(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
-    if control.cluster.members_if_all_reachable().is_none() {
-        return refuse_without_all_nodes(control, *task);
-    }
     if let Err(failure) = control.cluster.check_all_keep_holds() {
         return refuse_declaration(control, *task, failure);
     }
