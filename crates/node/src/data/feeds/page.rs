@@ -18,7 +18,7 @@ use annulus_ring::{NodeId, Placement};
 use crate::cluster::Cluster;
 use crate::data::feeds::combine::page_of;
 use crate::data::feeds::follow::changes_reply;
-use crate::data::feeds::sources::{Gaps, Sources, choose_sources, is_irreplaceable, pulls};
+use crate::data::feeds::sources::{Gaps, Sources, choose_sources, lacks_successor, pulls};
 use crate::data::request::Behaviour;
 use crate::data::store::Store;
 use crate::data::{Context, DataPath};
@@ -257,7 +257,7 @@ impl DataPath {
                 work.note_gaps(from, pulled);
             }
             // Another node serves the page, or this one does in a moment.
-            Ok(pulled) if is_irreplaceable(cluster, work, &pulled) && cluster.now() < task.started + PATIENCE => {
+            Ok(pulled) if lacks_successor(cluster, work, &pulled) && cluster.now() < task.started + PATIENCE => {
                 work.refused.insert(from, Refusal::Recovering);
             }
             Ok(pulled) => {

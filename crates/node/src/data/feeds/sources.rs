@@ -195,14 +195,16 @@ fn no_source(cluster: &Cluster, topology: &Topology, work: &ChangesWork) -> Fail
     }
 }
 
-/// Whether only this source could continue after its answer, although there are others. It has just started, and does not know yet from which
-/// places in their logs they could go on. If it stopped now, the client's token would be useless until it is back.
-pub(super) fn is_irreplaceable(cluster: &Cluster, work: &ChangesWork, answer: &Pulled) -> bool {
+/// Whether some owner could not continue after this answer. The source has just started, and does not know yet from which place in its log
+/// that owner could go on. The client's token would be useless once the source has stopped, or its keys have moved to that owner.
+pub(super) fn lacks_successor(cluster: &Cluster, work: &ChangesWork, answer: &Pulled) -> bool {
     let mut others = answer.covered.iter();
+    // The place of a new owner can be unknown for as long as it copies.
+    let is_soon_known = !cluster.is_ring_changing() || answer.covered.iter().all(|(_, place)| place.is_none());
     !work.sources.is_continued
         && !work.request.values.needs_all_owners()
-        && answer.covered.iter().all(|(_, place)| place.is_none())
-        && others.any(|(node, _)| cluster.is_reachable(*node))
+        && is_soon_known
+        && others.any(|(node, place)| place.is_none() && cluster.is_reachable(*node))
 }
 
 /// What each source is asked for.

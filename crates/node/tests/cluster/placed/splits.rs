@@ -1,5 +1,7 @@
 //! Buckets that share their placement move while they have keys.
 
+use std::collections::BTreeSet;
+
 use annulus_coordinator::{BucketPatch, ChangesRequest, Event, MAX_CHANGES, Part, Patch, Since, Values};
 
 use super::*;
@@ -352,6 +354,20 @@ fn readers_of_feeds_go_on_through_every_move() {
             }
             assert_eq!(stage(&world, "n1"), None);
         }
+    }
+}
+
+/// Nodes that have just started learn one by one where the others could continue a feed.
+#[test]
+fn the_first_tokens_of_a_cluster_outlive_a_move_to_one_copy() {
+    for pause in (0..1000).step_by(200).map(Duration::from_millis) {
+        let mut world = World::formed(3);
+        world.advance(pause);
+        let (_, since) = changes(&mut world, "carts", Since::Beginning);
+        world = with_keys(world);
+        declare(&mut world, "carts", copies(1)).unwrap();
+        settle(&mut world);
+        assert_eq!(BTreeSet::from_iter(changes(&mut world, "carts", since).0).len(), KEYS);
     }
 }
 
