@@ -168,6 +168,10 @@ fn cover_of(
 
 /// Why no nodes can serve a page.
 fn no_source(cluster: &Cluster, topology: &Topology, work: &ChangesWork) -> Failure {
+    if cluster.is_regional(work.placement) && cluster.owners_of(work.placement).is_empty() {
+        // A snapshot would fail too.
+        return cluster.no_owners(work.placement);
+    }
     let known: BTreeSet<NodeId> = match &work.position {
         Some(position) => position
             .covered
