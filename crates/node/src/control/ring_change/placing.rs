@@ -418,7 +418,7 @@ pub(super) fn check_regions_left(
                     detail,
                 });
             }
-            warnings.push(detail);
+            warnings.push(format!("{detail}; give it other regions afterwards"));
         }
     }
     let regions = |members: &BTreeMap<String, Member>| -> BTreeSet<String> {
@@ -431,7 +431,7 @@ pub(super) fn check_regions_left(
         let nodes: Vec<&str> = nodes.map(|member| member.name.as_str()).collect();
         let known: Vec<&str> = known.iter().map(String::as_str).collect();
         warnings.push(format!(
-            "{} will be alone in region {region:?}; the regions until now are {known:?}; if this is a mistake, correct --region",
+            "region {region:?} is new, and will have {}; the regions until now are {known:?}; if this is a mistake, correct --region",
             nodes.join(" and ")
         ));
     }
@@ -495,7 +495,8 @@ pub(super) fn check_regions(ring: &Ring, regions: &Regions) -> Result<(), Failur
                 let known: Vec<&str> = nodes.keys().copied().collect();
                 if known == ["default"] {
                     format!(
-                        "no node of the ring is in region {region}; put nodes there with `annulus ring set NODE… --region {region}`"
+                        "no node of the ring is in region {region}, because all are in `default`; if that is no typo, put nodes there with `annulus ring set \
+                         NODE… --region {region}` or `ring add`"
                     )
                 } else {
                     format!(

@@ -7,8 +7,8 @@ use annulus_api as api;
 use annulus_coordinator::Failure;
 use annulus_membership::Liveness;
 use annulus_ring::{
-    Capacity, MAX_HALVINGS, MAX_NAME_BYTES, MAX_PARTITIONS, MachineName, Member, Moves, NodeId, NodeName, Partitions,
-    Pin, Placement, PlanError, Ring, Topology, check_machines, plan_with_pin,
+    Capacity, MAX_HALVINGS, MAX_NAME_BYTES, MAX_PARTITIONS, MachineName, Member, Moves, NodeId, NodeName, PartitionId,
+    Partitions, Pin, Placement, PlanError, Ring, Topology, check_machines, plan_with_pin,
 };
 
 use crate::catalog::Catalog;
@@ -24,6 +24,8 @@ use crate::data::store::Store;
 const COPIED_PER_SECOND: u64 = 20 << 20;
 /// The stages of a change take about this long even if nothing has to be copied.
 const STAGES_SECONDS: u64 = 5;
+/// A warning names at most this many buckets.
+const NAMED_BUCKETS: usize = 20;
 
 /// The members of the next ring, and the lost ones among the present members.
 struct NextMembers {
@@ -374,20 +376,46 @@ pub(super) fn with_absent(
             cluster.names_of(staying)
         ));
     }
-    let ring = topology.ring();
-    let least = catalog.least_copied(cluster);
-    let lost = ring.partitions().ids(least);
-    let lost = lost
-        .filter(|partition| topology.sources(*partition).next().is_none())
-        .count();
-    if lost > 0 {
-        view.warnings.push(format!(
-            "{lost} of {} partitions have copies only on lost nodes, in buckets that keep {} of each key; the data in them is lost",
-            ring.partitions().count(),
-            cluster.copies_of(least)
-        ));
-    }
+    view.warnings.extend(lost_partitions(cluster, catalog, &topology));
     (topology, view)
+}
+
+/// Names the buckets with partitions that only lost nodes have, those that lose most first.
+fn lost_partitions(cluster: &Cluster, catalog: &Catalog, topology: &Topology) -> Vec<String> {
+    if topology.change().is_none_or(|change| change.lost.is_empty()) {
+        return Vec::new();
+    }
+    let (partitions, usual) = (topology.ring().partitions(), cluster.usual_placement());
+    let mut names = BTreeMap::<Placement, Vec<String>>::from([(usual, vec!["all undeclared buckets".to_owned()])]);
+    let layout = topology.ring().layout();
+    let moved = layout.branches().flat_map(|branch| layout.buckets_in(branch));
+    let moved = moved.map(|bucket| (bucket, catalog.bucket_config(cluster, bucket).placement));
+    for (bucket, placement) in catalog.placements(cluster).chain(moved).collect::<BTreeMap<_, _>>() {
+        names.entry(placement).or_default().push(format!("bucket {bucket}"));
+    }
+    let mut by_loss = BTreeMap::<usize, Vec<String>>::new();
+    for (placement, names) in names
+        .into_iter()
+        .filter(|(placement, _)| cluster.copies_of(*placement) > 0)
+    {
+        let is_lost = |partition: &PartitionId| topology.sources(*partition).next().is_none();
+        let lost = partitions.ids(placement).filter(is_lost).count();
+        by_loss.entry(lost).or_default().extend(names);
+    }
+    let warning = |(lost, names): (usize, Vec<String>)| {
+        let more = names.len().saturating_sub(NAMED_BUCKETS);
+        let shown = names[..names.len() - more].join(", ");
+        let others = if more > 0 {
+            format!(" and {more} more")
+        } else {
+            String::new()
+        };
+        format!(
+            "{lost} of {} partitions have copies only on lost nodes, and the data in them is lost: {shown}{others}",
+            partitions.count()
+        )
+    };
+    by_loss.split_off(&1).into_iter().rev().map(warning).collect()
 }
 
 /// Refuses to give up a node that another member still hears.

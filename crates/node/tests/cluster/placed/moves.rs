@@ -198,7 +198,7 @@ fn a_region_keeps_the_nodes_that_its_buckets_need() {
         panic!("no plan")
     };
     assert!(
-        plan.warnings[0].starts_with("n7 will be alone in region \"ue\""),
+        plan.warnings[0].starts_with("region \"ue\" is new, and will have n7;"),
         "{:?}",
         plan.warnings
     );

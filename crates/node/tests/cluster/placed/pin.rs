@@ -1,7 +1,9 @@
 //! A pin keeps the buckets without regions in the regions that it names.
 
+use annulus_coordinator::{ChangesRequest, Since};
+
 use super::*;
-use crate::lost_nodes::lose;
+use crate::lost_nodes::{lose, recover};
 use crate::ring_changes::{KEYS, add, begin, change, names, read_all, remove, write_all};
 
 const OLD: [&str; 3] = ["n1", "n2", "n3"];
@@ -130,4 +132,46 @@ fn a_pin_needs_this_version_on_all_nodes() {
     change(&mut world, &spec);
     restart(&mut world, "n5", 10);
     assert_refused(&mut world, &add(&["n5"]), "n5");
+}
+
+#[test]
+fn losing_the_pinned_region_names_the_buckets_that_lose_their_keys() {
+    let mut world = before_the_second_region();
+    change(&mut world, &pinned(&["eu"], add(&NEW)));
+    declare(&mut world, "plain", BucketSpec::default()).unwrap();
+    declare(&mut world, "local", regions(&[("eu", 3)], None)).unwrap();
+    declare(&mut world, "safe", regions(&[("eu", 3), ("us", 3)], None)).unwrap();
+    world.advance(10 * SECOND);
+    kill_all(&mut world, OLD);
+    world.advance(30 * SECOND);
+    let Ok(Answer::RingPlan(plan)) = world.ask(id("n4"), Request::ChangeRing(recover(&OLD))) else {
+        panic!("the recovery is refused")
+    };
+    let mut losses = plan.warnings.iter().filter_map(|text| text.split_once("is lost: "));
+    let named = losses.next().map(|(_, named)| named);
+    assert_eq!(named, Some("all undeclared buckets, bucket plain, bucket local"));
+    assert_eq!(losses.next(), None);
+
+    // With `410`, a link would begin its copy again and again, and never say why.
+    world.advance(60 * SECOND);
+    let snapshot = ChangesRequest {
+        bucket: Bucket::parse("local").unwrap(),
+        ..crate::feeds::request(Since::Beginning)
+    };
+    let refused = world.ask(id("n4"), Request::Changes(snapshot));
+    assert!(
+        matches!(&refused, Err(Failure::NotReady { reason }) if reason.contains("region eu")),
+        "{refused:?}"
+    );
+}
+
+#[test]
+fn a_deletion_that_is_refused_for_a_missing_node_deletes_nothing() {
+    let mut world = before_the_second_region();
+    change(&mut world, &pinned(&["eu"], add(&NEW)));
+    let bucket = declare(&mut world, "empty", BucketSpec::default()).unwrap().bucket;
+    world.kill(id("n6"));
+    world.advance(10 * SECOND);
+    assert!(world.ask(id("n1"), Request::DropBucket(bucket.clone())).is_err());
+    assert!(world.ask(id("n1"), Request::GetBucket(bucket)).is_ok());
 }
