@@ -119,7 +119,7 @@ impl Requests {
             cluster.open_token(&address, token)?;
         }
         let required = if is_read { options.r } else { options.w };
-        let counted = awaited_regions(&request, options, cluster.owner_count(address.partition));
+        let counted = answers_needed_from(&request, options, cluster.owner_count(address.partition));
         let is_write = matches!(request.operation, Operation::Write { .. });
         let identity =
             is_write.then(|| Box::new(self.new_identity(cluster, cx.store, address.partition, options.expiry)));
@@ -331,15 +331,12 @@ fn write_coordinators(
 }
 
 /// Whose answers the coordinator may wait for. A write with `local_quorum` may [first read](options_of_first_read) from other regions.
-fn awaited_regions(request: &KeyRequest, options: ResolvedOptions, owner_count: usize) -> Counted {
+fn answers_needed_from(request: &KeyRequest, options: ResolvedOptions, owner_count: usize) -> Counted {
     let forgotten = request.seen.as_ref().and_then(|seen| seen.forgotten);
     let reads = options.after_forgetting(forgotten, owner_count).reads;
     let may_read_first = match &request.operation {
         Operation::Get => return reads,
-        Operation::Write { condition, token, .. } => {
-            let uses_token = token.is_some() && options.policy != ConflictPolicy::LastWriteWins;
-            condition.is_some() || (request.seen.is_some() && !uses_token)
-        }
+        Operation::Write { condition, .. } => condition.is_some() || request.seen.is_some(),
         Operation::Change { .. } | Operation::Merge { .. } => true,
     };
     match options.w_level.counted() {
