@@ -17,7 +17,7 @@ use crate::{
     body::RequestBody,
     headers::unreadable_content_type,
     parameters::{self, invalid},
-    problem::{Handled, INVALID_JSON, Problem, UNKNOWN_PARAMETER},
+    problem::{Handled, INVALID_JSON, Problem, UNKNOWN_PARAMETER, UNSUPPORTED_CONTENT_TYPE},
     state::{Connection, Service},
 };
 
@@ -41,7 +41,9 @@ pub(crate) async fn one<S: Service>(
         }
         Verb::Patch => {
             accept_json(&head.headers)?;
-            let patch = parse_patch(&bucket, &connection.read_document(body).await?)?;
+            let members = members(&connection.read_document(body).await?)?;
+            check_merge_patch(&head.headers, &members)?;
+            let patch = parse_patch(&bucket, &members)?;
             Request::PatchBucket(bucket, Box::new(patch))
         }
         Verb::Delete => Request::DropBucket(bucket),
@@ -88,7 +90,7 @@ pub(crate) fn accept_json(headers: &HeaderMap) -> Result<(), Problem> {
         return Ok(());
     };
     let text = value.to_str().map_err(|_| unreadable_content_type())?;
-    let essence = text.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+    let essence = essence(text);
     let generic = [
         "text/plain",
         "application/octet-stream",
@@ -107,8 +109,27 @@ pub(crate) fn accept_json(headers: &HeaderMap) -> Result<(), Problem> {
     }
 }
 
+/// A content type without its parameters, in lower case.
+fn essence(content_type: &str) -> String {
+    let essence = content_type.split(';').next().unwrap_or_default();
+    essence.trim().to_ascii_lowercase()
+}
+
+/// RFC 7396 merges the members of `regions`, but a `PATCH` replaces them all. A client that means to add a region would drop the others.
+fn check_merge_patch(headers: &HeaderMap, members: &Map<String, Value>) -> Result<(), Problem> {
+    let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let is_merge_patch = content_type.is_some_and(|text| essence(text) == "application/merge-patch+json");
+    if is_merge_patch && members.get("regions").is_some_and(Value::is_object) {
+        return Err(UNSUPPORTED_CONTENT_TYPE.because(
+            "a merge patch cannot change `regions`, because they are replaced as a whole; nothing was changed; name all regions, and \
+             send them as application/json",
+        ));
+    }
+    Ok(())
+}
+
 fn not_json(text: &str) -> Problem {
-    crate::problem::UNSUPPORTED_CONTENT_TYPE.because(format!("the body must be JSON, but its Content-Type is {text}"))
+    UNSUPPORTED_CONTENT_TYPE.because(format!("the body must be JSON, but its Content-Type is {text}"))
 }
 
 fn parse(bucket: &Bucket, body: &[u8]) -> Result<BucketSpec, Problem> {
@@ -132,7 +153,7 @@ fn is_empty_object(value: &Value) -> bool {
 }
 
 /// A member that is `null` gets its default, and one that is absent stays as it is.
-fn parse_patch(bucket: &Bucket, body: &[u8]) -> Result<BucketPatch, Problem> {
+fn parse_patch(bucket: &Bucket, members: &Map<String, Value>) -> Result<BucketPatch, Problem> {
     fn patch<T>(members: &Map<String, Value>, name: &str, value: Option<T>) -> Patch<T> {
         match value {
             Some(value) => Patch::Set(value),
@@ -140,24 +161,23 @@ fn parse_patch(bucket: &Bucket, body: &[u8]) -> Result<BucketPatch, Problem> {
             None => Patch::Keep,
         }
     }
-    let members = members(body)?;
-    let spec = settings(bucket, &members)?;
+    let spec = settings(bucket, members)?;
     let given = |name| members.get(name).filter(|value| !value.is_null());
     let regions = given("regions").filter(|copies| !is_empty_object(copies));
     let regions = regions.map(copies_by_region).transpose()?;
     let home = given("home").map(|home| text("home", home)).transpose()?;
     Ok(BucketPatch {
-        consistency: patch(&members, "consistency", spec.consistency),
-        n: patch(&members, "n", spec.n),
-        regions: patch(&members, "regions", regions),
-        home: patch(&members, "home", home.map(str::to_owned)),
-        r: patch(&members, "r", spec.r),
-        w: patch(&members, "w", spec.w),
-        mode: patch(&members, "sloppy", spec.mode),
-        durability: patch(&members, "durability", spec.durability),
-        conflicts: patch(&members, "conflicts", spec.conflicts),
-        ttl: patch(&members, "ttl", spec.ttl),
-        max_siblings: patch(&members, "max_siblings", spec.max_siblings),
+        consistency: patch(members, "consistency", spec.consistency),
+        n: patch(members, "n", spec.n),
+        regions: patch(members, "regions", regions),
+        home: patch(members, "home", home.map(str::to_owned)),
+        r: patch(members, "r", spec.r),
+        w: patch(members, "w", spec.w),
+        mode: patch(members, "sloppy", spec.mode),
+        durability: patch(members, "durability", spec.durability),
+        conflicts: patch(members, "conflicts", spec.conflicts),
+        ttl: patch(members, "ttl", spec.ttl),
+        max_siblings: patch(members, "max_siblings", spec.max_siblings),
         lacks_keys: given("accept_loss").is_some_and(|value| value == true).then_some(false),
     })
 }

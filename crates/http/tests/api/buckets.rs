@@ -117,6 +117,19 @@ fn undeclared_buckets_are_marked() {
 }
 
 #[test]
+fn a_merge_patch_drops_no_region() {
+    test(async |server| {
+        let head = "PATCH /v1/buckets/b\ncontent-type: Application/Merge-Patch+JSON; charset=utf-8";
+        let patched = server.ask(head, br#"{"w":"all","regions":null}"#).await;
+        assert_eq!((patched.status, &patched.json()["w"]), (200, &json!("all")));
+        for body in [r#"{"regions":{"us":3}}"#, r#"{"regions":{}}"#] {
+            let refused = server.ask(head, body.as_bytes()).await;
+            refused.problem(415, "unsupported-content-type");
+        }
+    });
+}
+
+#[test]
 fn a_patch_changes_only_what_it_names() {
     test(async |server| {
         let declared = server
