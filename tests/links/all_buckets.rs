@@ -84,6 +84,18 @@ fn a_standby_gets_present_and_later_buckets_and_is_switched_to() {
 }
 
 #[test]
+fn a_switch_copies_no_accounts_by_a_link_that_was_added_without_them() {
+    let (source, standby) = (Cluster::start(1), Cluster::start(1));
+    standby.follow("dr", "*", &source, json!({"standby": true, "accounts": true}));
+    standby.await_following("dr");
+    source.follow("dr", "*", &standby, json!({}));
+    source.await_following("dr");
+    standby.command("link switch dr");
+    let back = source.get(0, "/v1/links/dr").json();
+    assert!(back["standby"] == true && back["accounts"] != true, "{back}");
+}
+
+#[test]
 fn a_drill_is_found_in_any_bucket_and_undone() {
     let (source, standby) = (Cluster::start(1), Cluster::start(1));
     source.write("b/k", "v");
@@ -144,6 +156,12 @@ fn the_tokens_of_the_source_work_at_its_standby() {
     eventually("the token to work", || status() == 200);
     source.remove("/v1/accounts/app");
     eventually("the token to end", || status() == 401);
+
+    // This removal would have to arrive by the link that it stops.
+    source.remove("/v1/accounts/standby");
+    eventually("the warning", || {
+        standby.get(0, "/v1/links/dr").text().contains("still work here")
+    });
 }
 
 #[test]

@@ -216,9 +216,17 @@ async fn make_standby(client: &Client, source: &Source, link: &Link) -> Result<S
              `annulus link add NAME {buckets} --from URL` there first, without --standby"
         ))
     })?;
+    if link.accounts && !back.accounts {
+        eprintln!(
+            "warning: link {} at the source copies no accounts, so tokens that you add or revoke here stay as they are there; to change that, add \
+             it again with --accounts",
+            back.name
+        );
+    }
     let settings = LinkSettings {
         from: back.from,
         standby: Some(true),
+        accounts: None,
         ..source.back.clone()
     };
     Ok(source.client.put_link(&back.name, &settings).await?.name)

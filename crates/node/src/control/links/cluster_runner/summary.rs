@@ -30,6 +30,8 @@ pub(super) fn some_names<'a>(buckets: impl IntoIterator<Item = &'a Bucket>) -> S
     names.join(", ") + buckets.next().map_or("", |_| " and others")
 }
 
+const MISSES_REVOCATIONS: &str = "tokens that the source revokes now still work here, also that of this link; to end one, remove its account here too";
+
 impl ClusterRunner {
     /// Tells the other nodes how the link is doing, if there is news or they have not heard for a while.
     pub(super) fn report(&mut self, control: &mut Control<'_>) {
@@ -193,10 +195,13 @@ impl ClusterRunner {
         });
         // What the parts know of a source that does not answer is old.
         let of_part = |runner: &Runner| link_warning(control.cluster, control.catalog, runner.progress());
+        let has_copied_accounts = self.link.accounts && self.progress.source_cluster.is_some();
+        let may_miss_revocations = has_copied_accounts && self.progress.source_error.is_some();
         let warnings = [
             incomplete,
             (self.agreed == Some(Agreed::TooFew) && self.is_answering).then(|| TOO_FEW.to_owned()),
             self.account_warning.clone(),
+            may_miss_revocations.then(|| MISSES_REVOCATIONS.to_owned()),
             self.lacks_consumers.then(|| {
                 "the source has too many followers to keep its log and its deleted keys for all buckets".to_owned()
             }),
