@@ -197,4 +197,14 @@ fn listings_batches_and_feeds_of_a_region_that_is_cut_off_say_that_it_is_behind(
     eventually("the regions to be equal", || said(&cluster) == Some([false; 4]));
     cluster.kill(1);
     eventually("all to say it", || said(&cluster) == Some([true; 4]));
+    let url = format!("http://{}", cluster.http(0));
+    for command in [
+        &["get", "b", "k"][..],
+        &["list", "b"],
+        &["changes", "b", "--since", "0"],
+    ] {
+        let output = run(&[command, &["--url", &url]].concat());
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(said.contains("warning: region eu has answered"), "{command:?}: {said}");
+    }
 }

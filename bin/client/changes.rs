@@ -105,6 +105,7 @@ impl Changes {
                 event => event?,
             };
             is_waiting = false;
+            output::warn_if_behind(feed.served());
             let Some(event) = event else { break };
             let is_token = matches!(event, Event::Token(_));
             if self.target.json {

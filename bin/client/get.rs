@@ -55,7 +55,10 @@ impl Get {
             stale: self.stale,
             ..self.options.options()
         };
-        let read = client.get(&self.place.bucket, self.place.key(), &options).await?;
+        let (read, served) = client
+            .get_served(&self.place.bucket, self.place.key(), &options)
+            .await?;
+        output::warn_if_behind(&served);
         if self.target.json {
             return print_json(&read);
         }

@@ -44,7 +44,8 @@ impl List {
         // Text is printed page by page. A JSON document must be complete.
         let mut collected = Vec::new();
         loop {
-            let listing = client.list(&self.bucket, &page).await?;
+            let (listing, served) = client.list_served(&self.bucket, &page).await?;
+            output::warn_if_behind(&served);
             if self.target.json {
                 collected.extend(listing.keys);
             } else if !listing.keys.is_empty() {

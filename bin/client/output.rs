@@ -1,7 +1,9 @@
 //! Prints JSON documents for programs, and text for people. Keys that are not printable text are quoted for bash.
 
 use std::io::{self, Write as _};
+use std::sync::Once;
 
+use annulus_client::Served;
 use serde::Serialize;
 
 use super::failure::Failure;
@@ -17,6 +19,19 @@ pub(crate) fn json(document: &impl Serialize) -> Result<(), Failure> {
 
 pub(crate) fn to_json(document: &impl Serialize) -> Result<String, Failure> {
     Ok(serde_json::to_string_pretty(document).map_err(io::Error::from)?)
+}
+
+/// Warns once if an answer may lack the writes of other regions.
+pub(crate) fn warn_if_behind(served: &Served) {
+    static WARNING: Once = Once::new();
+    if let (Some(region), Some(behind)) = (&served.region, served.behind) {
+        let seconds = behind.as_secs();
+        WARNING.call_once(|| {
+            eprintln!(
+                "warning: region {region} has answered, and may lack what other regions wrote in the last {seconds} s"
+            )
+        });
+    }
 }
 
 /// A key as plain text if it is printable, and otherwise quoted so that bash reads the same bytes back.
