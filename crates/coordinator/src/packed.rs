@@ -12,7 +12,7 @@ pub const ACCEPT_PACKED: &str = "application/vnd.annulus.follow; compression=lz4
 const HEADER: &[u8] = b"annulus-follow-lz4";
 /// Shorter bodies would shrink by less than the headers of their response.
 const LEAST_BYTES: usize = 512;
-/// Longer bodies are not compressed. So an answer cannot make a follower allocate more.
+/// Longer bodies are not compressed. A follower refuses to decompress more.
 const MOST_BYTES: usize = 64 << 20;
 
 /// The body in its compressed form, if that is shorter.

@@ -245,7 +245,7 @@ impl RingChanges {
     }
 
     /// Asks the voters to accept a topology, unless it is the next stage and a member is no longer ready for that. A new owner may have lost
-    /// its disk, and need the old owners' copies. If voters have accepted the stage before, the next proposal finds it.
+    /// its disk, and need the old owners' copies. If a voter has accepted the stage before, any later proposal may still decide it.
     fn ask_to_accept_or_drop(&mut self, control: &mut Control<'_>, topology: Bytes) {
         self.attempt.take_if(|attempt| {
             matches!(attempt.wish, Wish::Advance(Next::Stage))
