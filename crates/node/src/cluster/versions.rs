@@ -109,7 +109,7 @@ impl Cluster {
         )
     }
 
-    /// Whether no node may run a version that cannot move buckets. The first move would keep that node out until it is upgraded.
+    /// False if some node might run a version that cannot move buckets. The first move would keep that node out until it is upgraded.
     pub(crate) fn all_nodes_know_moves(&self) -> bool {
         self.settings.newest_protocol >= MOVES_SINCE && self.check_peers_know_moves().is_ok()
     }
@@ -123,7 +123,7 @@ impl Cluster {
         self.check_upgraded(&older, "moving a bucket needs this version on all nodes")
     }
 
-    /// The peers that have not named their protocol since this node started, and last ran a version that is not known to speak this one.
+    /// The members of the ring that have not named their protocol since this node started, and whose last version is not known to speak this one.
     fn unheard_of_other_versions(&self, protocol: u16) -> Vec<NodeId> {
         let records: Vec<_> = self.shown_members().map(|(state, _)| state.record).collect();
         let speakers = records.iter().filter(|record| self.speaks(record.id(), protocol));
@@ -132,10 +132,9 @@ impl Cluster {
             .chain([&self.settings.version])
             .collect();
         let others = records.iter().filter(|record| !known.contains(&record.version));
-        let nodes = others.map(|record| record.id());
-        nodes
-            .filter(|node| self.membership.protocol_of(*node).is_none())
-            .collect()
+        let members = self.topology().map(Topology::members).unwrap_or_default();
+        let is_unheard = |node: &NodeId| members.contains(node) && self.membership.protocol_of(*node).is_none();
+        others.map(|record| record.id()).filter(is_unheard).collect()
     }
 
     /// Refuses a topology that some node could not read.

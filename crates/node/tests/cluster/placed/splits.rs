@@ -203,6 +203,23 @@ fn a_move_waits_for_a_node_that_is_down_only_if_it_can_return() {
 }
 
 #[test]
+fn an_old_node_that_has_left_holds_up_no_move() {
+    let mut world = with_keys(World::formed(3));
+    let old = world.add("n4", |settings| {
+        (settings.newest_protocol, settings.version) = (10, "earlier".to_owned());
+        settings.join = vec!["n1:7".to_owned()];
+    });
+    world.start(old);
+    world.advance(5 * SECOND);
+    world.kill(old);
+    world.advance(20 * SECOND);
+    world.kill(id("n1"));
+    world.start(id("n1"));
+    world.advance(3 * SECOND);
+    assert!(declare(&mut world, "carts", copies(2)).unwrap().change.is_some());
+}
+
+#[test]
 fn a_declaration_moves_keys_only_by_what_it_names() {
     let mut world = with_keys(two_regions());
     let in_regions = regions(&[("eu", 3)], None);
