@@ -169,7 +169,12 @@ impl Bucket {
             Self::Set(set) => set.run().await,
             Self::Copy(copy) => copy.run().await,
             Self::Delete { name, target } => {
-                target.client()?.delete_bucket(&name).await?;
+                let deleted = target.client()?.delete_bucket(&name).await;
+                deleted.map_err(|error| match error.status() {
+                    Some(503) => Failure::from(error)
+                        .advise("Deleting a bucket needs all nodes. `annulus status` shows which are down."),
+                    _ => error.into(),
+                })?;
                 if target.json {
                     Ok(())
                 } else {

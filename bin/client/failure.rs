@@ -46,6 +46,17 @@ impl Failure {
         }
     }
 
+    /// Replaces the advice.
+    pub(crate) fn advise(self, advice: &'static str) -> Self {
+        match self {
+            Self::Failed { message, .. } => Self::Failed {
+                message,
+                advice: Some(advice),
+            },
+            other => other,
+        }
+    }
+
     pub(crate) fn report(self) -> ExitCode {
         match self {
             Self::Failed { message, advice } => {
