@@ -205,6 +205,9 @@ fn listings_batches_and_feeds_of_a_region_that_is_cut_off_say_that_it_is_behind(
     ] {
         let output = run(&[command, &["--url", &url]].concat());
         let said = String::from_utf8_lossy(&output.stderr);
-        assert!(said.contains("warning: region eu has answered"), "{command:?}: {said}");
+        assert!(
+            said.contains("warning: this answer is from region eu"),
+            "{command:?}: {said}"
+        );
     }
 }

@@ -28,7 +28,7 @@ pub(crate) fn warn_if_behind(served: &Served) {
         let seconds = behind.as_secs();
         WARNING.call_once(|| {
             eprintln!(
-                "warning: region {region} has answered, and may lack what other regions wrote in the last {seconds} s"
+                "warning: this answer is from region {region}, which may lack the last {seconds} s of writes from other regions"
             )
         });
     }

@@ -218,8 +218,7 @@ async fn make_standby(client: &Client, source: &Source, link: &Link) -> Result<S
     })?;
     if link.accounts && !back.accounts {
         eprintln!(
-            "warning: link {} at the source copies no accounts, so tokens that you add or revoke here stay as they are there; to change that, add \
-             it again with --accounts",
+            "warning: the source will not learn of tokens that you add or revoke here, unless you add link {} there again with --accounts",
             back.name
         );
     }

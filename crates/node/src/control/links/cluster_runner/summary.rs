@@ -30,7 +30,7 @@ pub(super) fn some_names<'a>(buckets: impl IntoIterator<Item = &'a Bucket>) -> S
     names.join(", ") + buckets.next().map_or("", |_| " and others")
 }
 
-const MISSES_REVOCATIONS: &str = "tokens that the source revokes now still work here, also that of this link; to end one, remove its account here too";
+const MISSES_REVOCATIONS: &str = "while this link fails, tokens revoked at the source still work here, including the link's own; remove their accounts here too";
 
 impl ClusterRunner {
     /// Tells the other nodes how the link is doing, if there is news or they have not heard for a while.
