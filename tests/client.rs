@@ -162,7 +162,8 @@ async fn session_continues_with_its_token() {
 async fn until(changes: &mut Changes, last: &str) -> BTreeSet<String> {
     let mut seen = BTreeSet::new();
     while !seen.contains(last) {
-        let change = changes.next().await.unwrap().expect("the feed goes on");
+        let next = tokio::time::timeout(Duration::from_secs(60), changes.next()).await;
+        let change = next.expect("a change comes").unwrap().expect("the feed goes on");
         seen.insert(text(&change));
     }
     seen

@@ -42,6 +42,8 @@ pub(crate) struct ChangesWork {
     pub(super) position: Option<FeedPosition>,
     /// The sources answer by this time, even if there was no change.
     wait_until: Instant,
+    /// See [`ChangesWork::waits_for_successors`].
+    patient_until: Option<Instant>,
     pub(super) sources: Sources,
     pub(super) answers: BTreeMap<NodeId, Pulled>,
     /// The sources that have neither answered nor refused.
@@ -73,6 +75,12 @@ impl ChangesWork {
 
     fn is_complete(&self) -> bool {
         self.answers.len() == self.sources.asked.len()
+    }
+
+    /// Whether the page still waits for sources that others could replace. The time counts from the first call, because a page may have
+    /// waited long for a change before it lost its source.
+    fn waits_for_successors(&mut self, now: Instant) -> bool {
+        now < *self.patient_until.get_or_insert(now.min(self.wait_until) + PATIENCE)
     }
 }
 
@@ -157,6 +165,7 @@ impl DataPath {
             request,
             position,
             wait_until,
+            patient_until: None,
             sources: Sources::default(),
             answers: BTreeMap::new(),
             unheard: BTreeSet::new(),
@@ -257,7 +266,7 @@ impl DataPath {
                 work.note_gaps(from, pulled);
             }
             // Another node serves the page, or this one does in a moment.
-            Ok(pulled) if lacks_successor(cluster, work, &pulled) && cluster.now() < task.started + PATIENCE => {
+            Ok(pulled) if lacks_successor(cluster, work, &pulled) && work.waits_for_successors(cluster.now()) => {
                 work.refused.insert(from, Refusal::Recovering);
             }
             Ok(pulled) => {
