@@ -8,12 +8,12 @@ use annulus_coordinator::{BucketConfig, CopiesReport, Counted, ImpairedCopy, Lin
 use annulus_protocol::HISTORY_SINCE;
 use annulus_ring::{Bucket, NodeId, Placement, Topology};
 
-use super::and;
 use super::serving::{Rules, State, Tally, tally};
 use crate::catalog::{Catalog, default_config};
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
 use crate::control::Control;
+use crate::control::wording::and;
 
 /// A report names at most this many impaired copies.
 const MAX_IMPAIRED: usize = 65_536;

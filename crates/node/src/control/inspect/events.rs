@@ -8,10 +8,10 @@ use annulus_coordinator::{ClusterEvent, EventsView, LinkRole};
 use annulus_membership::Liveness;
 use annulus_ring::{Group, NodeId, Topology};
 
-use super::{and, counted};
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
 use crate::control::Control;
+use crate::control::wording::{and, counted};
 
 const MAX_EVENTS: usize = 500;
 /// Elections that follow each other within this time become one event. Otherwise one failure could fill the list.

@@ -15,15 +15,16 @@ use annulus_ring::{NodeId, Topology};
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::consumer::consumer_views;
+use crate::control::inspect::About;
 use crate::control::inspect::attention::{Facts, attention};
 use crate::control::inspect::availability::{Tallies, availability, own_copies};
 use crate::control::inspect::events::Events;
 use crate::control::inspect::history::History;
-use crate::control::inspect::{About, roughly};
 use crate::control::links::view::link_views;
 use crate::control::ring_change::awaited::to_upgrade;
 use crate::control::ring_change::view::change_views;
 use crate::control::views::cluster_view;
+use crate::control::wording::roughly;
 use crate::io::Measures;
 use crate::requester::Requester;
 

@@ -18,14 +18,13 @@ use crate::control::ring_change::moving::plan_buckets;
 use crate::control::ring_change::placing::check_regions_left;
 use crate::control::ring_change::rename::plan_rename;
 use crate::control::ring_change::{busy, machines, pin};
+use crate::control::wording::and;
 use crate::data::store::Store;
 
 /// How fast a cluster copies, in bytes per second. A cautious estimate.
 const COPIED_PER_SECOND: u64 = 20 << 20;
 /// The stages of a change take about this long even if nothing has to be copied.
 const STAGES_SECONDS: u64 = 5;
-/// A warning names at most this many buckets.
-const NAMED_BUCKETS: usize = 20;
 
 /// The members of the next ring, and the lost ones among the present members.
 struct NextMembers {
@@ -385,37 +384,34 @@ fn lost_partitions(cluster: &Cluster, catalog: &Catalog, topology: &Topology) ->
     if topology.change().is_none_or(|change| change.lost.is_empty()) {
         return Vec::new();
     }
-    let (partitions, usual) = (topology.ring().partitions(), cluster.usual_placement());
-    let mut names = BTreeMap::<Placement, Vec<String>>::from([(usual, vec!["all undeclared buckets".to_owned()])]);
-    let layout = topology.ring().layout();
+    let partitions = topology.ring().partitions();
+    let is_lost = |partition: &PartitionId| topology.sources(*partition).next().is_none();
+    let mut by_loss = BTreeMap::<usize, Vec<String>>::new();
+    for (placement, names) in users_of_placements(cluster, catalog, topology.ring()) {
+        let lost = partitions.ids(placement).filter(is_lost).count();
+        by_loss.entry(lost).or_default().extend(names);
+    }
+    let warning = |(lost, names): (usize, Vec<String>)| {
+        format!(
+            "{lost} of {} partitions have copies only on lost nodes, and the data in them is lost: {}",
+            partitions.count(),
+            and(names)
+        )
+    };
+    by_loss.split_off(&1).into_iter().rev().map(warning).collect()
+}
+
+/// The buckets of each placement that has copies, as a warning names them.
+fn users_of_placements(cluster: &Cluster, catalog: &Catalog, ring: &Ring) -> BTreeMap<Placement, Vec<String>> {
+    let mut names = BTreeMap::from([(cluster.usual_placement(), vec!["all undeclared buckets".to_owned()])]);
+    let layout = ring.layout();
     let moved = layout.branches().flat_map(|branch| layout.buckets_in(branch));
     let moved = moved.map(|bucket| (bucket, catalog.bucket_config(cluster, bucket).placement));
     for (bucket, placement) in catalog.placements(cluster).chain(moved).collect::<BTreeMap<_, _>>() {
         names.entry(placement).or_default().push(format!("bucket {bucket}"));
     }
-    let mut by_loss = BTreeMap::<usize, Vec<String>>::new();
-    for (placement, names) in names
-        .into_iter()
-        .filter(|(placement, _)| cluster.copies_of(*placement) > 0)
-    {
-        let is_lost = |partition: &PartitionId| topology.sources(*partition).next().is_none();
-        let lost = partitions.ids(placement).filter(is_lost).count();
-        by_loss.entry(lost).or_default().extend(names);
-    }
-    let warning = |(lost, names): (usize, Vec<String>)| {
-        let more = names.len().saturating_sub(NAMED_BUCKETS);
-        let shown = names[..names.len() - more].join(", ");
-        let others = if more > 0 {
-            format!(" and {more} more")
-        } else {
-            String::new()
-        };
-        format!(
-            "{lost} of {} partitions have copies only on lost nodes, and the data in them is lost: {shown}{others}",
-            partitions.count()
-        )
-    };
-    by_loss.split_off(&1).into_iter().rev().map(warning).collect()
+    names.retain(|placement, _| cluster.copies_of(*placement) > 0);
+    names
 }
 
 /// Refuses to give up a node that another member still hears.

@@ -149,7 +149,7 @@ fn losing_the_pinned_region_names_the_buckets_that_lose_their_keys() {
     };
     let mut losses = plan.warnings.iter().filter_map(|text| text.split_once("is lost: "));
     let named = losses.next().map(|(_, named)| named);
-    assert_eq!(named, Some("all undeclared buckets, bucket plain, bucket local"));
+    assert_eq!(named, Some("all undeclared buckets, bucket plain and bucket local"));
     assert_eq!(losses.next(), None);
 
     // With `410`, a link would begin its copy again and again, and never say why.

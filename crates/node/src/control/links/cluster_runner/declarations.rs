@@ -10,11 +10,11 @@ use annulus_coordinator::{
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::Bucket;
 
-use super::summary::some_names;
 use crate::catalog::{Catalog, ClusterLink, default_config};
 use crate::control::Control;
 use crate::control::declaring::{Asked, Copied, Declaring};
 use crate::control::links::Tools;
+use crate::control::wording::and;
 use crate::requester::Requester;
 
 /// Declarations in progress. They share syncs.
@@ -171,7 +171,7 @@ impl Declarations {
             return Some(format!(
                 "this cluster has settings that the source lacks or has lost, for {}; make the source equal with `annulus bucket set` or `delete`; \
                  `annulus link repair --keep source` drops these settings, and also all keys that the source lacks, so export those first",
-                some_names(&self.disputed)
+                and(self.disputed.iter().map(Bucket::as_str))
             ));
         }
         let (bucket, Failed { why, .. }) = self.failed.iter().find(|(_, failed)| failed.attempts >= TOLERATED)?;

@@ -16,20 +16,12 @@ use crate::control::links::HEARTBEAT;
 use crate::control::links::runner::Runner;
 use crate::control::links::view::{link_warning, waits_for};
 use crate::control::merging::merge_cluster_progress;
+use crate::control::wording::and;
 use crate::io::Severity;
 
-/// A warning or an error names so many buckets.
-const NAMED: usize = 5;
 /// While all parts rest, they are looked at only this often.
 const SUM_AT_REST: Duration = Duration::from_secs(5);
 const TOO_FEW: &str = "too few nodes of the source answer to know all its buckets";
-
-pub(super) fn some_names<'a>(buckets: impl IntoIterator<Item = &'a Bucket>) -> String {
-    let mut buckets = buckets.into_iter();
-    let names: Vec<&str> = buckets.by_ref().take(NAMED).map(Bucket::as_str).collect();
-    names.join(", ") + buckets.next().map_or("", |_| " and others")
-}
-
 const MISSES_REVOCATIONS: &str = "while this link fails, tokens revoked at the source still work here, including the link's own; remove their accounts here too";
 
 impl ClusterRunner {
@@ -190,7 +182,7 @@ impl ClusterRunner {
         let incomplete = (!left_out.is_empty()).then(|| {
             format!(
                 "this cluster is incomplete, and cannot be switched to: strong buckets cannot follow a link, so it lacks the keys of {}",
-                some_names(left_out)
+                and(left_out.iter().map(Bucket::as_str))
             )
         });
         // What the parts know of a source that does not answer is old.
