@@ -111,16 +111,23 @@ impl Cluster {
 
     /// False if some node might run a version that cannot move buckets. The first move would keep that node out until it is upgraded.
     pub(crate) fn all_nodes_know_moves(&self) -> bool {
-        self.settings.newest_protocol >= MOVES_SINCE && self.check_peers_know_moves().is_ok()
+        self.settings.newest_protocol >= MOVES_SINCE && self.peers_without_moves().is_empty()
     }
 
     pub(crate) fn check_peers_know_moves(&self) -> Result<(), Failure> {
+        self.check_upgraded(
+            &self.peers_without_moves(),
+            "moving a bucket needs this version on all nodes",
+        )
+    }
+
+    fn peers_without_moves(&self) -> Vec<NodeId> {
         let mut older = self.nodes_before(MOVES_SINCE);
         if !self.topology().is_some_and(Topology::has_moved_buckets) {
             older.extend(self.unheard_of_other_versions(MOVES_SINCE));
         }
         older.retain(|_| !planted(Mutant::SplitBesideOldNode));
-        self.check_upgraded(&older, "moving a bucket needs this version on all nodes")
+        older
     }
 
     /// The members of the ring that have not named their protocol since this node started, and whose last version is not known to speak this one.
