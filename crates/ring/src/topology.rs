@@ -31,6 +31,7 @@
 mod founding;
 mod generation;
 mod giving_back;
+mod last_copies;
 mod removal;
 mod voters;
 

@@ -27,7 +27,7 @@ use bytes::Bytes;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use self::awaited::awaited;
+use self::awaited::{awaited, awaited_to_end};
 use self::plan::plan_change;
 use self::view::change_view;
 use crate::cluster::Cluster;
@@ -80,8 +80,19 @@ struct Attempt {
     proposal: Proposal<Bytes>,
     /// Voters that have lost their votes, and cannot vote yet.
     forgetful: BTreeSet<NodeId>,
+    /// The owners for whose sake it does not go on with the end of the change, which voters have accepted.
+    awaited: BTreeSet<NodeId>,
     retry_at: Instant,
     deadline: Instant,
+}
+
+impl Attempt {
+    /// Whether deciding this topology would delete no last copies. If not, the attempt rests until its next ballot.
+    fn may_go_on(&mut self, control: &Control<'_>, topology: &Bytes) -> bool {
+        let awaited = |next| awaited_to_end(control.cluster, control.catalog, control.store, &next);
+        self.awaited = Topology::decode(topology).map(awaited).unwrap_or_default();
+        self.awaited.is_empty()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -146,12 +157,13 @@ impl RingChanges {
     /// Ends this node's proposal. A client that waits for it is told that there was no decision.
     fn give_up(&mut self, control: &mut Control<'_>) {
         let Some(attempt) = self.attempt.take() else { return };
+        let failure = undecided(control.cluster, &attempt);
         let requester = match attempt.wish {
             Wish::Begin(requester, _) | Wish::Recover(requester, _) | Wish::Cancel(requester, _) => requester,
             Wish::Place(declaring) => declaring.requester,
             Wish::Advance(_) | Wish::Finish => return,
         };
-        control.reply(requester, Err(undecided(control.cluster, &attempt.forgetful)));
+        control.reply(requester, Err(failure));
     }
 
     /// Cancels a change for a client.
@@ -213,6 +225,7 @@ impl RingChanges {
             proposal: Proposal::new(Ballot::default(), BTreeSet::new(), encoded.clone()),
             topology: encoded,
             forgetful: BTreeSet::new(),
+            awaited: BTreeSet::new(),
             retry_at: now,
             // It is looked at once a second, and the client must learn the reason before it gives up.
             deadline: now + timeout.saturating_sub(Duration::from_millis(1100)).max(timeout / 2),
@@ -245,14 +258,17 @@ impl RingChanges {
     }
 
     /// Asks the voters to accept a topology, unless it is the next stage and a member is no longer ready for that. A new owner may have lost
-    /// its disk, and need the old owners' copies. If a voter has accepted the stage before, any later proposal may still decide it.
+    /// its disk, and need the old owners' copies.
     fn ask_to_accept_or_drop(&mut self, control: &mut Control<'_>, topology: Bytes) {
         self.attempt.take_if(|attempt| {
             matches!(attempt.wish, Wish::Advance(Next::Stage))
                 && attempt.topology == topology
                 && !is_stage_done(control)
         });
-        let Some(attempt) = &self.attempt else { return };
+        let Some(attempt) = &mut self.attempt else { return };
+        if !attempt.may_go_on(control, &topology) {
+            return;
+        }
         let (epoch, ballot) = (attempt.epoch, attempt.proposal.ballot());
         let voters = attempt.proposal.voters().iter().map(|voter| NodeId(*voter)).collect();
         self.ask(control, &voters, epoch, ballot, &BallotStep::Accept { topology });
@@ -369,7 +385,11 @@ impl RingChanges {
             Progress::Waiting => {}
             Progress::Accept(topology) => self.ask_to_accept_or_drop(control, topology),
             Progress::Outbid(promised) => self.highest_round = self.highest_round.max(promised.round),
-            Progress::Decided(topology) => on_decided(control, &topology),
+            Progress::Decided(topology) => {
+                if attempt.may_go_on(control, &topology) {
+                    on_decided(control, &topology);
+                }
+            }
         }
     }
 
@@ -474,15 +494,22 @@ impl RingChanges {
         self.relearn(control);
         let now = control.cluster.now();
         if let Some(attempt) = self.attempt.take_if(|attempt| attempt.deadline <= now) {
+            let failure = undecided(control.cluster, &attempt);
             match (attempt.wish, Topology::decode(&attempt.topology)) {
                 (Wish::Recover(requester, view), Ok(topology)) => {
                     decide_alone(control, requester, topology, *view);
                 }
+                // The end may wait for ever. But no remaining member knows of it, or this node would have heard.
+                (Wish::Begin(requester, view), Ok(topology))
+                    if !attempt.awaited.is_empty() && reaches_all(control.cluster, &topology) =>
+                {
+                    decide_alone(control, requester, topology, *view);
+                }
                 (Wish::Place(placing), _) => {
-                    control.reply(placing.requester, Err(undecided(control.cluster, &attempt.forgetful)));
+                    control.reply(placing.requester, Err(failure));
                 }
                 (Wish::Begin(requester, _) | Wish::Recover(requester, _) | Wish::Cancel(requester, _), _) => {
-                    control.reply(requester, Err(undecided(control.cluster, &attempt.forgetful)));
+                    control.reply(requester, Err(failure));
                     self.attempt = Some(Attempt {
                         wish: Wish::Finish,
                         deadline: now + FINISH,
@@ -553,6 +580,13 @@ fn is_stage_done(control: &Control<'_>) -> bool {
     awaited(control.cluster, control.catalog, control.store).is_empty() || planted(Mutant::StageTooEarly)
 }
 
+fn reaches_all(cluster: &Cluster, topology: &Topology) -> bool {
+    topology
+        .members()
+        .into_iter()
+        .all(|member| cluster.is_reachable(member))
+}
+
 /// How long to wait for the voters before asking again. A decision takes two round trips.
 fn patience(cluster: &Cluster) -> Duration {
     let round_trips = cluster
@@ -562,7 +596,7 @@ fn patience(cluster: &Cluster) -> Duration {
     RETRY + 2 * round_trips.max().unwrap_or_default()
 }
 
-/// Begins a change without the voters, because most of them are lost.
+/// Begins a change without the voters, because most of them are lost, or have accepted an end that waits for a lost node.
 fn decide_alone(control: &mut Control<'_>, requester: Requester, topology: Topology, mut view: api::RingPlan) {
     let topology = topology.outranking(control.rng.random());
     on_decided(control, &stored::encoded(|out| topology.encode(out)));
@@ -581,8 +615,15 @@ fn just_changing() -> Failure {
 }
 
 /// Why there was no decision before the deadline. The change may still be decided.
-fn undecided(cluster: &Cluster, forgetful: &BTreeSet<NodeId>) -> Failure {
-    let voters = cluster.voters();
+fn undecided(cluster: &Cluster, attempt: &Attempt) -> Failure {
+    if !attempt.awaited.is_empty() {
+        return busy(&format!(
+            "voters have accepted the end of the change in progress, which waits for {} because it deletes copies; nothing else can be decided \
+             before that; start the nodes that are down; only if they will never return, name them all in `annulus ring remove --lost`",
+            cluster.names_of(&attempt.awaited)
+        ));
+    }
+    let (voters, forgetful) = (cluster.voters(), &attempt.forgetful);
     let (present, absent): (Vec<NodeId>, Vec<NodeId>) = voters.iter().partition(|voter| cluster.is_reachable(**voter));
     let able = present.iter().filter(|voter| !forgetful.contains(voter)).count();
     if !forgetful.is_empty() && able <= voters.len() / 2 && !absent.is_empty() {

@@ -1,5 +1,6 @@
 //! Buckets whose copies live in given regions.
 
+mod ending;
 mod fewer;
 mod moves;
 mod pin;

@@ -14,7 +14,7 @@ use crate::testbed::{SECOND, World, YEAR_MILLIS, address, id, strict, values};
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "k2"];
 
 /// Lets `meanwhile` happen. Then stops all nodes, and gives these the disks that they had before.
-fn put_back_after(world: &mut World, nodes: &[NodeId], meanwhile: impl FnOnce(&mut World)) {
+pub(crate) fn put_back_after(world: &mut World, nodes: &[NodeId], meanwhile: impl FnOnce(&mut World)) {
     world.advance(2 * SECOND);
     let backups: Vec<_> = nodes.iter().map(|node| copy(world, *node)).collect();
     meanwhile(world);
@@ -24,7 +24,7 @@ fn put_back_after(world: &mut World, nodes: &[NodeId], meanwhile: impl FnOnce(&m
     }
 }
 
-fn start_restored(world: &mut World, nodes: &[NodeId]) {
+pub(crate) fn start_restored(world: &mut World, nodes: &[NodeId]) {
     for &node in nodes {
         world.settings(node).is_restored = true;
         world.start(node);

@@ -10,8 +10,8 @@ use annulus_coordinator::{
     Request, Written,
 };
 use annulus_node::{Effect, Input, Settings};
-use annulus_protocol::{Message, PeerWrite, Want};
-use annulus_ring::{Address, Bucket, Key, NodeId, NodeName, Partitions, Placement};
+use annulus_protocol::{BallotStep, Message, PeerWrite, Want};
+use annulus_ring::{Address, Bucket, Key, NodeId, NodeName, Partitions, Placement, Topology};
 use annulus_storage::Engine;
 use annulus_storage::engine::{Batch, Space};
 use bytes::Bytes;
@@ -39,6 +39,8 @@ pub(crate) struct Traffic {
     pub(crate) wants: Vec<Want>,
     /// The greatest number of a loss that was gossiped.
     pub(crate) last_loss: u64,
+    /// The last topology that voters were asked to accept.
+    pub(crate) last_proposed: Option<Topology>,
     pub(crate) log: Vec<String>,
 }
 
@@ -58,6 +60,10 @@ impl Watch for Traffic {
                         Message::Forward(forward) => self.requests.push((kind, forward.id.number)),
                         Message::Gossip { losses, .. } => self.last_loss = self.last_loss.max(losses.last),
                         Message::CatchUp { wants, .. } => self.wants.extend_from_slice(wants),
+                        Message::Ballot {
+                            step: BallotStep::Accept { topology },
+                            ..
+                        } => self.last_proposed = Topology::decode(topology).ok(),
                         _ => {}
                     }
                 }

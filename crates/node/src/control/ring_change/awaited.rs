@@ -26,6 +26,21 @@ pub(super) fn awaited(cluster: &Cluster, catalog: &Catalog, store: &Store) -> BT
     }
 }
 
+/// The owners without which `next` must not be decided now, because it would delete the last copies. See [`Topology::awaited_to_end`].
+pub(super) fn awaited_to_end(cluster: &Cluster, catalog: &Catalog, store: &Store, next: &Topology) -> BTreeSet<NodeId> {
+    let waits = |_: &&Topology| !awaited(cluster, catalog, store).is_empty();
+    let Some(topology) = cluster
+        .topology()
+        .filter(|topology| topology.change().is_some())
+        .filter(waits)
+    else {
+        return BTreeSet::new();
+    };
+    let mut done = topology.members();
+    done.retain(|member| unfinished_at(cluster, store, *member) == Some(0));
+    topology.awaited_to_end(next, &done)
+}
+
 /// How many partitions a member must still copy, and how many hints it must deliver. `None` if it cannot be reached, or has not stored this epoch yet.
 pub(super) fn unfinished_at(cluster: &Cluster, store: &Store, member: NodeId) -> Option<u64> {
     if member == cluster.me() {

@@ -1,0 +1,145 @@
+//! A bucket's only new owner loses its disk while the voters accept the end of the move. The other nodes must not delete the last copies.
+
+use annulus_ring::NodeId;
+
+use super::*;
+use crate::lost_nodes::{lose, recover};
+use crate::restored::{put_back_after, start_restored};
+use crate::ring_changes::{await_state, begin, latest, read_all, write_all};
+use crate::testbed::MINUTE;
+
+const NODES: [&str; 3] = ["n1", "n2", "n3"];
+
+fn with_copies(copies: u8) -> World {
+    with_copies_on(NODES.len(), copies)
+}
+
+fn with_copies_on(nodes: usize, copies: u8) -> World {
+    let mut world = World::formed(nodes);
+    set_copies(&mut world, copies);
+    world.advance(5 * SECOND);
+    write_all(&mut world, id("n1"), "v");
+    world.sync_time = Duration::from_millis(50);
+    world
+}
+
+fn set_copies(world: &mut World, copies: u8) {
+    declare(world, "b", regions(&[("default", copies)], None)).unwrap();
+}
+
+/// Returns when the voters have been asked to end the change, and have not stored their votes yet.
+fn await_proposal_of_end(world: &mut World) {
+    let is_proposed = |world: &World| {
+        let proposed = world.watch.last_proposed.as_ref();
+        let present = world.node(id("n1")).topology().unwrap();
+        proposed.is_some_and(|next| next.epoch() > present.epoch() && next.change().is_none())
+    };
+    let start = world.now();
+    while !is_proposed(world) {
+        assert!(world.now() < start + MINUTE, "{:?}", latest(world));
+        world.advance(Duration::from_millis(5));
+    }
+}
+
+fn lose_disk_at_the_end(world: &mut World, node: NodeId) {
+    await_proposal_of_end(world);
+    world.kill(node);
+    world.wipe(node);
+    world.advance(MINUTE);
+}
+
+fn moving_to_one_copy_without(node: &str) -> World {
+    let mut world = with_copies(3);
+    set_copies(&mut world, 1);
+    lose_disk_at_the_end(&mut world, id(node));
+    world
+}
+
+fn ask_to_cancel(world: &mut World) -> Result<Answer, Failure> {
+    let (node, change) = (world.any_running().unwrap(), latest(world).id);
+    world.ask(node, Request::CancelRingChange(change))
+}
+
+#[test]
+fn the_move_ends_only_when_the_owner_has_its_keys_again() {
+    for node in NODES {
+        let mut world = moving_to_one_copy_without(node);
+        let refusal = ask_to_cancel(&mut world).unwrap_err().to_string();
+        assert!(refusal.contains(&format!("waits for {node}")), "{refusal}");
+        world.start(id(node));
+        world.advance(MINUTE);
+        assert_eq!(stage(&world, node), None);
+        read_all(&mut world, "v");
+    }
+}
+
+#[test]
+fn the_keys_of_an_owner_that_is_declared_lost_are_kept() {
+    for node in NODES {
+        for spec in [lose(&[node]), recover(&[node])] {
+            let mut world = moving_to_one_copy_without(node);
+            begin(&mut world, &spec).unwrap();
+            await_state(&mut world, "settled");
+            read_all(&mut world, "v");
+        }
+    }
+}
+
+/// A node that is away could know that the move has ended.
+#[test]
+fn all_nodes_that_are_away_must_be_declared_lost() {
+    let mut world = with_copies_on(5, 3);
+    set_copies(&mut world, 1);
+    await_proposal_of_end(&mut world);
+    world.kill(id("n4"));
+    world.kill(id("n5"));
+    world.advance(MINUTE);
+    let refusal = begin(&mut world, &lose(&["n5"])).unwrap_err().to_string();
+    assert!(refusal.contains("name them all"), "{refusal}");
+    begin(&mut world, &lose(&["n4", "n5"])).unwrap();
+    await_state(&mut world, "settled");
+    read_all(&mut world, "v");
+}
+
+#[test]
+fn a_cancelled_move_waits_for_the_old_owner_in_the_same_way() {
+    for node in NODES {
+        let mut world = with_copies(1);
+        set_copies(&mut world, 3);
+        await_stage(&mut world, "n1", Some(Stage::WritingBoth));
+        let change = latest(&mut world).id;
+        world.send(id("n1"), Request::CancelRingChange(change));
+        lose_disk_at_the_end(&mut world, id(node));
+        world.start(id(node));
+        world.advance(MINUTE);
+        assert_eq!(
+            (latest(&mut world).state.as_str(), stage(&world, node)),
+            ("cancelled", None)
+        );
+        read_all(&mut world, "v");
+    }
+}
+
+#[test]
+fn the_move_ends_without_the_owner_if_another_one_has_its_keys() {
+    for node in NODES {
+        let mut world = with_copies(3);
+        set_copies(&mut world, 2);
+        lose_disk_at_the_end(&mut world, id(node));
+        let refusal = ask_to_cancel(&mut world).unwrap_err().to_string();
+        assert!(refusal.contains("has settled"), "{refusal}");
+    }
+}
+
+#[test]
+fn backups_from_that_moment_can_be_restored() {
+    let (mut world, nodes) = (with_copies(3), NODES.map(id));
+    set_copies(&mut world, 1);
+    await_proposal_of_end(&mut world);
+    world.watch.lose = vec!["Ballot"];
+    put_back_after(&mut world, &nodes, |world| world.watch.lose.clear());
+    start_restored(&mut world, &nodes);
+    world.advance(2 * MINUTE);
+    assert_eq!(stage(&world, "n1"), None);
+    read_all(&mut world, "v");
+}
