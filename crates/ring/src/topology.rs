@@ -52,6 +52,10 @@ use crate::ring::{Ring, RingError};
 
 /// A recovery skips at least this many epochs, so that lost nodes cannot have reached a later one.
 const RECOVERY_EPOCHS: u64 = 1_000_000;
+/// It skips this many more for each lost node, but less than twice [`RECOVERY_EPOCHS`] in all.
+const EPOCHS_PER_LOST_NODE: u64 = 10_000;
+/// More epochs than a recovery needs to settle.
+const ROOM_FOR_STAGES: u64 = 100;
 /// The number of ended changes to remember.
 const MAX_PAST: usize = 64;
 
@@ -504,8 +508,12 @@ impl Topology {
 
     /// This topology with an epoch that is later than all that lost nodes may know. Otherwise they would overthrow it if they return. `random`
     /// makes the epoch differ from that of another recovery that begins at the same time, so that one of the two wins everywhere.
+    ///
+    /// A node may decide a recovery, and be lost before it has told anybody. The next recovery names that node too, so the one with more lost nodes wins.
     pub fn outranking(self, random: u64) -> Topology {
-        let epoch = self.epoch + RECOVERY_EPOCHS + random % RECOVERY_EPOCHS;
+        let lost = self.change.as_ref().map_or(0, |change| change.lost.len() as u64);
+        let for_lost = (lost * EPOCHS_PER_LOST_NODE).min(RECOVERY_EPOCHS - EPOCHS_PER_LOST_NODE);
+        let epoch = self.epoch + RECOVERY_EPOCHS + for_lost + random % (EPOCHS_PER_LOST_NODE - ROOM_FOR_STAGES);
         let change = self.change.map(|change| RingChange {
             id: if change.id == self.epoch { epoch } else { change.id },
             ..change

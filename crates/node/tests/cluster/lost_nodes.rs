@@ -52,6 +52,28 @@ fn voters_that_lost_their_disks_name_the_voter_they_need() {
     change(&mut world, &recover(&["n4"]));
 }
 
+/// n5 decides a recovery, and is lost before it has told anybody.
+#[test]
+fn a_second_recovery_outranks_one_that_only_a_lost_node_knows() {
+    for delay in 0..8 {
+        let mut world = World::formed(5);
+        ["n2", "n3", "n4"].into_iter().for_each(|name| world.kill(id(name)));
+        world.advance((20 + delay) * SECOND);
+        world.watch.lose = vec!["Topology"];
+        world
+            .ask(id("n5"), Request::ChangeRing(recover(&["n2", "n3", "n4"])))
+            .unwrap();
+        world.advance(SECOND);
+        world.kill(id("n5"));
+        world.watch.lose.clear();
+        world.advance(20 * SECOND);
+        change(&mut world, &recover(&["n2", "n3", "n4", "n5"]));
+        world.start(id("n5"));
+        world.advance(20 * SECOND);
+        assert_eq!(world.node(id("n1")).topology().unwrap().members(), [id("n1")].into());
+    }
+}
+
 pub(crate) fn lose(lost: &[&str]) -> api::RingChange {
     api::RingChange {
         lost: names(lost),
