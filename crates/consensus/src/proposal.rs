@@ -129,6 +129,13 @@ impl<V: Clone> Proposal<V> {
         self.accept()
     }
 
+    /// Replaces the value of [`Progress::Accept`], before any voter has been asked to accept it.
+    ///
+    /// The replaced value may have been decided. So the caller must know that nobody has acted on it, or must make this one outrank it.
+    pub fn overrule(&mut self, value: V) {
+        self.value = value;
+    }
+
     fn accept(&mut self) -> Progress<V> {
         self.phase = Phase::Accepting;
         self.agreed.clear();

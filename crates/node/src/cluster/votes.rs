@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use annulus_causality::{DecodeError, Reader, put_bytes, put_u8, put_varint};
 use annulus_consensus::{Answer, Ballot, Vote};
 use annulus_protocol::BallotStep;
-use annulus_ring::{NodeId, Topology, generation_of};
+use annulus_ring::{NodeId, Topology};
 use bytes::Bytes;
 
 use crate::cluster::{Cluster, records};
@@ -146,7 +146,8 @@ impl Cluster {
         let answer = match question {
             BallotStep::Prepare => self.votes.vote.prepare(ballot),
             BallotStep::Accept { topology } => match Topology::decode(&topology) {
-                Ok(decoded) if decoded.epoch() == epoch || decoded.generation() > generation_of(epoch) => {
+                // A new generation skips epochs, and so does a topology that overrules the end of a change.
+                Ok(decoded) if decoded.epoch() >= epoch => {
                     // If it was accepted before, it may have been decided.
                     let is_known = self
                         .votes

@@ -80,6 +80,8 @@ struct Attempt {
     proposal: Proposal<Bytes>,
     /// Voters that have lost their votes, and cannot vote yet.
     forgetful: BTreeSet<NodeId>,
+    /// Whether an operator has declared nodes or groups lost by it. No other client's change can begin during a change.
+    accepts_loss: bool,
     /// The owners for whose sake it does not go on with the end of the change, which voters have accepted.
     awaited: BTreeSet<NodeId>,
     retry_at: Instant,
@@ -92,6 +94,23 @@ impl Attempt {
         let awaited = |next| awaited_to_end(control.cluster, control.catalog, control.store, &next);
         self.awaited = Topology::decode(topology).map(awaited).unwrap_or_default();
         self.awaited.is_empty()
+    }
+
+    /// Puts the attempt's own topology in the place of an end that waits for owners, and returns it.
+    ///
+    /// A node that is away may know of the end, so the topology must declare all these lost. It outranks what they know.
+    fn overrule_end(&mut self, control: &mut Control<'_>) -> Option<Bytes> {
+        let own = Topology::decode(&self.topology).ok().filter(|_| self.accepts_loss)?;
+        if !own.members().iter().all(|member| control.cluster.is_reachable(*member)) {
+            return None;
+        }
+        if own.epoch() == self.epoch {
+            let own = own.outranking(control.rng.random());
+            self.topology = stored::encoded(|out| own.encode(out)).into();
+        }
+        self.awaited.clear();
+        self.proposal.overrule(self.topology.clone());
+        Some(self.topology.clone())
     }
 }
 
@@ -220,6 +239,7 @@ impl RingChanges {
         let encoded = Bytes::from(stored::encoded(|out| topology.encode(out)));
         let timeout = control.cluster.settings().timeout;
         self.attempt = Some(Attempt {
+            accepts_loss: matches!(wish, Wish::Begin(..) | Wish::Recover(..)) && control.cluster.is_ring_changing(),
             wish,
             epoch: control.cluster.epoch() + 1,
             proposal: Proposal::new(Ballot::default(), BTreeSet::new(), encoded.clone()),
@@ -266,9 +286,12 @@ impl RingChanges {
                 && !is_stage_done(control)
         });
         let Some(attempt) = &mut self.attempt else { return };
-        if !attempt.may_go_on(control, &topology) {
-            return;
-        }
+        let topology = if attempt.may_go_on(control, &topology) {
+            Some(topology)
+        } else {
+            attempt.overrule_end(control)
+        };
+        let Some(topology) = topology else { return };
         let (epoch, ballot) = (attempt.epoch, attempt.proposal.ballot());
         let voters = attempt.proposal.voters().iter().map(|voter| NodeId(*voter)).collect();
         self.ask(control, &voters, epoch, ballot, &BallotStep::Accept { topology });
@@ -499,18 +522,13 @@ impl RingChanges {
                 (Wish::Recover(requester, view), Ok(topology)) => {
                     decide_alone(control, requester, topology, *view);
                 }
-                // The end may wait for ever. But no remaining member knows of it, or this node would have heard.
-                (Wish::Begin(requester, view), Ok(topology))
-                    if !attempt.awaited.is_empty() && reaches_all(control.cluster, &topology) =>
-                {
-                    decide_alone(control, requester, topology, *view);
-                }
                 (Wish::Place(placing), _) => {
                     control.reply(placing.requester, Err(failure));
                 }
                 (Wish::Begin(requester, _) | Wish::Recover(requester, _) | Wish::Cancel(requester, _), _) => {
                     control.reply(requester, Err(failure));
-                    self.attempt = Some(Attempt {
+                    // Behind an end that waits, no voter has been asked to accept it.
+                    self.attempt = attempt.awaited.is_empty().then(|| Attempt {
                         wish: Wish::Finish,
                         deadline: now + FINISH,
                         ..attempt
@@ -580,13 +598,6 @@ fn is_stage_done(control: &Control<'_>) -> bool {
     awaited(control.cluster, control.catalog, control.store).is_empty() || planted(Mutant::StageTooEarly)
 }
 
-fn reaches_all(cluster: &Cluster, topology: &Topology) -> bool {
-    topology
-        .members()
-        .into_iter()
-        .all(|member| cluster.is_reachable(member))
-}
-
 /// How long to wait for the voters before asking again. A decision takes two round trips.
 fn patience(cluster: &Cluster) -> Duration {
     let round_trips = cluster
@@ -596,7 +607,7 @@ fn patience(cluster: &Cluster) -> Duration {
     RETRY + 2 * round_trips.max().unwrap_or_default()
 }
 
-/// Begins a change without the voters, because most of them are lost, or have accepted an end that waits for a lost node.
+/// Begins a change without the voters, because most of them are lost.
 fn decide_alone(control: &mut Control<'_>, requester: Requester, topology: Topology, mut view: api::RingPlan) {
     let topology = topology.outranking(control.rng.random());
     on_decided(control, &stored::encoded(|out| topology.encode(out)));

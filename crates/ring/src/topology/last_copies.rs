@@ -17,6 +17,7 @@ impl Topology {
         if next.change.is_some() {
             return awaited;
         }
+        // Also those that seem unused: a node may not know the latest declarations.
         for placement in self.ring.placements() {
             for partition in self.ring.partitions().ids(placement) {
                 let staying = next.holders(partition);

@@ -143,3 +143,40 @@ fn backups_from_that_moment_can_be_restored() {
     assert_eq!(stage(&world, "n1"), None);
     read_all(&mut world, "v");
 }
+
+#[test]
+fn a_node_that_is_lost_while_it_declares_the_owner_lost_overthrows_nothing() {
+    let mut world = with_copies_on(5, 3);
+    set_copies(&mut world, 1);
+    lose_disk_at_the_end(&mut world, id("n4"));
+    world.watch.lose = vec!["Topology"];
+    world.send(id("n5"), Request::ChangeRing(lose(&["n4"])));
+    while world.node(id("n5")).topology().unwrap().epoch() < 100 {
+        world.advance(Duration::from_millis(10));
+        assert!(world.now() < 5 * MINUTE);
+    }
+    world.advance(SECOND / 10);
+    world.kill(id("n5"));
+    world.watch.lose.clear();
+    world.advance(20 * SECOND);
+    // The first attempt decides what the voters have accepted from n5.
+    begin(&mut world, &lose(&["n4", "n5"])).ok();
+    assert!(world.node(id("n1")).topology().unwrap().is_lost(id("n4")));
+    world.start(id("n5"));
+    await_state(&mut world, "settled");
+    read_all(&mut world, "v");
+}
+
+#[test]
+fn the_owner_can_be_declared_lost_with_a_short_timeout() {
+    let mut world = with_copies(3);
+    set_copies(&mut world, 1);
+    lose_disk_at_the_end(&mut world, id("n3"));
+    world.settings(id("n1")).timeout = SECOND;
+    world.kill(id("n1"));
+    world.start(id("n1"));
+    world.advance(20 * SECOND);
+    world.send(id("n1"), Request::ChangeRing(lose(&["n3"])));
+    await_state(&mut world, "settled");
+    read_all(&mut world, "v");
+}
