@@ -135,6 +135,8 @@ mutants! {
     NothingTakenBack,
     /// When a change is cancelled while the new owners copy, they delete their copies, although the old owners may have lost theirs.
     CopiesNotGivenBack,
+    /// A change ends because voters have accepted that, although the only owner that stays has lost its disk since.
+    EndedWithoutOwner,
     /// When a partition loses copies, the owners that stay do not ask those that leave.
     StayingTrusted,
     /// A node answers requests from epochs that all members have left.

@@ -164,6 +164,8 @@ pub(crate) struct World {
     pub(crate) layout: Layout,
     /// The buckets that an operator may move.
     pub(crate) movable: Vec<Bucket>,
+    /// Number of active faults that keep changes of the ring from ending.
+    pub(crate) delayed_ends: u32,
     /// The smallest number of copies in any ring so far.
     pub(crate) fewest_copies: u8,
     /// The smallest number of copies of a bucket in any region so far.
@@ -204,6 +206,7 @@ impl World {
             epoch: (0, 0),
             layout: Layout::from(partitions),
             movable: plan.movable(),
+            delayed_ends: 0,
             fewest_copies: u8::MAX,
             fewest_in_region: u8::MAX,
             resized_at: None,

@@ -19,6 +19,7 @@ mod disk_full;
 mod group_rot;
 mod isolate;
 mod last_copies;
+pub(crate) mod late_end;
 mod lone_hints;
 mod lone_writes;
 mod lost_answer;
@@ -130,7 +131,7 @@ pub(crate) trait Fault: Sync {
     fn end(&self, _world: &mut World, _dice: Dice) {}
 }
 
-pub(crate) const ALL: [&dyn Fault; 57] = [
+pub(crate) const ALL: [&dyn Fault; 58] = [
     &administrators::Administrators,
     &astray::Astray,
     &bit_rot::BitRot,
@@ -151,6 +152,7 @@ pub(crate) const ALL: [&dyn Fault; 57] = [
     &ring_change::Halving,
     &isolate::ISOLATE,
     &last_copies::LastCopies,
+    &late_end::LateEnd,
     &lone_hints::LoneHints,
     &lone_writes::LoneWrites,
     &lost_answer::LostAnswer,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use annulus_api as api;
 use annulus_coordinator::{BucketPatch, Patch, Request};
-use annulus_ring::Topology;
+use annulus_ring::{Bucket, Topology};
 
 use super::{Dice, Fault};
 use crate::oracles::moves;
@@ -68,7 +68,7 @@ impl Fault for MovedBucket {
     }
 }
 
-fn topology(world: &World, node: usize) -> Option<&Topology> {
+pub(super) fn topology(world: &World, node: usize) -> Option<&Topology> {
     world.processes[node].node.as_ref()?.topology()
 }
 
@@ -84,11 +84,15 @@ fn ask_to_move(world: &mut World, dice: &mut Dice) {
     }
 }
 
-fn request(world: &World, topology: &Topology, dice: &mut Dice) -> Option<Request> {
-    let bucket = world
+pub(super) fn any_movable(world: &World, dice: &mut Dice) -> Option<Bucket> {
+    world
         .movable
-        .get(dice.below(world.movable.len() as u64) as usize)?
-        .clone();
+        .get(dice.below(world.movable.len() as u64) as usize)
+        .cloned()
+}
+
+fn request(world: &World, topology: &Topology, dice: &mut Dice) -> Option<Request> {
+    let bucket = any_movable(world, dice)?;
     let mut patch = BucketPatch {
         regions: Patch::Reset,
         home: Patch::Reset,

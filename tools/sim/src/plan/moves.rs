@@ -4,12 +4,14 @@ use annulus_ring::Bucket;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::{Plan, PlannedFault, Scope};
-use crate::faults::{self, MOVED_BUCKET};
+use super::{Plan, PlannedFault, Scope, loses};
+use crate::faults::{self, MOVED_BUCKET, late_end};
 use crate::workloads;
 
 /// The share of plans that move buckets, unless the scope names its faults.
 const SHARE: f64 = 0.25;
+/// The share of those in which an owner loses its disk at the end of a move.
+const SHARE_OF_LATE_ENDS: f64 = 0.2;
 
 impl Plan {
     pub(super) fn draw_moves(&mut self, scope: &Scope) {
@@ -19,17 +21,27 @@ impl Plan {
         if !is_free || !rng.random_bool(SHARE) {
             return;
         }
-        let fault = faults::ALL.iter().position(|fault| fault.name() == MOVED_BUCKET);
-        let fault = fault.expect("it is one of all");
         for _ in 0..rng.random_range(1..=3) {
-            let least = faults::ALL[fault].least();
-            self.faults.push(PlannedFault {
-                at: rng.random_range(0..self.length),
-                lasts: rng.random_range(least..=2 * least),
-                fault,
-                dice: rng.random(),
-            });
+            self.add_move(&mut rng, MOVED_BUCKET);
         }
+        // One disk must be spared. Nodes of the last release would end the move anyway.
+        let losses = self.faults.iter().filter(|fault| loses(fault.fault)).count();
+        let may_lose_disk = losses + 1 < self.nodes && self.linked.is_none() && !self.has_fault("upgrade");
+        if may_lose_disk && rng.random_bool(SHARE_OF_LATE_ENDS) {
+            self.add_move(&mut rng, late_end::NAME);
+        }
+    }
+
+    fn add_move(&mut self, rng: &mut StdRng, name: &str) {
+        let fault = faults::ALL.iter().position(|fault| fault.name() == name);
+        let fault = fault.expect("it is one of all");
+        let least = faults::ALL[fault].least();
+        self.faults.push(PlannedFault {
+            at: rng.random_range(0..self.length),
+            lasts: rng.random_range(least..=2 * least),
+            fault,
+            dice: rng.random(),
+        });
     }
 
     pub(crate) fn has_fault(&self, name: &str) -> bool {
@@ -51,7 +63,7 @@ impl Plan {
                 .map(|workload| workloads::ALL[workload].name())
                 .collect(),
         };
-        names.retain(|_| self.has_fault(MOVED_BUCKET));
+        names.retain(|_| self.has_fault(MOVED_BUCKET) || self.has_fault(late_end::NAME));
         let parse = |name| Bucket::parse(name).expect("a workload's name is a bucket's");
         names.into_iter().map(parse).collect()
     }

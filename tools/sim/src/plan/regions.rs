@@ -223,7 +223,13 @@ impl Plan {
         names.any(|name| {
             matches!(
                 name,
-                "moved-bucket" | "moved-copies" | "moved-voters" | "fewer-copies" | "moved-node" | "declared-lost"
+                "moved-bucket"
+                    | "late-end"
+                    | "moved-copies"
+                    | "moved-voters"
+                    | "fewer-copies"
+                    | "moved-node"
+                    | "declared-lost"
             )
         })
     }

@@ -28,12 +28,8 @@ pub(super) fn awaited(cluster: &Cluster, catalog: &Catalog, store: &Store) -> BT
 
 /// The owners without which `next` must not be decided now, because it would delete the last copies. See [`Topology::awaited_to_end`].
 pub(super) fn awaited_to_end(cluster: &Cluster, catalog: &Catalog, store: &Store, next: &Topology) -> BTreeSet<NodeId> {
-    let waits = |_: &&Topology| !awaited(cluster, catalog, store).is_empty();
-    let Some(topology) = cluster
-        .topology()
-        .filter(|topology| topology.change().is_some())
-        .filter(waits)
-    else {
+    let is_ready = awaited(cluster, catalog, store).is_empty() || planted(Mutant::EndedWithoutOwner);
+    let Some(topology) = cluster.topology().filter(|_| !is_ready) else {
         return BTreeSet::new();
     };
     let mut done = topology.members();

@@ -1,0 +1,108 @@
+//! A bucket moves to one copy. The voters accept the end of the move, but their answers are lost until an owner has lost its disk. The other
+//! nodes must not delete the last copies, whatever the operator asks for then.
+
+use annulus_api as api;
+use annulus_coordinator::{BucketPatch, Patch, Request};
+use annulus_protocol::{BallotStep, Message};
+use annulus_ring::Topology;
+
+use super::moved_bucket::{any_movable, topology};
+use super::{Dice, Fault, Weakens, put_down, put_up};
+use crate::disk::Disk;
+use crate::queue::{Nanos, SECOND};
+use crate::world::{Death, World};
+
+pub(crate) const NAME: &str = "late-end";
+const LOSES_DISK_AT: u32 = 4;
+/// By then, all nodes have noticed. Nobody can wait for an owner that still seems to be well.
+const ANSWERS_ARRIVE_AT: u32 = 8;
+
+pub(super) struct LateEnd;
+
+impl Fault for LateEnd {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn about(&self) -> &'static str {
+        "a move to one copy cannot end until an owner has lost its disk; an operator may then cancel it, or declare the owner lost"
+    }
+
+    fn weakens(&self) -> Weakens {
+        Weakens::OneDisk
+    }
+
+    fn is_drawn_apart(&self) -> bool {
+        true
+    }
+
+    /// Three seconds for each step.
+    fn least(&self) -> Nanos {
+        33 * SECOND
+    }
+
+    fn steps(&self) -> u32 {
+        10
+    }
+
+    fn begin(&self, world: &mut World, mut dice: Dice) {
+        let (_, asked) = dice.pair(world);
+        world.delayed_ends += 1;
+        let patch = BucketPatch {
+            n: Patch::Set(1),
+            regions: Patch::Reset,
+            home: Patch::Reset,
+            ..BucketPatch::default()
+        };
+        if let Some(bucket) = any_movable(world, &mut dice) {
+            let request = Request::PatchBucket(bucket, Box::new(patch));
+            world.watch.moves.note_move(&request);
+            world.operate(asked, request);
+        }
+    }
+
+    fn step(&self, world: &mut World, mut dice: Dice, step: u32) {
+        let (owner, asked) = dice.pair(world);
+        if step == LOSES_DISK_AT {
+            put_down(world, owner, Death::Killed);
+            world.lose(owner, Disk::wipe);
+        } else if step == ANSWERS_ARRIVE_AT {
+            world.delayed_ends -= 1;
+            if let Some(request) = wish(world, owner, asked, &mut dice) {
+                world.operate(asked, request);
+            }
+        }
+    }
+
+    fn end(&self, world: &mut World, mut dice: Dice) {
+        let (owner, _) = dice.pair(world);
+        if !world.processes[owner].is_declared_lost {
+            put_up(world, owner);
+        }
+    }
+}
+
+fn wish(world: &World, owner: usize, asked: usize, dice: &mut Dice) -> Option<Request> {
+    let change = topology(world, asked)?.change()?;
+    Some(if dice.chance(40) {
+        Request::CancelRingChange(change.id.to_string())
+    } else {
+        Request::ChangeRing(api::RingChange {
+            lost: vec![world.name_of(owner)],
+            ..api::RingChange::default()
+        })
+    })
+}
+
+/// Whether this fault loses a message to a node.
+pub(crate) fn withholds(world: &World, to: usize, message: &Message) -> bool {
+    let is_acceptance = matches!(
+        message,
+        Message::Ballot {
+            step: BallotStep::Accepted,
+            ..
+        }
+    );
+    let would_end = |topology: &Topology| topology.advance().is_some_and(|next| next.change().is_none());
+    world.delayed_ends > 0 && is_acceptance && topology(world, to).is_some_and(would_end)
+}
