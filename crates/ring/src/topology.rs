@@ -52,9 +52,9 @@ use crate::ring::{Ring, RingError};
 
 /// A recovery skips at least this many epochs, so that lost nodes cannot have reached a later one.
 const RECOVERY_EPOCHS: u64 = 1_000_000;
-/// It skips this many more for each lost node, but less than twice [`RECOVERY_EPOCHS`] in all.
+/// A recovery skips this many more epochs for each lost node, up to 99 nodes. So the total stays below twice [`RECOVERY_EPOCHS`].
 const EPOCHS_PER_LOST_NODE: u64 = 10_000;
-/// More epochs than a recovery needs to settle.
+/// Epochs kept free for the stages of a recovery, so that it cannot reach the epochs of one with more lost nodes.
 const ROOM_FOR_STAGES: u64 = 100;
 /// The number of ended changes to remember.
 const MAX_PAST: usize = 64;
@@ -509,7 +509,7 @@ impl Topology {
     /// This topology with an epoch that is later than all that lost nodes may know. Otherwise they would overthrow it if they return. `random`
     /// makes the epoch differ from that of another recovery that begins at the same time, so that one of the two wins everywhere.
     ///
-    /// A node may decide a recovery, and be lost before it has told anybody. The next recovery names that node too, so the one with more lost nodes wins.
+    /// A node may decide a recovery, and be lost before it has told anybody. The next recovery names that node too, so it skips more epochs and wins.
     pub fn outranking(self, random: u64) -> Topology {
         let lost = self.change.as_ref().map_or(0, |change| change.lost.len() as u64);
         let for_lost = (lost * EPOCHS_PER_LOST_NODE).min(RECOVERY_EPOCHS - EPOCHS_PER_LOST_NODE);

@@ -80,27 +80,29 @@ struct Attempt {
     proposal: Proposal<Bytes>,
     /// Voters that have lost their votes, and cannot vote yet.
     forgetful: BTreeSet<NodeId>,
-    /// Whether an operator has declared nodes or groups lost by it. No other client's change can begin during a change.
-    accepts_loss: bool,
-    /// The owners for whose sake it does not go on with the end of the change, which voters have accepted.
+    /// True if an operator declares nodes or groups lost during a change. [`plan_change`] refuses every other new change at that time.
+    may_overrule_end: bool,
+    /// The owners that the accepted end of the change waits for. Empty if it need not wait.
     awaited: BTreeSet<NodeId>,
     retry_at: Instant,
     deadline: Instant,
 }
 
 impl Attempt {
-    /// Whether deciding this topology would delete no last copies. If not, the attempt rests until its next ballot.
-    fn may_go_on(&mut self, control: &Control<'_>, topology: &Bytes) -> bool {
+    /// Records the owners that `topology` must wait for. While there are any, this node neither proposes nor announces it.
+    fn note_awaited(&mut self, control: &Control<'_>, topology: &Bytes) {
         let awaited = |next| awaited_to_end(control.cluster, control.catalog, control.store, &next);
         self.awaited = Topology::decode(topology).map(awaited).unwrap_or_default();
-        self.awaited.is_empty()
     }
 
-    /// Puts the attempt's own topology in the place of an end that waits for owners, and returns it.
+    /// Proposes the attempt's own topology instead of an end that waits for owners, and returns that topology.
     ///
-    /// A node that is away may know of the end, so the topology must declare all these lost. It outranks what they know.
+    /// Returns `None` unless an operator has declared all unreachable members lost, because any of them may have adopted the end. The topology
+    /// skips epochs, so it outranks the end if they return.
     fn overrule_end(&mut self, control: &mut Control<'_>) -> Option<Bytes> {
-        let own = Topology::decode(&self.topology).ok().filter(|_| self.accepts_loss)?;
+        let own = Topology::decode(&self.topology)
+            .ok()
+            .filter(|_| self.may_overrule_end)?;
         if !own.members().iter().all(|member| control.cluster.is_reachable(*member)) {
             return None;
         }
@@ -239,7 +241,7 @@ impl RingChanges {
         let encoded = Bytes::from(stored::encoded(|out| topology.encode(out)));
         let timeout = control.cluster.settings().timeout;
         self.attempt = Some(Attempt {
-            accepts_loss: matches!(wish, Wish::Begin(..) | Wish::Recover(..)) && control.cluster.is_ring_changing(),
+            may_overrule_end: matches!(wish, Wish::Begin(..) | Wish::Recover(..)) && control.cluster.is_ring_changing(),
             wish,
             epoch: control.cluster.epoch() + 1,
             proposal: Proposal::new(Ballot::default(), BTreeSet::new(), encoded.clone()),
@@ -286,7 +288,8 @@ impl RingChanges {
                 && !is_stage_done(control)
         });
         let Some(attempt) = &mut self.attempt else { return };
-        let topology = if attempt.may_go_on(control, &topology) {
+        attempt.note_awaited(control, &topology);
+        let topology = if attempt.awaited.is_empty() {
             Some(topology)
         } else {
             attempt.overrule_end(control)
@@ -409,7 +412,8 @@ impl RingChanges {
             Progress::Accept(topology) => self.ask_to_accept_or_drop(control, topology),
             Progress::Outbid(promised) => self.highest_round = self.highest_round.max(promised.round),
             Progress::Decided(topology) => {
-                if attempt.may_go_on(control, &topology) {
+                attempt.note_awaited(control, &topology);
+                if attempt.awaited.is_empty() {
                     on_decided(control, &topology);
                 }
             }
@@ -527,7 +531,7 @@ impl RingChanges {
                 }
                 (Wish::Begin(requester, _) | Wish::Recover(requester, _) | Wish::Cancel(requester, _), _) => {
                     control.reply(requester, Err(failure));
-                    // Behind an end that waits, no voter has been asked to accept it.
+                    // If an accepted end has blocked the client's proposal, there is nothing to finish.
                     self.attempt = attempt.awaited.is_empty().then(|| Attempt {
                         wish: Wish::Finish,
                         deadline: now + FINISH,
@@ -629,8 +633,9 @@ fn just_changing() -> Failure {
 fn undecided(cluster: &Cluster, attempt: &Attempt) -> Failure {
     if !attempt.awaited.is_empty() {
         return busy(&format!(
-            "voters have accepted the end of the change in progress, which waits for {} because it deletes copies; nothing else can be decided \
-             before that; start the nodes that are down; only if they will never return, name them all in `annulus ring remove --lost`",
+            "this request cannot be decided yet: voters have accepted the end of the change in progress, and that end waits for {}, because it \
+             could otherwise delete the last copies; start all nodes that are down, and let them catch up; only if these nodes will never \
+             return, name them all in one `annulus ring remove --lost`",
             cluster.names_of(&attempt.awaited)
         ));
     }

@@ -1,9 +1,9 @@
 //! Says when the end of a change could delete the last copies of a partition.
 //!
-//! The end is proposed only when all members have finished their work. But a voter remembers it for good, and any later proposer must take it up.
-//! By then, an owner that stays may have lost its disk.
+//! A node proposes the end only when all members have finished their work. But once a voter has accepted it, a later proposer must propose it
+//! again. By then, an owner that stays may have lost its disk.
 //!
-//! **The rule.** Nodes give up their copies of a partition only while one of the owners that stay says that it has finished.
+//! **The rule.** Owners delete their copies of a partition only if an owner that stays reports that it has nothing left to copy.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ impl Topology {
         if next.change.is_some() {
             return awaited;
         }
-        // Also those that seem unused: a node may not know the latest declarations.
+        // Placements that seem unused count too: this node may have missed a declaration.
         for placement in self.ring.placements() {
             for partition in self.ring.partitions().ids(placement) {
                 let staying = next.holders(partition);

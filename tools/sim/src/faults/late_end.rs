@@ -14,7 +14,7 @@ use crate::world::{Death, World};
 
 pub(crate) const NAME: &str = "late-end";
 const LOSES_DISK_AT: u32 = 4;
-/// By then, all nodes have noticed. Nobody can wait for an owner that still seems to be well.
+/// By this step, all nodes have noticed that the owner is down. Earlier, they would still count it as finished, and end the move.
 const ANSWERS_ARRIVE_AT: u32 = 8;
 
 pub(super) struct LateEnd;
@@ -25,7 +25,7 @@ impl Fault for LateEnd {
     }
 
     fn about(&self) -> &'static str {
-        "a move to one copy cannot end until an owner has lost its disk; an operator may then cancel it, or declare the owner lost"
+        "an owner loses its disk while the end of a move to one copy is undecided; an operator cancels the move, or declares the owner lost"
     }
 
     fn weakens(&self) -> Weakens {
