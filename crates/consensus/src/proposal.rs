@@ -1,11 +1,12 @@
 //! One attempt of a proposer to get a value decided.
 //!
-//! **Values of others.** If a voter has accepted a value, it may have been decided, and then the proposer must adopt it. But if a voter has
-//! promised the proposer's ballot `B` and had accepted nothing, it will never accept anything in an earlier ballot. So if fewer than a
-//! majority of the voters are left without these, no earlier ballot has decided anything, and none will. Then the proposer keeps its own
-//! value. Otherwise a value that nobody wants any more could be decided long after its proposer has given up.
+//! **Values of others.** If a voter has accepted a value, it may have been decided, and then the proposer must adopt it. But a voter that has
+//! promised the proposer's ballot will never accept anything in an earlier one. So an earlier ballot can decide only if a majority of the voters
+//! has accepted it or a later one, or has not answered. The proposer adopts the value of the latest such ballot. If there is none, it keeps its
+//! own value. Otherwise a value that nobody wants any more could be decided long after its proposer has given up.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::majority;
 use crate::vote::{Answer, Ballot};
@@ -16,10 +17,8 @@ pub struct Proposal<V> {
     ballot: Ballot,
     voters: BTreeSet<u64>,
     value: V,
-    /// Among the values that the voters had accepted, the one with the latest ballot.
-    accepted: Option<(Ballot, V)>,
-    /// The voters that had accepted nothing.
-    free: BTreeSet<u64>,
+    /// What the voters that have promised had accepted last, and in which ballot.
+    accepted: BTreeMap<u64, (Ballot, V)>,
     phase: Phase,
     /// The voters that have agreed in this phase.
     agreed: BTreeSet<u64>,
@@ -52,8 +51,7 @@ impl<V: Clone> Proposal<V> {
             ballot,
             voters,
             value,
-            accepted: None,
-            free: BTreeSet::new(),
+            accepted: BTreeMap::new(),
             phase: Phase::Preparing,
             agreed: BTreeSet::new(),
         }
@@ -85,15 +83,7 @@ impl<V: Clone> Proposal<V> {
                 self.phase = Phase::Over;
                 return Progress::Outbid(promised);
             }
-            Answer::Promised {
-                accepted: Some((ballot, value)),
-            } => {
-                let is_later = self.accepted.as_ref().is_none_or(|(latest, _)| *latest < ballot);
-                if is_later {
-                    self.accepted = Some((ballot, value));
-                }
-            }
-            Answer::Promised { accepted: None } => _ = self.free.insert(from),
+            Answer::Promised { accepted } => self.accepted.extend(accepted.map(|accepted| (from, accepted))),
             Answer::Accepted => {}
         }
         self.agreed.insert(from);
@@ -103,15 +93,10 @@ impl<V: Clone> Proposal<V> {
                 self.phase = Phase::Over;
                 Progress::Decided(self.value.clone())
             }
-            Phase::Preparing if has_majority => {
-                let may_be_decided = self.voters.len() - self.free.len() >= majority(self.voters.len());
-                if self.accepted.is_none() || !may_be_decided {
-                    self.accept()
-                } else if self.agreed.len() == self.voters.len() {
-                    self.stop_waiting()
-                } else {
-                    Progress::Waiting
-                }
+            Phase::Preparing
+                if has_majority && (self.unanswered().next().is_none() || self.maybe_decided().is_none()) =>
+            {
+                self.stop_waiting()
             }
             _ => Progress::Waiting,
         }
@@ -123,10 +108,17 @@ impl<V: Clone> Proposal<V> {
         if self.phase != Phase::Preparing || self.agreed.len() < majority(self.voters.len()) {
             return Progress::Waiting;
         }
-        if let Some((_, value)) = self.accepted.take() {
-            self.value = value;
+        if let Some(value) = self.maybe_decided() {
+            self.value = value.clone();
         }
-        self.accept()
+        self.phase = Phase::Accepting;
+        self.agreed.clear();
+        Progress::Accept(self.value.clone())
+    }
+
+    /// The voters that have not agreed in this phase.
+    pub fn unanswered(&self) -> impl Iterator<Item = u64> + '_ {
+        self.voters.difference(&self.agreed).copied()
     }
 
     /// Replaces the value of [`Progress::Accept`], before any voter has been asked to accept it.
@@ -136,9 +128,11 @@ impl<V: Clone> Proposal<V> {
         self.value = value;
     }
 
-    fn accept(&mut self) -> Progress<V> {
-        self.phase = Phase::Accepting;
-        self.agreed.clear();
-        Progress::Accept(self.value.clone())
+    /// The value of the latest ballot that may have decided. Call it only after a majority has promised.
+    fn maybe_decided(&self) -> Option<&V> {
+        let mut accepted: Vec<_> = self.accepted.values().collect();
+        accepted.sort_by_key(|(ballot, _)| Reverse(*ballot));
+        let needed = majority(self.voters.len()) - self.unanswered().count();
+        accepted.get(needed - 1).map(|(_, value)| value)
     }
 }

@@ -228,3 +228,20 @@ fn a_value_that_was_not_decided_is_given_up() {
     assert_eq!(proposal.on_answer(0, votes[0].prepare(ballot)), Progress::Waiting);
     assert_eq!(proposal.on_answer(2, votes[2].prepare(ballot)), Progress::Accept(9));
 }
+
+/// The later value may be one that the other voters refuse for good.
+#[test]
+fn a_later_value_of_a_minority_gives_way_to_one_that_may_have_been_decided() {
+    let ballot = |round| Ballot { round, nonce: 0 };
+    let promise = |round, value| Answer::Promised {
+        accepted: Some((ballot(round), value)),
+    };
+    let mut proposal = Proposal::new(ballot(3), BTreeSet::from([1, 2, 3]), "own");
+    assert_eq!(proposal.on_answer(1, promise(2, "later")), Progress::Waiting);
+    assert_eq!(proposal.on_answer(2, promise(1, "earlier")), Progress::Waiting);
+    assert_eq!(proposal.clone().stop_waiting(), Progress::Accept("later"));
+    assert_eq!(
+        proposal.on_answer(3, Answer::Promised { accepted: None }),
+        Progress::Accept("earlier")
+    );
+}
