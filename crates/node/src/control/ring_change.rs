@@ -106,10 +106,8 @@ impl Attempt {
         if !own.members().iter().all(|member| control.cluster.is_reachable(*member)) {
             return None;
         }
-        if own.epoch() == self.epoch {
-            let own = own.outranking(control.rng.random());
-            self.topology = stored::encoded(|out| own.encode(out)).into();
-        }
+        let own = outranking(control, own);
+        self.topology = stored::encoded(|out| own.encode(out)).into();
         self.awaited.clear();
         self.proposal.overrule(self.topology.clone());
         Some(self.topology.clone())
@@ -407,7 +405,12 @@ impl RingChanges {
             return;
         };
         attempt.forgetful.remove(&from);
-        match attempt.proposal.on_answer(from.0, answer) {
+        let mut progress = attempt.proposal.on_answer(from.0, answer);
+        let may_answer = |voter| control.cluster.is_reachable(NodeId(voter));
+        if progress == Progress::Waiting && !attempt.proposal.unanswered().any(may_answer) {
+            progress = attempt.proposal.stop_waiting();
+        }
+        match progress {
             Progress::Waiting => {}
             Progress::Accept(topology) => self.ask_to_accept_or_drop(control, topology),
             Progress::Outbid(promised) => self.highest_round = self.highest_round.max(promised.round),
@@ -613,10 +616,19 @@ fn patience(cluster: &Cluster) -> Duration {
 
 /// Begins a change without the voters, because most of them are lost.
 fn decide_alone(control: &mut Control<'_>, requester: Requester, topology: Topology, mut view: api::RingPlan) {
-    let topology = topology.outranking(control.rng.random());
+    let topology = outranking(control, topology);
     on_decided(control, &stored::encoded(|out| topology.encode(out)));
     view.id = topology.change().map(|change| change.id.to_string());
     control.reply(requester, Ok(Answer::RingPlan(view)));
+}
+
+/// Lets a topology skip epochs, unless it does already. If it skipped twice, no later recovery could outrank it.
+fn outranking(control: &mut Control<'_>, topology: Topology) -> Topology {
+    if topology.epoch() == control.cluster.epoch() + 1 {
+        topology.outranking(control.rng.random())
+    } else {
+        topology
+    }
 }
 
 fn busy(detail: &str) -> Failure {
