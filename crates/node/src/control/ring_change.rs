@@ -91,8 +91,10 @@ struct Attempt {
 impl Attempt {
     /// Records the owners that `topology` must wait for. While there are any, this node neither proposes nor announces it.
     fn note_awaited(&mut self, control: &Control<'_>, topology: &Bytes) {
-        let awaited = |next| awaited_to_end(control.cluster, control.catalog, control.store, &next);
-        self.awaited = Topology::decode(topology).map(awaited).unwrap_or_default();
+        self.awaited = match Topology::decode(topology) {
+            Ok(next) if !is_stage_done(control) => awaited_to_end(control.cluster, control.store, &next),
+            _ => BTreeSet::new(),
+        };
     }
 
     /// Proposes the attempt's own topology instead of an end that waits for owners, and returns that topology.

@@ -27,9 +27,8 @@ pub(super) fn awaited(cluster: &Cluster, catalog: &Catalog, store: &Store) -> BT
 }
 
 /// The owners without which `next` must not be decided now, because it would delete the last copies. See [`Topology::awaited_to_end`].
-pub(super) fn awaited_to_end(cluster: &Cluster, catalog: &Catalog, store: &Store, next: &Topology) -> BTreeSet<NodeId> {
-    let is_ready = awaited(cluster, catalog, store).is_empty() || planted(Mutant::EndedWithoutOwner);
-    let Some(topology) = cluster.topology().filter(|_| !is_ready) else {
+pub(super) fn awaited_to_end(cluster: &Cluster, store: &Store, next: &Topology) -> BTreeSet<NodeId> {
+    let Some(topology) = cluster.topology().filter(|_| !planted(Mutant::EndedWithoutOwner)) else {
         return BTreeSet::new();
     };
     let mut done = topology.members();
