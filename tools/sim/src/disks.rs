@@ -107,7 +107,7 @@ impl World {
             let placed = ring.placements().filter_map(|placement| ring.regions_of(placement));
             let copies = placed.flat_map(|regions| regions.iter().map(|(region, copies)| copies.min(nodes_in(region))));
             self.fewest_in_region = copies.fold(self.fewest_in_region, u8::min);
-            if ring.has_moved_buckets() {
+            if topology.has_moved_buckets() {
                 // While a bucket gets or gives up regions, a write counts both kinds of owners.
                 let moved = ring.placements().filter(|placement| placement.is_definable());
                 let fewest = moved
