@@ -3,6 +3,7 @@
 //! A client's request begins a change. From then on, the voters propose the next stage as soon as all members have stored the
 //! present one and finished their work in it.
 
+mod attempt;
 pub(crate) mod awaited;
 mod founding;
 mod machines;
@@ -19,7 +20,7 @@ use std::time::Duration;
 use annulus_api as api;
 use annulus_causality::Instant;
 use annulus_consensus::{Ballot, Progress, Proposal, Relearning};
-use annulus_coordinator::{Answer, Failure, Outcome};
+use annulus_coordinator::{Answer, Failure};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{BallotStep, Message};
 use annulus_ring::{NodeId, Topology};
@@ -27,7 +28,8 @@ use bytes::Bytes;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use self::awaited::{awaited, awaited_to_end};
+use self::attempt::{Attempt, Next, Wish, outranking, undecided};
+use self::awaited::awaited;
 use self::plan::plan_change;
 use self::view::change_view;
 use crate::cluster::Cluster;
@@ -46,75 +48,6 @@ const FINISH: Duration = Duration::from_secs(30);
 /// The first reachable voter proposes the next stage at once. If there is still no decision, the second one proposes it after this
 /// time, the third one after twice this time, and so on.
 const TURN: Duration = Duration::from_secs(3);
-
-/// What this node wants to be decided.
-#[derive(Debug)]
-enum Wish {
-    /// The beginning of a client's change.
-    Begin(Requester, Box<api::RingPlan>),
-    /// The same, and if the voters do not decide in time, this node decides alone.
-    Recover(Requester, Box<api::RingPlan>),
-    /// The cancellation of the change with this ID, for a client.
-    Cancel(Requester, u64),
-    /// The places that a bucket's declaration asks for.
-    Place(Box<Declaring>),
-    /// The next stage of the change in progress, or the next generation.
-    Advance(Next),
-    /// What a client has asked for, although it has already been told that there was no decision in time. Voters may have accepted it. If
-    /// nobody went on with it, it could be decided much later, by somebody else's change.
-    Finish,
-}
-
-#[derive(Debug)]
-enum Next {
-    Stage,
-    Generation,
-}
-
-/// A proposal of this node.
-#[derive(Debug)]
-struct Attempt {
-    wish: Wish,
-    epoch: u64,
-    topology: Bytes,
-    proposal: Proposal<Bytes>,
-    /// Voters that have lost their votes, and cannot vote yet.
-    forgetful: BTreeSet<NodeId>,
-    /// True if an operator declares nodes or groups lost during a change. [`plan_change`] refuses every other new change at that time.
-    may_overrule_end: bool,
-    /// The owners that the accepted end of the change waits for. Empty if it need not wait.
-    awaited: BTreeSet<NodeId>,
-    retry_at: Instant,
-    deadline: Instant,
-}
-
-impl Attempt {
-    /// Records the owners that `topology` must wait for. While there are any, this node neither proposes nor announces it.
-    fn note_awaited(&mut self, control: &Control<'_>, topology: &Bytes) {
-        self.awaited = match Topology::decode(topology) {
-            Ok(next) if !is_stage_done(control) => awaited_to_end(control.cluster, control.store, &next),
-            _ => BTreeSet::new(),
-        };
-    }
-
-    /// Proposes the attempt's own topology instead of an end that waits for owners, and returns that topology.
-    ///
-    /// Returns `None` unless an operator has declared all unreachable members lost, because any of them may have adopted the end. The topology
-    /// skips epochs, so it outranks the end if they return.
-    fn overrule_end(&mut self, control: &mut Control<'_>) -> Option<Bytes> {
-        let own = Topology::decode(&self.topology)
-            .ok()
-            .filter(|_| self.may_overrule_end)?;
-        if !own.members().iter().all(|member| control.cluster.is_reachable(*member)) {
-            return None;
-        }
-        let own = outranking(control, own);
-        self.topology = stored::encoded(|out| own.encode(out)).into();
-        self.awaited.clear();
-        self.proposal.overrule(self.topology.clone());
-        Some(self.topology.clone())
-    }
-}
 
 #[derive(Debug, Default)]
 pub(crate) struct RingChanges {
@@ -624,15 +557,6 @@ fn decide_alone(control: &mut Control<'_>, requester: Requester, topology: Topol
     control.reply(requester, Ok(Answer::RingPlan(view)));
 }
 
-/// Lets a topology skip epochs, unless it does already. If it skipped twice, no later recovery could outrank it.
-fn outranking(control: &mut Control<'_>, topology: Topology) -> Topology {
-    if topology.epoch() == control.cluster.epoch() + 1 {
-        topology.outranking(control.rng.random())
-    } else {
-        topology
-    }
-}
-
 fn busy(detail: &str) -> Failure {
     Failure::RingConflict {
         detail: detail.to_owned(),
@@ -641,46 +565,6 @@ fn busy(detail: &str) -> Failure {
 
 fn just_changing() -> Failure {
     busy("another change is just beginning or ending; try again in a moment")
-}
-
-/// Why there was no decision before the deadline. The change may still be decided.
-fn undecided(cluster: &Cluster, attempt: &Attempt) -> Failure {
-    if !attempt.awaited.is_empty() {
-        return busy(&format!(
-            "this request cannot be decided yet: voters have accepted the end of the change in progress, and that end waits for {}, because it \
-             could otherwise delete the last copies; start all nodes that are down, and let them catch up; only if these nodes will never \
-             return, name them all in one `annulus ring remove --lost`",
-            cluster.names_of(&attempt.awaited)
-        ));
-    }
-    let (voters, forgetful) = (cluster.voters(), &attempt.forgetful);
-    let (present, absent): (Vec<NodeId>, Vec<NodeId>) = voters.iter().partition(|voter| cluster.is_reachable(**voter));
-    let able = present.iter().filter(|voter| !forgetful.contains(voter)).count();
-    if !forgetful.is_empty() && able <= voters.len() / 2 && !absent.is_empty() {
-        return busy(&format!(
-            "the votes of {} were lost with a disk or given up by `--restored`, and come back only when {} can be reached; start {1}; only if that will never be \
-             possible, use `annulus ring recover`",
-            cluster.names_of(forgetful),
-            cluster.names_of(&absent),
-        ));
-    }
-    let count = |number: usize| u8::try_from(number).unwrap_or(u8::MAX);
-    let (required, answered, outcome) = (count(voters.len() / 2 + 1), count(able), Outcome::Unknown);
-    if answered < required {
-        Failure::QuorumUnreachable {
-            required,
-            answered,
-            n: count(voters.len()),
-            outcome,
-        }
-    } else {
-        // They can be reached, but have not answered.
-        Failure::TimedOut {
-            required,
-            answered: 0,
-            outcome,
-        }
-    }
 }
 
 /// The attempt to replace forgotten votes.

@@ -1,0 +1,137 @@
+//! One proposal of this node: what it is for, what holds it up, and what its client is told if there is no decision.
+
+use std::collections::BTreeSet;
+
+use annulus_api as api;
+use annulus_causality::Instant;
+use annulus_consensus::Proposal;
+use annulus_coordinator::{Failure, Outcome};
+use annulus_ring::{NodeId, Topology};
+use bytes::Bytes;
+use rand::RngExt;
+
+use super::awaited::awaited_to_end;
+use super::{busy, is_stage_done};
+use crate::cluster::Cluster;
+use crate::control::Control;
+use crate::control::declaring::Declaring;
+use crate::requester::Requester;
+use crate::stored;
+
+/// What this node wants to be decided.
+#[derive(Debug)]
+pub(super) enum Wish {
+    /// The beginning of a client's change.
+    Begin(Requester, Box<api::RingPlan>),
+    /// The same, and if the voters do not decide in time, this node decides alone.
+    Recover(Requester, Box<api::RingPlan>),
+    /// The cancellation of the change with this ID, for a client.
+    Cancel(Requester, u64),
+    /// The places that a bucket's declaration asks for.
+    Place(Box<Declaring>),
+    /// The next stage of the change in progress, or the next generation.
+    Advance(Next),
+    /// What a client has asked for, although it has already been told that there was no decision in time. Voters may have accepted it. If
+    /// nobody went on with it, it could be decided much later, by somebody else's change.
+    Finish,
+}
+
+#[derive(Debug)]
+pub(super) enum Next {
+    Stage,
+    Generation,
+}
+
+/// A proposal of this node.
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub(super) wish: Wish,
+    pub(super) epoch: u64,
+    pub(super) topology: Bytes,
+    pub(super) proposal: Proposal<Bytes>,
+    /// Voters that have lost their votes, and cannot vote yet.
+    pub(super) forgetful: BTreeSet<NodeId>,
+    /// True if an operator declares nodes or groups lost during a change. Every other new change is refused at that time.
+    pub(super) may_overrule_end: bool,
+    /// The owners that the accepted end of the change waits for. Empty if it need not wait.
+    pub(super) awaited: BTreeSet<NodeId>,
+    pub(super) retry_at: Instant,
+    pub(super) deadline: Instant,
+}
+
+impl Attempt {
+    /// Records the owners that `topology` must wait for. While there are any, this node neither proposes nor announces it.
+    pub(super) fn note_awaited(&mut self, control: &Control<'_>, topology: &Bytes) {
+        self.awaited = match Topology::decode(topology) {
+            Ok(next) if !is_stage_done(control) => awaited_to_end(control.cluster, control.store, &next),
+            _ => BTreeSet::new(),
+        };
+    }
+
+    /// Proposes the attempt's own topology instead of an end that waits for owners, and returns that topology.
+    ///
+    /// Returns `None` unless an operator has declared all unreachable members lost, because any of them may have adopted the end. The topology
+    /// skips epochs, so it outranks the end if they return.
+    pub(super) fn overrule_end(&mut self, control: &mut Control<'_>) -> Option<Bytes> {
+        let own = Topology::decode(&self.topology)
+            .ok()
+            .filter(|_| self.may_overrule_end)?;
+        if !own.members().iter().all(|member| control.cluster.is_reachable(*member)) {
+            return None;
+        }
+        let own = outranking(control, own);
+        self.topology = stored::encoded(|out| own.encode(out)).into();
+        self.awaited.clear();
+        self.proposal.overrule(self.topology.clone());
+        Some(self.topology.clone())
+    }
+}
+
+/// Lets a topology skip epochs, unless it does already. If it skipped twice, no later recovery could outrank it.
+pub(super) fn outranking(control: &mut Control<'_>, topology: Topology) -> Topology {
+    if topology.epoch() == control.cluster.epoch() + 1 {
+        topology.outranking(control.rng.random())
+    } else {
+        topology
+    }
+}
+
+/// Why there was no decision before the deadline. The change may still be decided.
+pub(super) fn undecided(cluster: &Cluster, attempt: &Attempt) -> Failure {
+    if !attempt.awaited.is_empty() {
+        return busy(&format!(
+            "this request cannot be decided yet: voters have accepted the end of the change in progress, and that end waits for {}, because it \
+             could otherwise delete the last copies; start all nodes that are down, and let them catch up; only if these nodes will never \
+             return, name them all in one `annulus ring remove --lost`",
+            cluster.names_of(&attempt.awaited)
+        ));
+    }
+    let (voters, forgetful) = (cluster.voters(), &attempt.forgetful);
+    let (present, absent): (Vec<NodeId>, Vec<NodeId>) = voters.iter().partition(|voter| cluster.is_reachable(**voter));
+    let able = present.iter().filter(|voter| !forgetful.contains(voter)).count();
+    if !forgetful.is_empty() && able <= voters.len() / 2 && !absent.is_empty() {
+        return busy(&format!(
+            "the votes of {} were lost with a disk or given up by `--restored`, and come back only when {} can be reached; start {1}; only if that will never be \
+             possible, use `annulus ring recover`",
+            cluster.names_of(forgetful),
+            cluster.names_of(&absent),
+        ));
+    }
+    let count = |number: usize| u8::try_from(number).unwrap_or(u8::MAX);
+    let (required, answered, outcome) = (count(voters.len() / 2 + 1), count(able), Outcome::Unknown);
+    if answered < required {
+        Failure::QuorumUnreachable {
+            required,
+            answered,
+            n: count(voters.len()),
+            outcome,
+        }
+    } else {
+        // They can be reached, but have not answered.
+        Failure::TimedOut {
+            required,
+            answered: 0,
+            outcome,
+        }
+    }
+}
