@@ -6,7 +6,8 @@ use std::path::Path;
 use walkdir::WalkDir;
 
 /// The modules, the lowest first. Each one may use only itself and those before it.
-const LAYERS: [&str; 12] = [
+const LAYERS: [&str; 13] = [
+    "wording",
     "settings",
     "io",
     "stored",

@@ -21,7 +21,6 @@ mod quiet;
 pub(crate) mod ring_change;
 pub(crate) mod topology;
 pub(crate) mod views;
-mod wording;
 
 use std::collections::VecDeque;
 

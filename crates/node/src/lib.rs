@@ -14,6 +14,7 @@ mod requester;
 mod settings;
 mod stored;
 mod task;
+mod wording;
 
 pub use catalog::origins::origin_of;
 pub use data::request::write::MAX_SIBLINGS_BYTES;

@@ -9,6 +9,7 @@ use annulus_ring::{Member, NodeId, Topology};
 
 use crate::cluster::{Cluster, records};
 use crate::stored::Records;
+use crate::wording::all_of;
 
 /// Sent as the deadline if the sender does not know the receiver's clock. The receiver must use a time limit of its own.
 pub(crate) const NO_DEADLINE: Instant = Instant::from_nanos(u64::MAX);
@@ -74,7 +75,7 @@ impl Cluster {
 
     pub(crate) fn names_of<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
         let names: Vec<String> = nodes.into_iter().map(|node| self.name_of(*node)).collect();
-        names.join(" and ")
+        all_of(&names)
     }
 
     /// Converts a deadline from this node's clock to a peer's clock. If the peer's clock is not known yet, it is [`NO_DEADLINE`].

@@ -8,7 +8,7 @@ use annulus_coordinator::{BACKUP_CONSUMER_PREFIX, ConsumerView, Covers, LinkView
 
 use self::Urgency::{Critical, Note, Warning};
 use crate::cluster::machines::MachineRisk;
-use crate::control::wording::{and, counted, roughly};
+use crate::wording::{and, counted, roughly};
 
 /// Further items of the same kind become one. Otherwise a large cluster would fill pages.
 const MAX_OF_A_KIND: usize = 3;

@@ -13,7 +13,7 @@ use crate::catalog::{Catalog, default_config};
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
 use crate::control::Control;
-use crate::control::wording::and;
+use crate::wording::and;
 
 /// A report names at most this many impaired copies.
 const MAX_IMPAIRED: usize = 65_536;

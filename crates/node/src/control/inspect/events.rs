@@ -11,7 +11,7 @@ use annulus_ring::{Group, NodeId, Topology};
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
 use crate::control::Control;
-use crate::control::wording::{and, counted};
+use crate::wording::{and, counted};
 
 const MAX_EVENTS: usize = 500;
 /// Elections that follow each other within this time become one event. Otherwise one failure could fill the list.

@@ -24,9 +24,9 @@ use crate::control::links::view::link_views;
 use crate::control::ring_change::awaited::to_upgrade;
 use crate::control::ring_change::view::change_views;
 use crate::control::views::cluster_view;
-use crate::control::wording::roughly;
 use crate::io::Measures;
 use crate::requester::Requester;
+use crate::wording::roughly;
 
 /// How long a survey waits for a node, beyond the round trip to its region.
 const PATIENCE: Duration = Duration::from_millis(500);

@@ -7,7 +7,7 @@ use annulus_api::KeyGroup;
 use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{CopyState, Explanation, OwnerCopy, VersionState, VersionView};
 
-use crate::control::wording::{and, counted, roughly};
+use crate::wording::{and, counted, roughly};
 
 /// What a summary needs beside the explanation itself.
 pub(super) struct Facts {

@@ -18,8 +18,8 @@ use crate::control::ring_change::moving::plan_buckets;
 use crate::control::ring_change::placing::check_regions_left;
 use crate::control::ring_change::rename::plan_rename;
 use crate::control::ring_change::{busy, machines, pin};
-use crate::control::wording::and;
 use crate::data::store::Store;
+use crate::wording::all_of;
 
 /// How fast a cluster copies, in bytes per second. A cautious estimate.
 const COPIED_PER_SECOND: u64 = 20 << 20;
@@ -395,7 +395,7 @@ fn lost_partitions(cluster: &Cluster, catalog: &Catalog, topology: &Topology) ->
         format!(
             "{lost} of {} partitions have copies only on lost nodes, and the data in them is lost: {}",
             partitions.count(),
-            and(names)
+            all_of(&names)
         )
     };
     by_loss.split_off(&1).into_iter().rev().map(warning).collect()

@@ -135,6 +135,25 @@ fn a_pin_needs_this_version_on_all_nodes() {
 }
 
 #[test]
+fn a_loss_names_every_bucket() {
+    let mut world = World::formed(3);
+    let buckets = (10..40).map(|number| format!("b{number}"));
+    for bucket in buckets.clone() {
+        let spec = BucketSpec {
+            n: Some(1),
+            ..BucketSpec::default()
+        };
+        declare(&mut world, &bucket, spec).unwrap();
+    }
+    world.kill(id("n3"));
+    world.advance(20 * SECOND);
+    let warnings = begin(&mut world, &lose(&["n3"])).unwrap().warnings.concat();
+    for bucket in buckets {
+        assert!(warnings.contains(&format!("bucket {bucket}")), "{warnings}");
+    }
+}
+
+#[test]
 fn losing_the_pinned_region_names_the_buckets_that_lose_their_keys() {
     let mut world = before_the_second_region();
     change(&mut world, &pinned(&["eu"], add(&NEW)));

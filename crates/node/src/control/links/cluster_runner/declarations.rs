@@ -14,8 +14,8 @@ use crate::catalog::{Catalog, ClusterLink, default_config};
 use crate::control::Control;
 use crate::control::declaring::{Asked, Copied, Declaring};
 use crate::control::links::Tools;
-use crate::control::wording::and;
 use crate::requester::Requester;
+use crate::wording::and;
 
 /// Declarations in progress. They share syncs.
 const MAX_RUNNING: usize = 8;

@@ -16,8 +16,8 @@ use crate::control::links::HEARTBEAT;
 use crate::control::links::runner::Runner;
 use crate::control::links::view::{link_warning, waits_for};
 use crate::control::merging::merge_cluster_progress;
-use crate::control::wording::and;
 use crate::io::Severity;
+use crate::wording::and;
 
 /// While all parts rest, they are looked at only this often.
 const SUM_AT_REST: Duration = Duration::from_secs(5);

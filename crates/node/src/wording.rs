@@ -2,27 +2,32 @@
 
 use std::time::Duration;
 
-/// `a`, `a and b`, or `a, b and c`. Of a long list, only the first ones are named.
-pub(super) fn and<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
-    const NAMED: usize = 8;
-    let mut names: Vec<String> = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
-    if names.len() > NAMED + 1 {
-        let others = names.split_off(NAMED).len();
-        names.push(format!("{others} others"));
-    }
+/// `a`, `a and b`, or `a, b and c`. For names that an operator must act on one by one.
+pub(crate) fn all_of(names: &[String]) -> String {
     match names.split_last() {
         Some((last, others)) if !others.is_empty() => format!("{} and {last}", others.join(", ")),
         _ => names.concat(),
     }
 }
 
+/// Like [`all_of`], but of a long list, only the first ones are named.
+pub(crate) fn and<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
+    const NAMED: usize = 8;
+    let mut names: Vec<String> = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
+    if names.len() > NAMED + 1 {
+        let others = names.split_off(NAMED).len();
+        names.push(format!("{others} others"));
+    }
+    all_of(&names)
+}
+
 /// `1 write`, or `2 writes`.
-pub(super) fn counted(count: u64, noun: &str) -> String {
+pub(crate) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// A time as people say it, such as `40 seconds` or `3 hours`.
-pub(super) fn roughly(time: Duration) -> String {
+pub(crate) fn roughly(time: Duration) -> String {
     match time.as_secs() {
         0 => "less than a second".to_owned(),
         seconds @ ..120 => counted(seconds, "second"),
