@@ -255,8 +255,8 @@ pub enum Failure {
         /// The latest timestamp among the versions that the write would replace.
         latest: Timestamp,
     },
-    /// `503`: this node does not serve requests yet, or no longer does.
-    #[error("this node does not serve: {reason}")]
+    /// `503`: this node does not serve at the moment, or the request must wait for other nodes.
+    #[error("this node cannot do that now: {reason}")]
     NotReady {
         /// Why, and what to do.
         reason: String,

@@ -259,6 +259,10 @@ impl Serialize for Problem {
     }
 }
 
+pub(crate) fn not_ready(detail: String, reason: String) -> Problem {
+    NOT_READY.because(detail).fact("reason", reason).outcome(Outcome::None)
+}
+
 impl From<Failure> for Problem {
     fn from(failure: Failure) -> Self {
         let detail = failure.to_string();
@@ -362,7 +366,7 @@ impl From<Failure> for Problem {
                 .fact("answered", answered)
                 .outcome(outcome),
             Failure::StampBehind { .. } => NOT_READY.because(detail).outcome(Outcome::None),
-            Failure::NotReady { reason } => NOT_READY.because(detail).fact("reason", reason).outcome(Outcome::None),
+            Failure::NotReady { reason } => not_ready(detail, reason),
             Failure::StorageUnavailable { .. } => STORAGE_UNAVAILABLE.because(detail).outcome(Outcome::None),
             Failure::Overloaded { .. } => OVERLOADED.because(detail).outcome(Outcome::None),
             Failure::Damaged { .. } => DAMAGED_RECORD.because(detail),

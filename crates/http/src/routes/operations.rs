@@ -3,13 +3,13 @@
 use std::rc::Rc;
 
 use annulus_api::{OPENAPI, Status, routes::Resource};
-use annulus_coordinator::Answer;
+use annulus_coordinator::{Answer, Failure};
 use http::{HeaderValue, StatusCode, header, request::Parts};
 
 use super::{console, unexpected};
 use crate::{
     parameters,
-    problem::{Handled, NOT_READY},
+    problem::{Handled, NOT_READY, not_ready},
     response::{self, Body, Response},
     state::{Connection, Service},
     target::Target,
@@ -41,6 +41,9 @@ async fn ready<S: Service>(connection: &Connection<S>) -> Handled {
     match connection.readiness().await {
         Ok(Answer::Ready { warning }) => Ok(status("ready", warning.filter(|_| is_known))),
         Ok(_) => Err(unexpected()),
+        Err(Failure::NotReady { reason }) if is_known => {
+            Err(not_ready(format!("this node does not serve: {reason}"), reason))
+        }
         Err(failure) if is_known => Err(failure.into()),
         Err(_) => Err(NOT_READY.because("this node does not serve; the reason is told only to clients that it knows")),
     }
