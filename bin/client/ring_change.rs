@@ -263,6 +263,10 @@ impl Options {
         }
         if self.target.json {
             output::json(&begun)
+        } else if !change.lost.is_empty() && is_cancelled(&client, &id).await {
+            output::line(format!(
+                "\nchange {id} is being cancelled without the lost nodes; `annulus ring changes` shows the progress"
+            ))
         } else {
             // The removal of a lost node often cannot be cancelled.
             let undo = if change.lost.is_empty() {
@@ -301,6 +305,12 @@ impl Options {
         }
         output::line("\nthe loss is accepted, and the keys serve again within seconds")
     }
+}
+
+/// False if no node answers. The request that the caller reports has succeeded anyway.
+async fn is_cancelled(client: &Client, id: &str) -> bool {
+    let status = client.ring_change(id).await;
+    status.is_ok_and(|status| status.state == "cancelled")
 }
 
 /// The change with the nodes of the machines that it names. If they are unknown, the node that plans it says why.

@@ -11,6 +11,12 @@ use crate::planner::{movement, plan};
 use crate::ring::{Ring, Shape};
 
 impl Topology {
+    /// The ring that the cluster will move to when the cancellation in progress has ended. `None` if no removal of lost nodes follows it.
+    pub fn ring_after_removal(&self) -> Option<Ring> {
+        let cancelled = self.change.as_ref().filter(|change| change.is_cancelled)?;
+        self.removal_of_lost(cancelled).map(|removal| removal.next)
+    }
+
     /// The change that follows a cancelled one and removes the lost nodes. `None` if it is not needed, or if no other node remains.
     ///
     /// It is needed if members of the new ring were lost, or if the new owners have stood in for lost members of the old ring, or copied from them.

@@ -311,13 +311,16 @@ fn declare_lost(
     };
     let mut warnings = vec![effect];
     warnings.extend(fewer_copies(remaining, topology.ring()));
-    let ring = next.change().filter(|_| begins_removal).map(|change| &change.next);
     let is_left = |member: &&Member| !next.is_lost(member.id()) && next.member(member.id()).is_some();
     let left: Vec<Member> = topology.ring().members().iter().filter(is_left).cloned().collect();
     if begins_removal && topology.ring().pin().among(&left) != *topology.ring().pin() {
         warnings.push("the ring is no longer pinned to regions in which no node remains".to_owned());
     }
     warnings.extend(machines::warnings(cluster, next.final_ring()));
+    // The removal begins at once, or when the cancellation has ended.
+    let begun = next.change().filter(|change| begins_removal && !change.is_cancelled);
+    let later = next.ring_after_removal();
+    let ring = begun.map(|removal| &removal.next).or(later.as_ref());
     let view = describe_plan(
         cluster,
         control.store,
@@ -325,7 +328,7 @@ fn declare_lost(
         ring.unwrap_or(topology.ring()),
         warnings,
     );
-    let next = if begins_removal {
+    let next = if begun.is_some() {
         next.with_moves(moves(&view))
     } else {
         next

@@ -78,7 +78,9 @@ fn the_keys_of_an_owner_that_is_declared_lost_are_kept() {
     for node in NODES {
         for spec in [lose(&[node]), recover(&[node])] {
             let mut world = moving_to_one_copy_without(node);
-            begin(&mut world, &spec).unwrap();
+            let plan = begin(&mut world, &spec).unwrap();
+            let lost = plan.nodes.iter().find(|moves| moves.name == node);
+            assert_eq!(lost.map(|moves| moves.copies_after), Some(0), "{plan:?}");
             await_state(&mut world, "settled");
             read_all(&mut world, "v");
         }
