@@ -127,10 +127,11 @@ pub(super) fn undecided(cluster: &Cluster, attempt: &Attempt) -> Failure {
             outcome,
         }
     } else {
-        // They can be reached, but have not answered.
+        // They can be reached, but have not all agreed in the last ballot.
+        let agreed = attempt.proposal.voters().len() - attempt.proposal.unanswered().count();
         Failure::TimedOut {
             required,
-            answered: 0,
+            answered: count(agreed).min(required - 1),
             outcome,
         }
     }

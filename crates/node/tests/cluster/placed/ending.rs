@@ -182,3 +182,11 @@ fn the_owner_can_be_declared_lost_with_a_short_timeout() {
     await_state(&mut world, "settled");
     read_all(&mut world, "v");
 }
+
+#[test]
+fn a_ballot_that_times_out_counts_its_answers() {
+    let mut world = with_copies(3);
+    world.watch.lose = vec!["Ballot"];
+    let failure = declare(&mut world, "b", regions(&[("default", 1)], None)).unwrap_err();
+    assert!(failure.to_string().contains("1 of 2 required"), "{failure}");
+}
