@@ -245,3 +245,23 @@ fn a_later_value_of_a_minority_gives_way_to_one_that_may_have_been_decided() {
         Progress::Accept("earlier")
     );
 }
+
+#[test]
+fn later_proposers_adopt_a_value_that_has_overruled_another() {
+    let ballot = |round| Ballot { round, nonce: 0 };
+    let mut votes = [Vote::default(), Vote::default(), Vote::default()];
+    votes.iter_mut().for_each(|vote| _ = vote.accept(ballot(1), "end"));
+    let prepare = |votes: &mut [Vote<_>], round, voters: [u64; 2]| {
+        let mut proposal = Proposal::new(ballot(round), [0, 1, 2].into(), "own");
+        for voter in voters {
+            proposal.on_answer(voter, votes[voter as usize].prepare(ballot(round)));
+        }
+        (proposal.stop_waiting(), proposal)
+    };
+    let (progress, mut proposal) = prepare(&mut votes, 2, [0, 1]);
+    assert_eq!(progress, Progress::Accept("end"));
+    proposal.overrule("loss");
+    let answers = [0, 1].map(|voter| proposal.on_answer(voter, votes[voter as usize].accept(ballot(2), "loss")));
+    assert_eq!(answers, [Progress::Waiting, Progress::Decided("loss")]);
+    assert_eq!(prepare(&mut votes, 3, [1, 2]).0, Progress::Accept("loss"));
+}

@@ -190,3 +190,22 @@ fn a_ballot_that_times_out_counts_its_answers() {
     let failure = declare(&mut world, "b", regions(&[("default", 1)], None)).unwrap_err();
     assert!(failure.to_string().contains("1 of 2 required"), "{failure}");
 }
+
+/// The recovery overrules the end, gets no decision, and goes on alone. A later recovery could not outrank a topology that has skipped twice.
+#[test]
+fn a_recovery_skips_epochs_only_once() {
+    let mut world = moving_to_one_copy_without("n3");
+    world.send(id("n1"), Request::ChangeRing(recover(&["n3"])));
+    let overruling = |world: &World| world.watch.last_proposed.as_ref().map(|next| next.epoch());
+    while overruling(&world) < Some(100) {
+        world.advance(Duration::from_millis(5));
+        assert!(world.now() < 5 * MINUTE);
+    }
+    world.watch.lose = vec!["Ballot"];
+    let epoch = overruling(&world);
+    world.advance(MINUTE);
+    assert_eq!(Some(world.node(id("n1")).topology().unwrap().epoch()), epoch);
+    world.watch.lose.clear();
+    await_state(&mut world, "settled");
+    read_all(&mut world, "v");
+}
