@@ -57,6 +57,15 @@ pub(crate) fn earlier_nodes(world: &World) -> impl Iterator<Item = usize> {
     (0..world.count()).filter(|node| world.processes[*node].settings.newest_protocol < MOVES_SINCE)
 }
 
+/// Whether a node outside the ring runs an earlier version, and is cut off from this one. It may have gone back unheard, or have left for
+/// good, so nothing has to wait for it. The members of the ring are no such excuse.
+pub(crate) fn misses_earlier_outsider(world: &World, node: usize) -> bool {
+    let topology = world.processes[node].node.as_ref().and_then(|node| node.topology());
+    let is_outside =
+        |other: usize| topology.is_some_and(|topology| topology.member(world.processes[other].id).is_none());
+    earlier_nodes(world).any(|earlier| is_outside(earlier) && !world.reach_each_other(node, earlier))
+}
+
 /// Call this with each new topology.
 pub(crate) fn check(world: &mut World, topology: &Topology) {
     let earlier = earlier_nodes(world).next();
