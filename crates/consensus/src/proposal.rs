@@ -4,6 +4,9 @@
 //! promised the proposer's ballot will never accept anything in an earlier one. So an earlier ballot can decide only if a majority of the voters
 //! has accepted it or a later one, or has not answered. The proposer adopts the value of the latest such ballot. If there is none, it keeps its
 //! own value. Otherwise a value that nobody wants any more could be decided long after its proposer has given up.
+//!
+//! After a decision, all later ballots have the decided value. So if one of them has another, the earlier ballot has decided nothing, and the
+//! proposer keeps its own value too. Otherwise it could take turns for ever between two values that most voters refuse.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +22,8 @@ pub struct Proposal<V> {
     value: V,
     /// What the voters that have promised had accepted last, and in which ballot.
     accepted: BTreeMap<u64, (Ballot, V)>,
+    /// Whether one of these values may have [overruled](Proposal::overrule) a decided one.
+    has_overruling: bool,
     phase: Phase,
     /// The voters that have agreed in this phase.
     agreed: BTreeSet<u64>,
@@ -44,7 +49,7 @@ pub enum Progress<V> {
     Outbid(Ballot),
 }
 
-impl<V: Clone> Proposal<V> {
+impl<V: Clone + PartialEq> Proposal<V> {
     /// Begins an attempt. The caller then asks all voters for a promise. `ballot` must never have been used.
     pub fn new(ballot: Ballot, voters: BTreeSet<u64>, value: V) -> Proposal<V> {
         Proposal {
@@ -52,6 +57,7 @@ impl<V: Clone> Proposal<V> {
             voters,
             value,
             accepted: BTreeMap::new(),
+            has_overruling: false,
             phase: Phase::Preparing,
             agreed: BTreeSet::new(),
         }
@@ -124,8 +130,15 @@ impl<V: Clone> Proposal<V> {
     /// Replaces the value of [`Progress::Accept`], before any voter has been asked to accept it.
     ///
     /// The replaced value may have been decided. So the caller must know that nobody has acted on it, or must make this one outrank it.
+    /// Later proposers must recognise this value, and call [`Proposal::note_overruling`].
     pub fn overrule(&mut self, value: V) {
         self.value = value;
+    }
+
+    /// Call this before [`Proposal::on_answer`] if the promise names a value that may have overruled another. Such a value does not prove
+    /// that the other one was not decided.
+    pub fn note_overruling(&mut self) {
+        self.has_overruling = true;
     }
 
     /// The value of the latest ballot that may have decided. Call it only after a majority has promised.
@@ -133,6 +146,7 @@ impl<V: Clone> Proposal<V> {
         let mut accepted: Vec<_> = self.accepted.values().collect();
         accepted.sort_by_key(|(ballot, _)| Reverse(*ballot));
         let needed = majority(self.voters.len()) - self.unanswered().count();
-        accepted.get(needed - 1).map(|(_, value)| value)
+        let ((_, value), later) = accepted.get(..needed)?.split_last()?;
+        (self.has_overruling || later.iter().all(|(_, other)| other == value)).then_some(value)
     }
 }

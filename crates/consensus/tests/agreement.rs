@@ -229,9 +229,9 @@ fn a_value_that_was_not_decided_is_given_up() {
     assert_eq!(proposal.on_answer(2, votes[2].prepare(ballot)), Progress::Accept(9));
 }
 
-/// The later value may be one that the other voters refuse for good.
+/// Most voters may refuse both values for good.
 #[test]
-fn a_later_value_of_a_minority_gives_way_to_one_that_may_have_been_decided() {
+fn two_values_of_minorities_are_given_up_unless_one_has_overruled_the_other() {
     let ballot = |round| Ballot { round, nonce: 0 };
     let promise = |round, value| Answer::Promised {
         accepted: Some((ballot(round), value)),
@@ -240,10 +240,10 @@ fn a_later_value_of_a_minority_gives_way_to_one_that_may_have_been_decided() {
     assert_eq!(proposal.on_answer(1, promise(2, "later")), Progress::Waiting);
     assert_eq!(proposal.on_answer(2, promise(1, "earlier")), Progress::Waiting);
     assert_eq!(proposal.clone().stop_waiting(), Progress::Accept("later"));
-    assert_eq!(
-        proposal.on_answer(3, Answer::Promised { accepted: None }),
-        Progress::Accept("earlier")
-    );
+    let nothing = || Answer::Promised { accepted: None };
+    assert_eq!(proposal.clone().on_answer(3, nothing()), Progress::Accept("own"));
+    proposal.note_overruling();
+    assert_eq!(proposal.on_answer(3, nothing()), Progress::Accept("earlier"));
 }
 
 #[test]

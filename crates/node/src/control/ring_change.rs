@@ -339,13 +339,7 @@ impl RingChanges {
             attempt.forgetful.insert(from);
             return;
         };
-        attempt.forgetful.remove(&from);
-        let mut progress = attempt.proposal.on_answer(from.0, answer);
-        let may_answer = |voter| control.cluster.is_reachable(NodeId(voter));
-        if progress == Progress::Waiting && !attempt.proposal.unanswered().any(may_answer) {
-            progress = attempt.proposal.stop_waiting();
-        }
-        match progress {
+        match attempt.on_answer(control.cluster, from, answer) {
             Progress::Waiting => {}
             Progress::Accept(topology) => self.ask_to_accept_or_drop(control, topology),
             Progress::Outbid(promised) => self.highest_round = self.highest_round.max(promised.round),

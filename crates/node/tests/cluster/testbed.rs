@@ -31,6 +31,8 @@ pub(crate) struct Traffic {
     pub(crate) lose: Vec<&'static str>,
     /// Messages of these kinds do not reach these nodes.
     pub(crate) deaf: Vec<(NodeId, &'static str)>,
+    /// Voters promise, but are never asked to accept a topology.
+    pub(crate) loses_proposals: bool,
     /// The number of messages sent, by kind.
     pub(crate) sent: BTreeMap<&'static str, usize>,
     /// The kind and request number of each write, forward and request for changes that was sent.
@@ -75,7 +77,16 @@ impl Watch for Traffic {
 
     fn loses(&mut self, flight: &Flight) -> bool {
         let kind = flight.message.kind();
-        self.lose.contains(&kind) || self.deaf.contains(&(flight.connection.1, kind))
+        let is_proposal = matches!(
+            flight.message,
+            Message::Ballot {
+                step: BallotStep::Accept { .. },
+                ..
+            }
+        );
+        (self.loses_proposals && is_proposal)
+            || self.lose.contains(&kind)
+            || self.deaf.contains(&(flight.connection.1, kind))
     }
 }
 

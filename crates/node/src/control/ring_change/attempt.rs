@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use annulus_api as api;
 use annulus_causality::Instant;
-use annulus_consensus::Proposal;
+use annulus_consensus::{Answer, Progress, Proposal};
 use annulus_coordinator::{Failure, Outcome};
 use annulus_ring::{NodeId, Topology};
 use bytes::Bytes;
@@ -60,6 +60,24 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
+    /// Processes a voter's answer. The attempt does not wait for voters that cannot be reached.
+    pub(super) fn on_answer(&mut self, cluster: &Cluster, from: NodeId, answer: Answer<Bytes>) -> Progress<Bytes> {
+        self.forgetful.remove(&from);
+        if let Answer::Promised {
+            accepted: Some((_, topology)),
+        } = &answer
+            && Topology::decode(topology).is_ok_and(|accepted| accepted.epoch() > self.epoch)
+        {
+            self.proposal.note_overruling();
+        }
+        let progress = self.proposal.on_answer(from.0, answer);
+        let may_answer = |voter| cluster.is_reachable(NodeId(voter));
+        if progress == Progress::Waiting && !self.proposal.unanswered().any(may_answer) {
+            return self.proposal.stop_waiting();
+        }
+        progress
+    }
+
     /// Records the owners that `topology` must wait for. While there are any, this node neither proposes nor announces it.
     pub(super) fn note_awaited(&mut self, control: &Control<'_>, topology: &Bytes) {
         self.awaited = match Topology::decode(topology) {
