@@ -18,6 +18,9 @@ const GIVING_BACK_SINCE: u16 = 11;
 /// The first protocol whose nodes let no change end before the last writes of the owners that leave are safe.
 const INHERITING_SINCE: u16 = 11;
 
+/// The first protocol whose voters accept a change that skips epochs.
+const SKIPPING_SINCE: u16 = 11;
+
 impl Cluster {
     /// Whether a peer speaks this protocol version, or a later one.
     pub(crate) fn speaks(&self, peer: NodeId, protocol: u16) -> bool {
@@ -41,6 +44,15 @@ impl Cluster {
     /// Whether all members can say that a cancelled change would lose nothing. See [`Topology::gives_back`].
     pub(crate) fn all_members_give_back(&self) -> bool {
         self.settings.newest_protocol >= GIVING_BACK_SINCE && !self.has_members_before(GIVING_BACK_SINCE)
+    }
+
+    /// Whether a majority of the voters can be reached, and would accept a change that [skips epochs](Topology::outranking).
+    pub(crate) fn voters_let_skip_epochs(&self) -> bool {
+        let voters = self.voters();
+        let accepts = |voter: &&NodeId| {
+            **voter == self.me || (self.is_reachable(**voter) && self.speaks(**voter, SKIPPING_SINCE))
+        };
+        voters.iter().filter(accepts).count() > voters.len() / 2
     }
 
     fn has_members_before(&self, protocol: u16) -> bool {

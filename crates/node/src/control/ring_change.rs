@@ -101,7 +101,12 @@ impl RingChanges {
             self.give_up(control);
         }
         match check_voters(control.cluster) {
-            Ok(()) if spec.recover => self.propose(control, Wish::Recover(requester, Box::new(view)), &topology),
+            Ok(()) if spec.recover => {
+                // A lost node may have decided a recovery alone, and told nobody.
+                let skips = !spec.lost.is_empty() && control.cluster.voters_let_skip_epochs();
+                let topology = if skips { outranking(control, topology) } else { topology };
+                self.propose(control, Wish::Recover(requester, Box::new(view)), &topology);
+            }
             Ok(()) => self.propose(control, Wish::Begin(requester, Box::new(view)), &topology),
             Err(_) if spec.recover => decide_alone(control, requester, topology, view),
             Err(failure) => control.reply(requester, Err(failure)),
@@ -591,8 +596,9 @@ fn has_decided(cluster: &Cluster, epoch: u64, encoded: &Bytes) -> bool {
     let Some(topology) = cluster.topology() else {
         return false;
     };
-    if topology.epoch() == epoch {
-        return stored::encoded(|out| topology.encode(out)) == encoded[..];
+    let is_present = stored::encoded(|out| topology.encode(out)) == encoded[..];
+    if is_present || topology.epoch() == epoch {
+        return is_present;
     }
     // The cluster is in a later epoch already. Its topology still shows which change began in this one.
     let began = Topology::decode(encoded).ok().and_then(|asked| asked.change().cloned());

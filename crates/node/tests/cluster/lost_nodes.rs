@@ -74,6 +74,28 @@ fn a_second_recovery_outranks_one_that_only_a_lost_node_knows() {
     }
 }
 
+/// The same, but voters have returned, so the second recovery has a majority.
+#[test]
+fn a_recovery_by_the_voters_outranks_one_that_only_a_lost_node_knows() {
+    let mut world = World::formed(5);
+    ["n2", "n3", "n4"].into_iter().for_each(|name| world.kill(id(name)));
+    world.advance(20 * SECOND);
+    world.watch.lose = vec!["Topology"];
+    world.ask(id("n5"), Request::ChangeRing(recover(&["n4"]))).unwrap();
+    world.advance(SECOND);
+    world.kill(id("n5"));
+    world.watch.lose.clear();
+    ["n2", "n3"].into_iter().for_each(|name| world.start(id(name)));
+    world.advance(20 * SECOND);
+    change(&mut world, &recover(&["n4", "n5"]));
+    write_all(&mut world, id("n1"), "v");
+    world.start(id("n5"));
+    world.advance(20 * SECOND);
+    let members = world.node(id("n1")).topology().unwrap().members();
+    assert_eq!(members, ["n1", "n2", "n3"].map(id).into());
+    read_all(&mut world, "v");
+}
+
 pub(crate) fn lose(lost: &[&str]) -> api::RingChange {
     api::RingChange {
         lost: names(lost),
