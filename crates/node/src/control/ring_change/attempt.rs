@@ -89,11 +89,12 @@ impl Attempt {
     /// Proposes the attempt's own topology instead of an end that waits for owners, and returns that topology.
     ///
     /// Returns `None` unless an operator has declared all unreachable members lost, because any of them may have adopted the end. The topology
-    /// skips epochs, so it outranks the end if they return.
+    /// skips epochs, so it outranks the end if they return. If most voters would ignore that, it must not be proposed: a voter that has lost its
+    /// disk would relearn it, and force it on the others.
     pub(super) fn overrule_end(&mut self, control: &mut Control<'_>) -> Option<Bytes> {
         let own = Topology::decode(&self.topology)
             .ok()
-            .filter(|_| self.may_overrule_end)?;
+            .filter(|_| self.may_overrule_end && control.cluster.voters_let_skip_epochs())?;
         if !own.members().iter().all(|member| control.cluster.is_reachable(*member)) {
             return None;
         }
@@ -117,10 +118,15 @@ pub(super) fn outranking(control: &mut Control<'_>, topology: Topology) -> Topol
 /// Why there was no decision before the deadline. The change may still be decided.
 pub(super) fn undecided(cluster: &Cluster, attempt: &Attempt) -> Failure {
     if !attempt.awaited.is_empty() {
+        let command = if cluster.voters_let_skip_epochs() {
+            "remove --lost"
+        } else {
+            "recover"
+        };
         return busy(&format!(
             "this request cannot be decided yet: voters have accepted the end of the change in progress, and that end waits for {}, because it \
              could otherwise delete the last copies; start all nodes that are down, and let them catch up; only if these nodes will never \
-             return, name them all in one `annulus ring remove --lost`",
+             return, name them all in one `annulus ring {command}`",
             cluster.names_of(&attempt.awaited)
         ));
     }
