@@ -5,8 +5,8 @@
 //! has accepted it or a later one, or has not answered. The proposer adopts the value of the latest such ballot. If there is none, it keeps its
 //! own value. Otherwise a value that nobody wants any more could be decided long after its proposer has given up.
 //!
-//! After a decision, all later ballots have the decided value. So if one of them has another, the earlier ballot has decided nothing, and the
-//! proposer keeps its own value too. Otherwise it could take turns for ever between two values that most voters refuse.
+//! After a decision, all later ballots have the decided value. So if the [contenders](Proposal::contenders) differ, nothing was decided, and the
+//! caller may put its own value back. Otherwise proposers could take turns for ever between two values that most voters refuse.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,8 +22,7 @@ pub struct Proposal<V> {
     value: V,
     /// What the voters that have promised had accepted last, and in which ballot.
     accepted: BTreeMap<u64, (Ballot, V)>,
-    /// Whether one of these values may have [overruled](Proposal::overrule) a decided one.
-    has_overruling: bool,
+    contenders: Vec<V>,
     phase: Phase,
     /// The voters that have agreed in this phase.
     agreed: BTreeSet<u64>,
@@ -49,7 +48,7 @@ pub enum Progress<V> {
     Outbid(Ballot),
 }
 
-impl<V: Clone + PartialEq> Proposal<V> {
+impl<V: Clone> Proposal<V> {
     /// Begins an attempt. The caller then asks all voters for a promise. `ballot` must never have been used.
     pub fn new(ballot: Ballot, voters: BTreeSet<u64>, value: V) -> Proposal<V> {
         Proposal {
@@ -57,7 +56,7 @@ impl<V: Clone + PartialEq> Proposal<V> {
             voters,
             value,
             accepted: BTreeMap::new(),
-            has_overruling: false,
+            contenders: Vec::new(),
             phase: Phase::Preparing,
             agreed: BTreeSet::new(),
         }
@@ -100,7 +99,7 @@ impl<V: Clone + PartialEq> Proposal<V> {
                 Progress::Decided(self.value.clone())
             }
             Phase::Preparing
-                if has_majority && (self.unanswered().next().is_none() || self.maybe_decided().is_none()) =>
+                if has_majority && (self.unanswered().next().is_none() || self.maybe_decided().is_empty()) =>
             {
                 self.stop_waiting()
             }
@@ -114,7 +113,8 @@ impl<V: Clone + PartialEq> Proposal<V> {
         if self.phase != Phase::Preparing || self.agreed.len() < majority(self.voters.len()) {
             return Progress::Waiting;
         }
-        if let Some(value) = self.maybe_decided() {
+        self.contenders = self.maybe_decided().into_iter().cloned().collect();
+        if let Some(value) = self.contenders.last() {
             self.value = value.clone();
         }
         self.phase = Phase::Accepting;
@@ -127,26 +127,25 @@ impl<V: Clone + PartialEq> Proposal<V> {
         self.voters.difference(&self.agreed).copied()
     }
 
+    /// After [`Progress::Accept`]: the value that it has adopted from another proposer, and those of later ballots. Empty if it has adopted none.
+    pub fn contenders(&self) -> &[V] {
+        &self.contenders
+    }
+
     /// Replaces the value of [`Progress::Accept`], before any voter has been asked to accept it.
     ///
-    /// The replaced value may have been decided. So the caller must know that nobody has acted on it, or must make this one outrank it.
-    /// Later proposers must recognise this value, and call [`Proposal::note_overruling`].
+    /// Unless the contenders differ, the replaced value may have been decided. The caller must then know that nobody has acted on it, or must
+    /// make this one outrank it. From then on, different contenders no longer prove that the replaced value was not decided.
     pub fn overrule(&mut self, value: V) {
         self.value = value;
     }
 
-    /// Call this before [`Proposal::on_answer`] if the promise names a value that may have overruled another. Such a value does not prove
-    /// that the other one was not decided.
-    pub fn note_overruling(&mut self) {
-        self.has_overruling = true;
-    }
-
-    /// The value of the latest ballot that may have decided. Call it only after a majority has promised.
-    fn maybe_decided(&self) -> Option<&V> {
+    /// The votes from the latest one back to the latest ballot that may have decided. Call it only after a majority has promised.
+    fn maybe_decided(&self) -> Vec<&V> {
         let mut accepted: Vec<_> = self.accepted.values().collect();
         accepted.sort_by_key(|(ballot, _)| Reverse(*ballot));
         let needed = majority(self.voters.len()) - self.unanswered().count();
-        let ((_, value), later) = accepted.get(..needed)?.split_last()?;
-        (self.has_overruling || later.iter().all(|(_, other)| other == value)).then_some(value)
+        let latest = accepted.get(..needed).unwrap_or_default();
+        latest.iter().map(|(_, value)| value).collect()
     }
 }

@@ -33,6 +33,7 @@ struct World {
     network: Vec<(u64, u64, Message)>,
     highest_round: u64,
     decided: BTreeSet<Value>,
+    overruled: usize,
 }
 
 impl World {
@@ -47,6 +48,7 @@ impl World {
             network: Vec::new(),
             highest_round: 0,
             decided: BTreeSet::new(),
+            overruled: 0,
         }
     }
 
@@ -97,10 +99,21 @@ impl World {
         let Some(proposal) = self.proposals.get_mut(&node) else {
             return;
         };
-        let ballot = proposal.ballot();
         if let Progress::Accept(value) = proposal.stop_waiting() {
-            self.ask(node, &self.voters(), &Message::Accept(ballot, value));
+            self.ask_to_accept(node, value);
         }
+    }
+
+    /// If the contenders differ, the proposer is free to choose.
+    fn ask_to_accept(&mut self, node: u64, mut value: Value) {
+        let proposal = self.proposals.get_mut(&node).unwrap();
+        if proposal.contenders().iter().any(|other| *other != value) && self.rng.random() {
+            value = self.rng.random();
+            proposal.overrule(value);
+            self.overruled += 1;
+        }
+        let ballot = proposal.ballot();
+        self.ask(node, &self.voters(), &Message::Accept(ballot, value));
     }
 
     fn relearn(&mut self, voter: u64) {
@@ -156,7 +169,7 @@ impl World {
             return;
         };
         match proposal.on_answer(from, answer) {
-            Progress::Accept(value) => self.ask(to, &self.voters(), &Message::Accept(ballot, value)),
+            Progress::Accept(value) => self.ask_to_accept(to, value),
             Progress::Decided(value) => _ = self.decided.insert(value),
             Progress::Outbid(promised) => self.highest_round = self.highest_round.max(promised.round),
             Progress::Waiting => {}
@@ -183,7 +196,7 @@ fn run(seed: u64, after: AfterLoss) -> World {
 
 #[test]
 fn at_most_one_value_is_decided() {
-    let mut decisions = 0;
+    let (mut decisions, mut overruled) = (0, 0);
     for seed in 0..20_000 {
         let world = run(seed, AfterLoss::Relearns);
         assert!(
@@ -192,7 +205,9 @@ fn at_most_one_value_is_decided() {
             world.decided.len()
         );
         decisions += world.decided.len();
+        overruled += world.overruled;
     }
+    assert!(overruled > 20, "only {overruled} proposers met different contenders");
     assert!(decisions > 5_000, "only {decisions} runs decided anything");
 }
 
@@ -229,9 +244,9 @@ fn a_value_that_was_not_decided_is_given_up() {
     assert_eq!(proposal.on_answer(2, votes[2].prepare(ballot)), Progress::Accept(9));
 }
 
-/// Most voters may refuse both values for good.
+/// The later value may be one that the other voters refuse for good.
 #[test]
-fn two_values_of_minorities_are_given_up_unless_one_has_overruled_the_other() {
+fn a_later_value_of_a_minority_gives_way_to_one_that_may_have_been_decided() {
     let ballot = |round| Ballot { round, nonce: 0 };
     let promise = |round, value| Answer::Promised {
         accepted: Some((ballot(round), value)),
@@ -240,10 +255,11 @@ fn two_values_of_minorities_are_given_up_unless_one_has_overruled_the_other() {
     assert_eq!(proposal.on_answer(1, promise(2, "later")), Progress::Waiting);
     assert_eq!(proposal.on_answer(2, promise(1, "earlier")), Progress::Waiting);
     assert_eq!(proposal.clone().stop_waiting(), Progress::Accept("later"));
-    let nothing = || Answer::Promised { accepted: None };
-    assert_eq!(proposal.clone().on_answer(3, nothing()), Progress::Accept("own"));
-    proposal.note_overruling();
-    assert_eq!(proposal.on_answer(3, nothing()), Progress::Accept("earlier"));
+    assert_eq!(
+        proposal.on_answer(3, Answer::Promised { accepted: None }),
+        Progress::Accept("earlier")
+    );
+    assert_eq!(proposal.contenders(), ["later", "earlier"]);
 }
 
 #[test]

@@ -220,6 +220,8 @@ impl RingChanges {
     /// Asks the voters to accept a topology, unless it is the next stage and a member is no longer ready for that. A new owner may have lost
     /// its disk, and need the old owners' copies.
     fn ask_to_accept_or_drop(&mut self, control: &mut Control<'_>, topology: Bytes) {
+        let Some(attempt) = &mut self.attempt else { return };
+        let topology = attempt.drop_undecided(control.cluster, topology);
         self.attempt.take_if(|attempt| {
             matches!(attempt.wish, Wish::Advance(Next::Stage))
                 && attempt.topology == topology

@@ -63,19 +63,36 @@ impl Attempt {
     /// Processes a voter's answer. The attempt does not wait for voters that cannot be reached.
     pub(super) fn on_answer(&mut self, cluster: &Cluster, from: NodeId, answer: Answer<Bytes>) -> Progress<Bytes> {
         self.forgetful.remove(&from);
-        if let Answer::Promised {
-            accepted: Some((_, topology)),
-        } = &answer
-            && Topology::decode(topology).is_ok_and(|accepted| accepted.epoch() > self.epoch)
-        {
-            self.proposal.note_overruling();
-        }
         let progress = self.proposal.on_answer(from.0, answer);
         let may_answer = |voter| cluster.is_reachable(NodeId(voter));
         if progress == Progress::Waiting && !self.proposal.unanswered().any(may_answer) {
             return self.proposal.stop_waiting();
         }
         progress
+    }
+
+    /// The attempt's own topology if the voters' answers prove that `adopted` was not decided, and otherwise `adopted`.
+    pub(super) fn drop_undecided(&mut self, cluster: &Cluster, adopted: Bytes) -> Bytes {
+        let differ = self.proposal.contenders().iter().any(|other| *other != adopted);
+        if !differ || self.may_hide_decided_end(cluster) {
+            return adopted;
+        }
+        self.proposal.overrule(self.topology.clone());
+        self.topology.clone()
+    }
+
+    /// Whether the contenders could differ only because a decided end of the change was [overruled](Attempt::overrule_end). Then each of them is
+    /// that end, or skips epochs. If all skip epochs, only a member that cannot be reached could have adopted the end.
+    fn may_hide_decided_end(&self, cluster: &Cluster) -> bool {
+        let Some(present) = cluster.topology().filter(|present| present.change().is_some()) else {
+            return false;
+        };
+        let contenders = self.proposal.contenders().iter();
+        let contenders = contenders.filter_map(|encoded| Topology::decode(encoded).ok());
+        let (skipping, others): (Vec<_>, Vec<_>) = contenders.partition(|next| next.epoch() > self.epoch);
+        let is_end = |next: &Topology| next.change().is_none();
+        let is_any_away = || !present.members().iter().all(|member| cluster.is_reachable(*member));
+        !skipping.is_empty() && others.iter().all(is_end) && (!others.is_empty() || is_any_away())
     }
 
     /// Records the owners that `topology` must wait for. While there are any, this node neither proposes nor announces it.
