@@ -102,9 +102,12 @@ impl RingChanges {
         }
         match check_voters(control.cluster) {
             Ok(()) if spec.recover => {
-                // A lost node may have decided a recovery alone, and told nobody.
-                let skips = !spec.lost.is_empty() && control.cluster.voters_let_skip_epochs();
-                let topology = if skips { outranking(control, topology) } else { topology };
+                // A lost node may have decided a recovery alone, and told nobody. If old voters ignore this one, it is decided alone too.
+                let topology = if spec.lost.is_empty() {
+                    topology
+                } else {
+                    outranking(control, topology)
+                };
                 self.propose(control, Wish::Recover(requester, Box::new(view)), &topology);
             }
             Ok(()) => self.propose(control, Wish::Begin(requester, Box::new(view)), &topology),
