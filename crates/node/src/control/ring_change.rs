@@ -605,12 +605,16 @@ fn has_decided(cluster: &Cluster, epoch: u64, encoded: &Bytes) -> bool {
     if is_present || topology.epoch() == epoch {
         return is_present;
     }
-    // The cluster is in a later epoch already. Its topology still shows which change began in this one.
-    let began = Topology::decode(encoded).ok().and_then(|asked| asked.change().cloned());
-    let is_same = |change: &annulus_ring::RingChange| {
-        began
-            .as_ref()
-            .is_some_and(|began| began.id == change.id && began.next == change.next)
+    // The cluster is in a later epoch: it has gone on, or a rival has skipped epochs. So look for all that was asked.
+    let Ok(asked) = Topology::decode(encoded) else {
+        return false;
     };
-    topology.change().is_some_and(is_same)
+    let has_change = asked.change().zip(topology.change()).is_some_and(|(asked, change)| {
+        asked.id == change.id && asked.next == change.next && asked.lost.is_subset(&change.lost)
+    });
+    let has_groups = asked.groups().iter().all(|(group, asked)| {
+        let founded = topology.groups().get(group);
+        founded.is_none_or(|founded| founded.generation >= asked.generation)
+    });
+    has_change && has_groups
 }

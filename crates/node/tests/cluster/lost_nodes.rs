@@ -302,32 +302,6 @@ fn a_node_that_is_back_is_not_given_up_by_an_old_proposal() {
     assert!(ring.owners.iter().flatten().any(|owner| owner == "n4"));
 }
 
-/// Only `proposer` accepts that `lost` is lost, and dies. Then `lost` returns.
-fn accept_a_loss_alone(world: &mut World, proposer: &str, lost: &str) {
-    world.advance(20 * SECOND);
-    world.watch.last_proposed = None;
-    world.watch.loses_proposals = true;
-    world.send(id(proposer), Request::ChangeRing(lose(&[lost])));
-    world.advance(SECOND);
-    assert!(world.watch.last_proposed.is_some());
-    world.kill(id(proposer));
-    world.watch.loses_proposals = false;
-    world.start(id(lost));
-}
-
-#[test]
-fn the_ring_can_change_after_two_voters_have_each_accepted_a_loss_alone() {
-    let mut world = World::formed(3);
-    join(&mut world, &["n4"]);
-    world.kill(id("n3"));
-    accept_a_loss_alone(&mut world, "n1", "n3");
-    accept_a_loss_alone(&mut world, "n2", "n1");
-    world.start(id("n2"));
-    world.advance(20 * SECOND);
-    change(&mut world, &add(&["n4"]));
-    assert_eq!(world.node(id("n1")).topology().unwrap().members().len(), 4);
-}
-
 /// The new owners have taken the hints for the lost nodes. If they deleted them after the cancellation, nobody would have these writes.
 #[test]
 fn cancelling_the_removal_of_lost_nodes_loses_no_write() {

@@ -34,6 +34,7 @@ mod requests;
 mod restored;
 mod review;
 mod ring_changes;
+mod rival_proposals;
 mod scripted;
 mod scrub;
 mod sessions;
