@@ -38,7 +38,7 @@ enum Command {
     Unpin(ring_change::Unpin),
     /// Split each partition into two, for clusters of more than 200 nodes; this cannot be undone. To add nodes, use `add`
     Grow(ring_change::Grow),
-    /// Remove nodes that will never return, when so many are lost that `remove --lost` is refused; or reopen keys of strong buckets with --accept-loss
+    /// Remove nodes that will never return, if `remove --lost` is refused or the node that ran `recover` is lost too; or reopen keys of strong buckets with --accept-loss
     Recover(ring_change::Recover),
     /// Say in which regions the copies of each bucket should live, from what clients read and write
     Advise(Advise),

@@ -49,7 +49,7 @@ pub struct RingChange {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schemars(range(min = 1)))]
     pub partitions: Option<usize>,
-    /// Let the remaining nodes decide alone, because most of the voters are lost.
+    /// Let the remaining nodes decide alone, because most of the voters are lost. It also overrules an earlier recovery that only a lost node knows.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub recover: bool,
     /// Open the keys of strong buckets that have lost most of their copies, with what the remaining copies have. Acknowledged writes may be lost.

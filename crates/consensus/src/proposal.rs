@@ -99,7 +99,7 @@ impl<V: Clone> Proposal<V> {
                 Progress::Decided(self.value.clone())
             }
             Phase::Preparing
-                if has_majority && (self.unanswered().next().is_none() || self.maybe_decided().is_empty()) =>
+                if has_majority && (self.unanswered().next().is_none() || self.find_contenders().is_empty()) =>
             {
                 self.stop_waiting()
             }
@@ -113,7 +113,7 @@ impl<V: Clone> Proposal<V> {
         if self.phase != Phase::Preparing || self.agreed.len() < majority(self.voters.len()) {
             return Progress::Waiting;
         }
-        self.contenders = self.maybe_decided().into_iter().cloned().collect();
+        self.contenders = self.find_contenders().into_iter().cloned().collect();
         if let Some(value) = self.contenders.last() {
             self.value = value.clone();
         }
@@ -127,7 +127,7 @@ impl<V: Clone> Proposal<V> {
         self.voters.difference(&self.agreed).copied()
     }
 
-    /// After [`Progress::Accept`]: the value that it has adopted from another proposer, and those of later ballots. Empty if it has adopted none.
+    /// After [`Progress::Accept`]: the votes back to the adopted one, the latest first. Empty if the proposer has kept its own value.
     pub fn contenders(&self) -> &[V] {
         &self.contenders
     }
@@ -141,7 +141,7 @@ impl<V: Clone> Proposal<V> {
     }
 
     /// The votes from the latest one back to the latest ballot that may have decided. Call it only after a majority has promised.
-    fn maybe_decided(&self) -> Vec<&V> {
+    fn find_contenders(&self) -> Vec<&V> {
         let mut accepted: Vec<_> = self.accepted.values().collect();
         accepted.sort_by_key(|(ballot, _)| Reverse(*ballot));
         let needed = majority(self.voters.len()) - self.unanswered().count();

@@ -47,7 +47,7 @@ impl Cluster {
     }
 
     /// Whether a majority of the voters can be reached, and would accept a change that [skips epochs](Topology::outranking).
-    pub(crate) fn voters_let_skip_epochs(&self) -> bool {
+    pub(crate) fn majority_accepts_skipped_epochs(&self) -> bool {
         let voters = self.voters();
         let accepts = |voter: &&NodeId| {
             **voter == self.me || (self.is_reachable(**voter) && self.speaks(**voter, SKIPPING_SINCE))

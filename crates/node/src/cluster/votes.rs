@@ -146,7 +146,7 @@ impl Cluster {
         let answer = match question {
             BallotStep::Prepare => self.votes.vote.prepare(ballot),
             BallotStep::Accept { topology } => match Topology::decode(&topology) {
-                // A new generation skips epochs, and so does a topology that overrules the end of a change.
+                // A new generation, a recovery and a topology that overrules the end of a change all skip epochs.
                 Ok(decoded) if decoded.epoch() >= epoch => {
                     // If it was accepted before, it may have been decided.
                     let is_known = self

@@ -102,7 +102,7 @@ impl RingChanges {
         }
         match check_voters(control.cluster) {
             Ok(()) if spec.recover => {
-                // A lost node may have decided a recovery alone, and told nobody. If old voters ignore this one, it is decided alone too.
+                // This must outrank a recovery that a lost node has decided, but never announced. If old voters ignore it, this node decides alone.
                 let topology = if spec.lost.is_empty() {
                     topology
                 } else {
@@ -224,7 +224,7 @@ impl RingChanges {
     /// its disk, and need the old owners' copies.
     fn ask_to_accept_or_drop(&mut self, control: &mut Control<'_>, topology: Bytes) {
         let Some(attempt) = &mut self.attempt else { return };
-        let topology = attempt.drop_undecided(control.cluster, topology);
+        let topology = attempt.choose_topology(control.cluster, topology);
         self.attempt.take_if(|attempt| {
             matches!(attempt.wish, Wish::Advance(Next::Stage))
                 && attempt.topology == topology
@@ -601,9 +601,9 @@ fn has_decided(cluster: &Cluster, epoch: u64, encoded: &Bytes) -> bool {
     let Some(topology) = cluster.topology() else {
         return false;
     };
-    let is_present = stored::encoded(|out| topology.encode(out)) == encoded[..];
-    if is_present || topology.epoch() == epoch {
-        return is_present;
+    let is_current = stored::encoded(|out| topology.encode(out)) == encoded[..];
+    if is_current || topology.epoch() == epoch {
+        return is_current;
     }
     // The cluster is in a later epoch: it has gone on, or a rival has skipped epochs. So look for all that was asked.
     let Ok(asked) = Topology::decode(encoded) else {

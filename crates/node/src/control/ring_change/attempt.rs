@@ -72,7 +72,7 @@ impl Attempt {
     }
 
     /// The attempt's own topology if the voters' answers prove that `adopted` was not decided, and otherwise `adopted`.
-    pub(super) fn drop_undecided(&mut self, cluster: &Cluster, adopted: Bytes) -> Bytes {
+    pub(super) fn choose_topology(&mut self, cluster: &Cluster, adopted: Bytes) -> Bytes {
         let differ = self.proposal.contenders().iter().any(|other| *other != adopted);
         if !differ || self.may_hide_decided_end(cluster) {
             return adopted;
@@ -106,12 +106,12 @@ impl Attempt {
     /// Proposes the attempt's own topology instead of an end that waits for owners, and returns that topology.
     ///
     /// Returns `None` unless an operator has declared all unreachable members lost, because any of them may have adopted the end. The topology
-    /// skips epochs, so it outranks the end if they return. If most voters would ignore that, it must not be proposed: a voter that has lost its
-    /// disk would relearn it, and force it on the others.
+    /// skips epochs, so it outranks the end if they return. Also returns `None` unless most voters accept skipped epochs. Otherwise a voter
+    /// that has lost its disk could relearn the proposal, and force it on the others.
     pub(super) fn overrule_end(&mut self, control: &mut Control<'_>) -> Option<Bytes> {
         let own = Topology::decode(&self.topology)
             .ok()
-            .filter(|_| self.may_overrule_end && control.cluster.voters_let_skip_epochs())?;
+            .filter(|_| self.may_overrule_end && control.cluster.majority_accepts_skipped_epochs())?;
         if !own.members().iter().all(|member| control.cluster.is_reachable(*member)) {
             return None;
         }
@@ -135,7 +135,7 @@ pub(super) fn outranking(control: &mut Control<'_>, topology: Topology) -> Topol
 /// Why there was no decision before the deadline. The change may still be decided.
 pub(super) fn undecided(cluster: &Cluster, attempt: &Attempt) -> Failure {
     if !attempt.awaited.is_empty() {
-        let command = if cluster.voters_let_skip_epochs() {
+        let command = if cluster.majority_accepts_skipped_epochs() {
             "remove --lost"
         } else {
             "recover"
