@@ -101,17 +101,16 @@ impl RingChanges {
             self.give_up(control);
         }
         match check_voters(control.cluster) {
-            Ok(()) if spec.recover => {
-                // This must outrank a recovery that a lost node has decided, but never announced. If old voters ignore it, this node decides alone.
-                let topology = if spec.lost.is_empty() {
-                    topology
-                } else {
-                    outranking(control, topology)
-                };
+            Ok(()) if spec.recover && spec.lost.is_empty() => {
+                self.propose(control, Wish::Recover(requester, Box::new(view)), &topology)
+            }
+            // It must outrank a recovery that a lost node has decided, but never announced.
+            Ok(()) if spec.recover && control.cluster.majority_accepts_skipped_epochs() => {
+                let topology = outranking(control, topology);
                 self.propose(control, Wish::Recover(requester, Box::new(view)), &topology);
             }
+            _ if spec.recover => decide_alone(control, requester, topology, view),
             Ok(()) => self.propose(control, Wish::Begin(requester, Box::new(view)), &topology),
-            Err(_) if spec.recover => decide_alone(control, requester, topology, view),
             Err(failure) => control.reply(requester, Err(failure)),
         }
     }
