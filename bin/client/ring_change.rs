@@ -264,8 +264,13 @@ impl Options {
         if self.target.json {
             output::json(&begun)
         } else if !change.lost.is_empty() && is_cancelled(&client, &id).await {
+            let removal = if begun.nodes.is_empty() {
+                ""
+            } else {
+                ", and another one then removes them"
+            };
             output::line(format!(
-                "\nchange {id} is being cancelled without the lost nodes; `annulus ring changes` shows the progress"
+                "\nchange {id} is being cancelled without the lost nodes{removal}; `annulus ring changes` shows the progress"
             ))
         } else {
             // The removal of a lost node often cannot be cancelled.
