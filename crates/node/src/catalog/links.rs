@@ -66,6 +66,8 @@ pub(crate) struct BucketLink {
     pub(crate) name: LinkName,
     /// See [`LinkRecord::version`].
     pub(crate) version: u64,
+    /// See [`LinkRecord::by`].
+    pub(crate) by: NodeId,
     /// See [`LinkRecord::created`].
     pub(crate) created: u64,
     pub(crate) bucket: Bucket,
@@ -93,6 +95,8 @@ pub(crate) struct ClusterLink {
     pub(crate) name: LinkName,
     /// See [`LinkRecord::version`].
     pub(crate) version: u64,
+    /// See [`LinkRecord::by`].
+    pub(crate) by: NodeId,
     /// See [`LinkRecord::created`].
     pub(crate) created: u64,
     link: Arc<Link>,
@@ -111,6 +115,7 @@ impl ClusterLink {
         BucketLink {
             name: self.name.clone(),
             version: self.version,
+            by: self.by,
             created: self.created,
             bucket: bucket.clone(),
             source_bucket: bucket.clone(),
@@ -148,12 +153,13 @@ impl KnownLinks {
             let Some(link) = record.link.clone().map(Arc::new) else {
                 continue;
             };
-            let (name, version, created) = (record.name.clone(), record.version, record.created);
+            let (name, version, by, created) = (record.name.clone(), record.version, record.by, record.created);
             let mut add = |link: BucketLink| by_bucket.entry(link.bucket.clone()).or_default().push(link);
             match link.covers.clone() {
                 Covers::Bucket { bucket, source_bucket } => add(BucketLink {
                     name,
                     version,
+                    by,
                     created,
                     bucket,
                     source_bucket,
@@ -163,6 +169,7 @@ impl KnownLinks {
                     let whole = ClusterLink {
                         name,
                         version,
+                        by,
                         created,
                         link,
                     };

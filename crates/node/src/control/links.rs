@@ -62,8 +62,8 @@ impl Tools<'_> {
 
 /// What the runners of both kinds of links react to.
 trait Runs {
-    /// The version of the link's record. A change of it starts another runner.
-    fn version(&self) -> u64;
+    /// The version of the link's record, and its node: two nodes can choose the same version. Another record starts another runner.
+    fn version(&self) -> (u64, NodeId);
 
     fn has_called(&self, number: u64) -> bool;
 
@@ -177,12 +177,14 @@ impl Links {
                 .runners
                 .get(&link.name)
                 .filter(|runner| runner.must_finish_page(link));
-            finishing.map_or(link.version, Runs::version)
+            finishing.map_or((link.version, link.by), Runs::version)
         };
-        self.has_outdated_runner = single.iter().any(|link| version_to_run(link) != link.version);
+        self.has_outdated_runner = single
+            .iter()
+            .any(|link| version_to_run(link) != (link.version, link.by));
         let versions = single.iter().map(|link| (&link.name, version_to_run(link)));
-        let versions: BTreeMap<&LinkName, u64> = versions
-            .chain(for_all.iter().map(|link| (&link.name, link.version)))
+        let versions: BTreeMap<&LinkName, (u64, NodeId)> = versions
+            .chain(for_all.iter().map(|link| (&link.name, (link.version, link.by))))
             .collect();
         stop_others(&mut self.runners, control, &versions);
         stop_others(&mut self.cluster_runners, control, &versions);
@@ -214,7 +216,7 @@ impl Links {
 fn stop_others(
     runners: &mut BTreeMap<LinkName, impl Runs>,
     control: &mut Control<'_>,
-    versions: &BTreeMap<&LinkName, u64>,
+    versions: &BTreeMap<&LinkName, (u64, NodeId)>,
 ) {
     for (_, mut runner) in runners.extract_if(.., |name, runner| versions.get(name) != Some(&runner.version())) {
         runner.stop(control);

@@ -16,7 +16,7 @@ use annulus_coordinator::{
     Agreed, Answer, Inventory, InventoryRequest, InventoryWish, LinkTask, Mark, Reply, SourceAnswer, SourceRequest,
 };
 use annulus_protocol::ClusterProgress;
-use annulus_ring::Bucket;
+use annulus_ring::{Bucket, NodeId};
 
 use self::accounts::copy_accounts;
 use self::declarations::{Declarations, Rule};
@@ -331,8 +331,8 @@ impl ClusterRunner {
 }
 
 impl Runs for ClusterRunner {
-    fn version(&self) -> u64 {
-        self.link.version
+    fn version(&self) -> (u64, NodeId) {
+        (self.link.version, self.link.by)
     }
 
     fn has_called(&self, call: u64) -> bool {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use annulus_causality::Instant;
 use annulus_coordinator::{Failure, LinkCounts, Reply, SourceAnswer};
 use annulus_protocol::{KnownSource, LinkChecks, LinkPosition, LinkProgress, SourceRole};
-use annulus_ring::Bucket;
+use annulus_ring::{Bucket, NodeId};
 
 use self::applying::Applying;
 use self::asking::Question;
@@ -307,8 +307,8 @@ impl Runner {
 }
 
 impl Runs for Runner {
-    fn version(&self) -> u64 {
-        self.link.version
+    fn version(&self) -> (u64, NodeId) {
+        (self.link.version, self.link.by)
     }
 
     fn has_called(&self, call: u64) -> bool {
