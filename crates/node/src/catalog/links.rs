@@ -1,4 +1,4 @@
-//! Links to other clusters, and how far each has come. For each name, the record with the greatest version applies.
+//! Links to other clusters, and how far each has come. For each name, the record with the greatest version applies, or a removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -47,6 +47,28 @@ impl Record for LinkRecord {
 
     fn max_removed(&self) -> usize {
         1024
+    }
+
+    /// A removal beats all records of the same link, because its operator may have emptied the source since. It gets the greatest version, so
+    /// that nodes of protocol 10 agree.
+    fn join(&self, other: Self) -> Option<Self> {
+        let [earlier, later] = if other.version() > self.version() {
+            [self, &other]
+        } else {
+            [&other, self]
+        };
+        if earlier.is_removed() && !later.is_removed() && earlier.created == later.created {
+            let version = later.version + 1;
+            return Some(LinkRecord {
+                version,
+                ..earlier.clone()
+            });
+        }
+        (other.version() > self.version()).then_some(other)
+    }
+
+    fn corrects(&self, declared: &Self) -> bool {
+        self.version() > declared.version()
     }
 
     fn store(table: &Table<Self>) -> Vec<Named> {

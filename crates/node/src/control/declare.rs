@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use annulus_coordinator::{Answer, Outcome, Reply};
-use annulus_protocol::{BucketRecord, ConsumerRecord, LinkRecord};
+use annulus_protocol::{BucketRecord, ConsumerRecord};
 use annulus_ring::NodeId;
 
 use crate::control::access::{AccessChange, access_reply};
@@ -11,7 +11,7 @@ use crate::control::bucket::{bucket_view, on_held};
 use crate::control::consumer::consumer_view;
 use crate::control::declaring::{Declaring, on_replicated};
 use crate::control::holding::on_held_for_renewal;
-use crate::control::links::operator::read_link;
+use crate::control::links::changing::{Changing, on_link_stored};
 use crate::control::merging::publish;
 use crate::control::{Behaviour, Control, ControlPlane};
 use crate::data::store::durable::Completion;
@@ -24,7 +24,7 @@ pub(crate) enum Declaration {
     Bucket(BucketRecord),
     Consumer(ConsumerRecord),
     Access(AccessChange),
-    Link(Box<LinkRecord>),
+    Link(Box<Changing>),
 }
 
 #[derive(Debug)]
@@ -95,7 +95,7 @@ pub(super) fn replicate(control: &mut Control<'_>, mut task: Box<Task<DeclareWor
         Declaration::Bucket(record) => publish(control, id, record),
         Declaration::Consumer(record) => publish(control, id, record),
         Declaration::Access(change) => publish(control, id, &change.record),
-        Declaration::Link(record) => publish(control, id, &**record),
+        Declaration::Link(changing) => publish(control, id, &changing.record),
     };
     work.waiting.insert(control.cluster.me());
     control
@@ -129,6 +129,7 @@ fn end_declare(control: &mut Control<'_>, task: Task<DeclareWork>) {
     let reply = declare_reply(control, &task.work);
     match (task.work.declaring, task.work.declaration) {
         (Some(declaring), Declaration::Bucket(record)) => on_replicated(control, declaring, &record, reply),
+        (_, Declaration::Link(changing)) => on_link_stored(control, task.requester, *changing, reply.map(drop)),
         _ => control.reply(task.requester, reply),
     }
 }
@@ -167,11 +168,8 @@ fn declare_reply(control: &Control<'_>, work: &DeclareWork) -> Reply {
             })
         }
         Declaration::Consumer(record) => consumer_view(cluster, control.store, record).map(Answer::Consumer),
-        Declaration::Link(record) => record
-            .link
-            .as_ref()
-            .map(|_| read_link(control, &record.name))
-            .transpose()?,
+        // The change goes on, and answers by itself.
+        Declaration::Link(_) => None,
         Declaration::Access(change) => return access_reply(cluster, control.catalog, change, stored),
     };
     Ok(view.unwrap_or(Answer::Dropped))

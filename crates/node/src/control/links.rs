@@ -2,6 +2,7 @@
 //!
 //! Nothing depends on there being only one runner: applying a key again changes nothing, and every earlier position is safe (ADR 35).
 
+pub(crate) mod changing;
 mod cluster_runner;
 pub(crate) mod inventory;
 pub(crate) mod operator;

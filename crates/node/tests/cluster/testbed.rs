@@ -43,6 +43,8 @@ pub(crate) struct Traffic {
     pub(crate) last_loss: u64,
     /// The last topology that voters were asked to accept.
     pub(crate) last_proposed: Option<Topology>,
+    /// The address of a source that each node has called last.
+    pub(crate) last_called: BTreeMap<NodeId, String>,
     pub(crate) log: Vec<String>,
 }
 
@@ -69,6 +71,7 @@ impl Watch for Traffic {
                         _ => {}
                     }
                 }
+                Effect::Call(call) => _ = self.last_called.insert(node, call.address.clone()),
                 Effect::Log { text, .. } => self.log.push(format!("{node}: {text}")),
                 _ => {}
             }

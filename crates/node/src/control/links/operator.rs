@@ -1,4 +1,4 @@
-//! Operators' requests about links. A change goes to all nodes at once, like a bucket's declaration.
+//! Operators' requests about links, and the records that they make.
 
 use annulus_causality::Keep;
 use annulus_coordinator::{
@@ -11,7 +11,7 @@ use crate::catalog::Catalog;
 use crate::catalog::origins::consumer_name;
 use crate::cluster::Cluster;
 use crate::control::Control;
-use crate::control::declare::{Declaration, declare};
+use crate::control::links::changing::change_link;
 use crate::control::links::view::{link_view, link_views, would_empty_bucket};
 use crate::io::{Call, Effect};
 use crate::requester::Requester;
@@ -19,15 +19,36 @@ use crate::requester::Requester;
 /// Maximum number of links of a cluster. Each is a named consumer at its source, where an account may have as many.
 const MAX_LINKS: usize = 128;
 
+/// How an operator wants a link to change.
+#[derive(Debug)]
+pub(super) enum Wish {
+    Put(LinkSpec),
+    Promote,
+    Order(LinkTask),
+    Remove,
+}
+
+impl Wish {
+    /// Applies it to the record that this node knows.
+    pub(super) fn next_record(&self, control: &mut Control<'_>, name: LinkName) -> Result<LinkRecord, Failure> {
+        match self {
+            Wish::Put(spec) => put_link(control, name, spec.clone()),
+            Wish::Promote => promote_link(control, name),
+            Wish::Order(task) => order_link(control, name, *task),
+            Wish::Remove => remove_link(control, name),
+        }
+    }
+}
+
 pub(crate) fn on_link_request(control: &mut Control<'_>, requester: Requester, request: LinkRequest) {
     if let Err(failure) = control.store.readiness(control.cluster) {
         return control.reply(requester, Err(failure));
     }
-    let record = match request {
-        LinkRequest::Put(name, spec) => put_link(control, name, spec),
-        LinkRequest::Promote(name) => promote_link(control, name),
-        LinkRequest::Order(name, task) => order_link(control, name, task),
-        LinkRequest::Remove(name) => remove_link(control, name),
+    let (name, wish) = match request {
+        LinkRequest::Put(name, spec) => (name, Wish::Put(spec)),
+        LinkRequest::Promote(name) => (name, Wish::Promote),
+        LinkRequest::Order(name, task) => (name, Wish::Order(task)),
+        LinkRequest::Remove(name) => (name, Wish::Remove),
         LinkRequest::Get(name) => {
             let reply = read_link(control, &name);
             return control.reply(requester, reply);
@@ -37,13 +58,10 @@ pub(crate) fn on_link_request(control: &mut Control<'_>, requester: Requester, r
             return control.reply(requester, Ok(Answer::Links(views)));
         }
     };
-    match record {
-        Ok(record) => declare(control, requester, Declaration::Link(Box::new(record))),
-        Err(failure) => control.reply(requester, Err(failure)),
-    }
+    change_link(control, requester, name, wish);
 }
 
-pub(crate) fn read_link(control: &Control<'_>, name: &LinkName) -> Reply {
+pub(super) fn read_link(control: &Control<'_>, name: &LinkName) -> Reply {
     let view = link_view(control.cluster, control.catalog, control.store, name);
     let view = view.ok_or_else(|| Failure::NoSuchLink { name: name.to_string() })?;
     Ok(Answer::Link(Box::new(view)))

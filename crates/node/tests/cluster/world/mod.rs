@@ -363,7 +363,8 @@ impl<W: Watch> World<W> {
 
     fn carry_out(&mut self, node: NodeId, effect: Effect) {
         match effect {
-            Effect::Call(_) => unreachable!("the simulator tests linked clusters"),
+            // No other cluster answers. The simulator tests linked clusters.
+            Effect::Call(_) => {}
             Effect::Reply { id, reply } => {
                 assert!(self.replies.insert(id.0, reply).is_none(), "a client got two replies");
             }

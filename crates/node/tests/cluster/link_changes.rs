@@ -1,0 +1,166 @@
+//! Changes of a link do not undo each other. No source answers here; the simulator tests what links bring.
+
+use std::time::Duration;
+
+use annulus_coordinator::{
+    Answer, Covers, Failure, LinkName, LinkRequest, LinkSpec, LinkTask, LinkView, Outcome, Request, SourceCredentials,
+};
+
+use crate::testbed::{SECOND, World, bucket, id};
+
+const NODES: [&str; 3] = ["n1", "n2", "n3"];
+
+fn ask(request: impl FnOnce(LinkName) -> LinkRequest) -> Request {
+    Request::Links(Box::new(request(LinkName::parse("east").unwrap())))
+}
+
+fn put(covers: Covers, from: &str, is_standby: Option<bool>) -> Request {
+    let spec = LinkSpec {
+        from: vec![from.to_owned()],
+        covers,
+        accounts: None,
+        trusts_imports: None,
+        is_standby,
+        credentials: SourceCredentials::default(),
+    };
+    ask(|name| LinkRequest::Put(name, spec))
+}
+
+fn verify() -> Request {
+    ask(|name| LinkRequest::Order(name, LinkTask::Verify))
+}
+
+fn standby() -> World {
+    let mut world = World::formed(3);
+    world
+        .ask(id("n1"), put(Covers::Cluster, "http://a", Some(true)))
+        .unwrap();
+    world
+}
+
+/// `deaf` does not learn how `other` changes a link, not even from the third node.
+fn keep_apart(world: &mut World, deaf: &str, other: &str) {
+    world.cut(id(deaf), id(other));
+    world.watch.deaf.push((id(deaf), "Links"));
+    world.advance(Duration::from_millis(2345));
+}
+
+/// The link as each node shows it.
+fn views(world: &mut World) -> [Option<LinkView>; 3] {
+    NODES.map(|node| match world.ask(id(node), ask(LinkRequest::Get)) {
+        Ok(Answer::Link(view)) => Some(*view),
+        Err(Failure::NoSuchLink { .. }) => None,
+        other => panic!("{other:?}"),
+    })
+}
+
+/// Sends each request to another node of a standby, and checks the link afterwards. They begin up to a few syncs apart, so that they meet in
+/// each of their steps, and each one gets the node that wins a tie. Only the first one must find the link.
+fn race(requests: &[Request], check: impl Fn(Option<LinkView>) -> bool) {
+    for (step, first_node) in (0..8).flat_map(|step| [(step, 0), (step, 1), (step, 2)]) {
+        let pause = Duration::from_micros(500) * step;
+        let mut world = standby();
+        world.sync_time = Duration::from_millis(1);
+        world.is_stepwise = true;
+        let mut clients = Vec::new();
+        for (request, node) in requests.iter().zip(NODES.iter().cycle().skip(first_node)) {
+            clients.push(world.send(id(node), request.clone()));
+            if !pause.is_zero() {
+                world.advance(pause);
+            }
+        }
+        world.is_stepwise = false;
+        world.advance(SECOND);
+        for (place, client) in clients.into_iter().enumerate() {
+            let reply = world.reply(client).unwrap();
+            let is_too_late = place > 0 && matches!(reply, Err(Failure::NoSuchLink { .. }));
+            assert!(reply.is_ok() || is_too_late, "{pause:?}, {first_node}: {reply:?}");
+        }
+        for view in views(&mut world) {
+            assert!(check(view.clone()), "{pause:?}, {first_node}: {view:?}");
+        }
+    }
+}
+
+/// The link would bring the deletes with which an operator then empties the old primary.
+#[test]
+fn an_order_at_the_same_time_does_not_bring_back_a_removed_link() {
+    race(&[ask(LinkRequest::Remove), verify(), verify()], |link| link.is_none());
+}
+
+#[test]
+fn a_removal_beats_a_later_order_whose_node_has_not_heard_of_it() {
+    let mut world = standby();
+    keep_apart(&mut world, "n3", "n1");
+    world.ask(id("n1"), ask(LinkRequest::Remove)).unwrap();
+    world.advance(SECOND);
+    world.ask(id("n3"), verify()).unwrap();
+    world.watch.deaf.clear();
+    world.advance(5 * SECOND);
+    assert_eq!(views(&mut world), [None, None, None]);
+    world.ask(id("n3"), put(Covers::Cluster, "http://a", None)).unwrap();
+    world.advance(5 * SECOND);
+    assert!(views(&mut world).iter().all(Option::is_some));
+}
+
+#[test]
+fn changes_at_the_same_time_all_take_effect() {
+    let requests = [
+        ask(LinkRequest::Promote),
+        verify(),
+        put(Covers::Cluster, "http://b", None),
+    ];
+    race(&requests, |link| {
+        link.is_some_and(|link| !link.is_standby && link.from == ["http://b"])
+    });
+}
+
+/// Its command would take the missing task for a finished one.
+#[test]
+fn an_order_outlasts_new_addresses_at_the_same_time() {
+    let requests = [verify(), put(Covers::Cluster, "http://b", None)];
+    race(&requests, |link| {
+        link.is_some_and(|link| link.task == Some(LinkTask::Verify))
+    });
+}
+
+/// Records of the same millisecond have the same version.
+#[test]
+fn a_link_runs_as_the_record_that_has_won_says() {
+    let (bucket, source_bucket) = (bucket(), bucket());
+    for covers in [Covers::Cluster, Covers::Bucket { bucket, source_bucket }] {
+        let mut world = World::formed(3);
+        world.ask(id("n2"), put(covers.clone(), "http://a", None)).unwrap();
+        keep_apart(&mut world, "n1", "n3");
+        world.is_stepwise = true;
+        world.send(id("n1"), put(covers.clone(), "http://loses", None));
+        world.send(id("n3"), put(covers.clone(), "http://wins", None));
+        world.is_stepwise = false;
+        world.advance(3 * SECOND);
+        // n1 runs the link.
+        assert_eq!(world.watch.last_called[&id("n1")], "http://loses");
+        world.watch.deaf.clear();
+        world.advance(5 * SECOND);
+        assert_eq!(views(&mut world).map(|view| view.unwrap().from), [["http://wins"]; 3]);
+        assert_eq!(world.watch.last_called[&id("n1")], "http://wins", "{covers:?}");
+    }
+}
+
+#[test]
+fn a_node_that_has_missed_a_promotion_does_not_undo_it() {
+    let mut world = standby();
+    world.cut(id("n3"), id("n1"));
+    world.cut(id("n3"), id("n2"));
+    world.ask(id("n1"), ask(LinkRequest::Promote)).unwrap();
+    let refused = world.ask(id("n3"), verify());
+    let Err(Failure::QuorumUnreachable { outcome, .. }) = refused else {
+        panic!("{refused:?}")
+    };
+    assert_eq!(outcome, Outcome::None);
+    world.watch.lose.push("Links");
+    world.heal();
+    world.advance(3 * SECOND);
+    world.watch.lose.clear();
+    world.ask(id("n3"), verify()).unwrap();
+    assert_eq!(views(&mut world).map(|view| view.unwrap().is_standby), [false; 3]);
+}
