@@ -210,6 +210,11 @@ impl Catalog {
         self.buckets().get(bucket).map_or(0, |record| record.version)
     }
 
+    /// The same with its node. Only both tell one declaration from another.
+    pub(crate) fn declared_by(&self, bucket: &Bucket) -> (u64, NodeId) {
+        self.buckets().get(bucket).map_or((0, NodeId(0)), Record::version)
+    }
+
     /// See [`BucketRecord::authored`].
     pub(crate) fn authored(&self, bucket: &Bucket) -> u64 {
         self.buckets()

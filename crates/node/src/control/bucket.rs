@@ -37,7 +37,7 @@ pub(super) struct EmptyCheck {
     /// How many nodes must store the record.
     required: usize,
     /// The version of the bucket's declaration when the check began.
-    base: u64,
+    base: (u64, NodeId),
     /// Whether the nodes were asked to hold back writes of the bucket.
     is_held: bool,
     /// The nodes that have not promised that yet.
@@ -177,7 +177,7 @@ fn start_declare(
         _ => control.cluster.majority_to_declare(),
     };
     let work = EmptyCheck {
-        base: control.catalog.declared_version(&record.bucket),
+        base: control.catalog.declared_by(&record.bucket),
         record,
         owners,
         required,
@@ -278,7 +278,7 @@ fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
         .catalog
         .pending_holds(bucket)
         .any(|hold| !gets_other_placement || hold.rank > work.record.rank());
-    let is_overtaken = is_beaten || work.base != control.catalog.declared_version(bucket);
+    let is_overtaken = is_beaten || work.base != control.catalog.declared_by(bucket);
     let starts_over =
         |declaring: &mut Declaring| is_overtaken || declaring.is_trial() || declaring.is_outdated(control.catalog);
     if let Some(declaring) = work.declaring.take_if(starts_over) {

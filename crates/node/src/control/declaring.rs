@@ -96,7 +96,7 @@ enum Step {
 #[derive(Debug)]
 struct Edit {
     /// The version of `before`.
-    base: u64,
+    base: (u64, NodeId),
     before: BucketConfig,
     after: BucketConfig,
 }
@@ -201,7 +201,7 @@ impl Declaring {
         let mut before = catalog.bucket_config(cluster, &self.bucket);
         before.placement = before.placement.declared();
         self.edit = Some(Edit {
-            base: catalog.declared_version(&self.bucket),
+            base: catalog.declared_by(&self.bucket),
             before,
             after: config.clone(),
         });
@@ -209,7 +209,7 @@ impl Declaring {
 
     /// Whether it is a patch, and another declaration has arrived since it was applied.
     pub(super) fn is_outdated(&self, catalog: &Catalog) -> bool {
-        let is_older = |edit: &Edit| edit.base != catalog.declared_version(&self.bucket);
+        let is_older = |edit: &Edit| edit.base != catalog.declared_by(&self.bucket);
         matches!(self.asked, Asked::Patch(_)) && self.edit.as_ref().is_some_and(is_older)
     }
 }
@@ -290,7 +290,10 @@ fn check_stored(control: &mut Control<'_>, mut declaring: Declaring, version: (u
         .config(&declaring.bucket)
         .unwrap_or(&edit.after)
         .clone();
-    let is_undone = later.is_some() && edit.is_undone_in(&config);
+    let is_mark_undone = |later: &BucketRecord| declaring.lacks_keys() == Some(!later.lacks_keys);
+    let is_undone = later
+        .as_ref()
+        .is_some_and(|later| edit.is_undone_in(&config) || is_mark_undone(later));
     let goes_on = declaring.rounds < MAX_ROUNDS && control.cluster.now() < declaring.deadline;
     declaring.rounds += 1;
     let reply = match later {

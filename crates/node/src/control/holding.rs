@@ -27,7 +27,7 @@ const ASK_AFTER: Duration = Duration::from_secs(1);
 pub(super) struct Renewal {
     record: BucketRecord,
     /// The version of the declaration that it renews.
-    base: u64,
+    base: (u64, NodeId),
     waiting: BTreeSet<NodeId>,
 }
 
@@ -156,8 +156,8 @@ fn is_abandoned(cluster: &Cluster, hold: &Hold) -> bool {
 
 fn renew(control: &mut Control<'_>, bucket: Bucket, beaten: Rank) {
     let known = control.catalog.buckets().get(&bucket).cloned();
-    let base = control.catalog.declared_version(&bucket);
-    let version = control.store.version_after(control.cluster, beaten.version.max(base));
+    let base = control.catalog.declared_by(&bucket);
+    let version = control.store.version_after(control.cluster, beaten.version.max(base.0));
     let placed = known.as_ref().map_or(0, |known| known.placed);
     let authored = Some(control.catalog.authored(&bucket));
     let lacks_keys = control.catalog.lacks_keys(&bucket);
@@ -187,7 +187,7 @@ pub(super) fn on_held_for_renewal(control: &mut Control<'_>, mut task: Box<Task<
         return control.tasks.keep(task);
     }
     let Renewal { record, base, .. } = task.work;
-    if base != control.catalog.declared_version(&record.bucket) {
+    if base != control.catalog.declared_by(&record.bucket) {
         return release(control, &record);
     }
     for peer in control.cluster.reachable_peers() {

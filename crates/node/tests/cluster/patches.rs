@@ -86,6 +86,23 @@ fn patches_at_the_same_time_all_take_effect() {
     }
 }
 
+/// A standby would look complete.
+#[test]
+fn a_patch_at_the_same_time_keeps_the_mark_of_lacking_keys() {
+    for [marking, other] in [["n1", "n2"], ["n2", "n1"]] {
+        let mut world = World::formed(3);
+        world.is_stepwise = true;
+        world.send(id(marking), patch(|patch| patch.lacks_keys = Some(true)));
+        world.send(id(other), patch(|patch| patch.ttl = Patch::Set(MINUTE)));
+        world.is_stepwise = false;
+        world.advance(SECOND);
+        let Ok(Answer::Bucket(view)) = world.ask(id("n3"), Request::GetBucket(bucket())) else {
+            panic!("the bucket is not declared")
+        };
+        assert_eq!((view.lacks_keys, view.config.ttl), (true, Some(MINUTE)));
+    }
+}
+
 #[test]
 fn a_node_that_has_missed_a_declaration_does_not_undo_it() {
     let mut world = World::formed(3);
