@@ -267,7 +267,7 @@ impl Options {
             let removal = if begun.nodes.is_empty() {
                 ""
             } else {
-                ", and another one then removes them"
+                ", and a second change then removes these nodes"
             };
             output::line(format!(
                 "\nchange {id} is being cancelled without the lost nodes{removal}; `annulus ring changes` shows the progress"

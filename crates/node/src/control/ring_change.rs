@@ -104,11 +104,12 @@ impl RingChanges {
             Ok(()) if spec.recover && spec.lost.is_empty() => {
                 self.propose(control, Wish::Recover(requester, Box::new(view)), &topology)
             }
-            // It must outrank a recovery that a lost node has decided, but never announced.
+            // This must outrank a recovery that a lost node has decided, but never announced.
             Ok(()) if spec.recover && control.cluster.majority_accepts_skipped_epochs() => {
                 let topology = outranking(control, topology);
                 self.propose(control, Wish::Recover(requester, Box::new(view)), &topology);
             }
+            // Too few voters can be reached, or old ones would ignore skipped epochs.
             _ if spec.recover => decide_alone(control, requester, topology, view),
             Ok(()) => self.propose(control, Wish::Begin(requester, Box::new(view)), &topology),
             Err(failure) => control.reply(requester, Err(failure)),
