@@ -1,4 +1,4 @@
-//! Links to other clusters, and how far each has come. For each name, the record with the greatest version applies, or a removal.
+//! Links to other clusters, and how far each has come. For each name, the record with the greatest [rank](LinkRecord::rank) applies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -49,26 +49,21 @@ impl Record for LinkRecord {
         1024
     }
 
-    /// A removal beats all records of the same link, because its operator may have emptied the source since. It gets the greatest version, so
-    /// that nodes of protocol 10 agree.
+    /// Nodes of protocol 10 compare only versions, so a removal that wins gets the greater one.
     fn join(&self, other: Self) -> Option<Self> {
-        let [earlier, later] = if other.version() > self.version() {
-            [self, &other]
+        let (mut winner, loser) = if other.rank() > self.rank() {
+            (other, self)
         } else {
-            [&other, self]
+            (self.clone(), &other)
         };
-        if earlier.is_removed() && !later.is_removed() && earlier.created == later.created {
-            let version = later.version + 1;
-            return Some(LinkRecord {
-                version,
-                ..earlier.clone()
-            });
+        if winner.is_removed() && !loser.is_removed() && loser.version() > winner.version() {
+            winner.version = loser.version + 1;
         }
-        (other.version() > self.version()).then_some(other)
+        (winner.rank() != self.rank()).then_some(winner)
     }
 
     fn corrects(&self, declared: &Self) -> bool {
-        self.version() > declared.version()
+        self.rank() > declared.rank()
     }
 
     fn store(table: &Table<Self>) -> Vec<Named> {
@@ -216,7 +211,7 @@ impl KnownLinks {
 
     /// The version of the last change of any link.
     pub(crate) fn version(&self) -> u64 {
-        self.records.iter().map(|record| record.version).max().unwrap_or(0)
+        self.records.iter().map(LinkRecord::changed).max().unwrap_or(0)
     }
 
     pub(crate) fn has_had_any(&self) -> bool {

@@ -168,7 +168,7 @@ fn declare_reply(control: &Control<'_>, work: &DeclareWork) -> Reply {
             })
         }
         Declaration::Consumer(record) => consumer_view(cluster, control.store, record).map(Answer::Consumer),
-        // The change goes on, and answers by itself.
+        // `on_link_stored` replies.
         Declaration::Link(_) => None,
         Declaration::Access(change) => return access_reply(cluster, control.catalog, change, stored),
     };

@@ -63,7 +63,7 @@ impl Tools<'_> {
 
 /// What the runners of both kinds of links react to.
 trait Runs {
-    /// The version of the link's record, and its node: two nodes can choose the same version. Another record starts another runner.
+    /// The version of the link's record, and the node that has written it. A change of either starts another runner.
     fn version(&self) -> (u64, NodeId);
 
     fn has_called(&self, number: u64) -> bool;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use annulus_causality::Keep;
 use annulus_coordinator::{
     Answer, Covers, Failure, LinkName, LinkRequest, LinkSpec, LinkTask, LinkView, Outcome, Request, SourceCredentials,
 };
@@ -101,6 +102,79 @@ fn a_removal_beats_a_later_order_whose_node_has_not_heard_of_it() {
     world.ask(id("n3"), put(Covers::Cluster, "http://a", None)).unwrap();
     world.advance(5 * SECOND);
     assert!(views(&mut world).iter().all(Option::is_some));
+}
+
+#[test]
+fn a_link_that_was_added_again_beats_a_later_order_for_the_former_one() {
+    let mut world = standby();
+    keep_apart(&mut world, "n3", "n1");
+    world.ask(id("n1"), ask(LinkRequest::Remove)).unwrap();
+    world.ask(id("n1"), put(Covers::Cluster, "http://b", None)).unwrap();
+    world.advance(SECOND);
+    world.ask(id("n3"), verify()).unwrap();
+    world.watch.deaf.clear();
+    world.advance(5 * SECOND);
+    assert_eq!(views(&mut world).map(|view| view.unwrap().from), [["http://b"]; 3]);
+}
+
+#[test]
+fn a_node_that_has_missed_a_new_standby_does_not_replace_it() {
+    let mut world = World::formed(3);
+    keep_apart(&mut world, "n3", "n1");
+    world
+        .ask(id("n1"), put(Covers::Cluster, "http://a", Some(true)))
+        .unwrap();
+    world.watch.deaf.clear();
+    world.ask(id("n3"), put(Covers::Cluster, "http://b", None)).unwrap();
+    world.advance(5 * SECOND);
+    assert_eq!(views(&mut world).map(|view| view.unwrap().is_standby), [true; 3]);
+}
+
+#[test]
+fn of_two_that_add_a_link_at_the_same_time_one_makes_it_a_standby() {
+    for nodes in [["n1", "n2"], ["n2", "n1"]] {
+        let mut world = World::formed(3);
+        world.is_stepwise = true;
+        for (node, is_standby) in nodes.into_iter().zip([Some(true), None]) {
+            world.send(id(node), put(Covers::Cluster, "http://a", is_standby));
+        }
+        world.is_stepwise = false;
+        world.advance(SECOND);
+        assert_eq!(views(&mut world).map(|view| view.unwrap().is_standby), [true; 3]);
+    }
+}
+
+/// The repair would drop all writes since the promotion.
+#[test]
+fn a_promotion_beats_a_later_repair_whose_node_has_not_heard_of_it() {
+    let mut world = standby();
+    keep_apart(&mut world, "n3", "n1");
+    world.ask(id("n1"), ask(LinkRequest::Promote)).unwrap();
+    world.advance(SECOND);
+    let repair = ask(|name| LinkRequest::Order(name, LinkTask::Repair(Keep::Source)));
+    world.ask(id("n3"), repair).unwrap();
+    world.watch.deaf.clear();
+    world.advance(5 * SECOND);
+    let links = views(&mut world).map(Option::unwrap);
+    assert_eq!(links.map(|link| (link.is_standby, link.task)), [(false, None); 3]);
+}
+
+#[test]
+fn a_change_that_has_waited_for_a_silent_node_does_not_undo_a_later_promotion() {
+    let mut world = World::formed(5);
+    world
+        .ask(id("n1"), put(Covers::Cluster, "http://a", Some(true)))
+        .unwrap();
+    world.watch.deaf.push((id("n2"), "DeclareLink"));
+    keep_apart(&mut world, "n3", "n1");
+    world.send(id("n3"), put(Covers::Cluster, "http://b", None));
+    world.advance(SECOND);
+    world.watch.deaf.retain(|(node, _)| *node != id("n2"));
+    world.ask(id("n1"), ask(LinkRequest::Promote)).unwrap();
+    world.advance(15 * SECOND);
+    world.watch.deaf.clear();
+    world.advance(5 * SECOND);
+    assert_eq!(views(&mut world).map(|view| view.unwrap().is_standby), [false; 3]);
 }
 
 #[test]

@@ -1,15 +1,17 @@
-//! Keeps changes of a link from undoing each other. Nodes store whole records, so an order could make a standby of a link that was just promoted.
+//! Keeps changes of a link from undoing each other. Nodes store whole records, so an order based on an old record could undo a promotion.
 //!
 //! A change follows [the rule for a bucket's patch](crate::control::declaring): it learns the latest record, applies itself, and does so again
 //! if a record that has overtaken its own lacks it.
 
+use annulus_causality::Instant;
 use annulus_coordinator::{Answer, Failure, Link, LinkName, Outcome};
 use annulus_protocol::LinkRecord;
+use annulus_ring::NodeId;
 
 use crate::catalog::Record;
 use crate::control::Control;
 use crate::control::declare::{Declaration, declare};
-use crate::control::links::operator::{Wish, read_link};
+use crate::control::links::operator::{LinkChange, read_link};
 use crate::requester::Requester;
 use crate::task::timed_out;
 
@@ -20,25 +22,46 @@ const MAX_ROUNDS: u8 = 16;
 #[derive(Debug)]
 pub(crate) struct Changing {
     pub(crate) record: LinkRecord,
-    wish: Wish,
+    change: LinkChange,
     /// `None` while it learns the latest record.
-    edit: Option<Edit>,
+    edit: Option<LinkEdit>,
+    /// The time at which it sent `record`, as a version.
+    sent: u64,
     rounds: u8,
+    /// No further round begins then.
+    deadline: Instant,
+}
+
+impl Changing {
+    fn with_outcome(&self, mut failure: Failure) -> Failure {
+        if let Failure::QuorumUnreachable { outcome, .. } = &mut failure {
+            *outcome = if self.edit.is_some() {
+                Outcome::Unknown
+            } else {
+                Outcome::None
+            };
+        }
+        failure
+    }
 }
 
 /// A link before and after a change.
 #[derive(Debug)]
-struct Edit {
+struct LinkEdit {
     before: Option<Link>,
     after: LinkRecord,
 }
 
-impl Edit {
-    /// Whether a setting that it has changed has its former value. A link that was removed or added anew meanwhile stays so.
+impl LinkEdit {
+    /// Whether a setting that it has changed has its former value, or a rival has added the link too. A removal undoes nothing.
     fn is_undone_in(&self, latest: &LinkRecord) -> bool {
-        let now = latest.link.as_ref().filter(|_| latest.created == self.after.created);
-        let (Some(before), Some(after), Some(now)) = (&self.before, &self.after.link, now) else {
+        let (Some(after), Some(now)) = (&self.after.link, &latest.link) else {
             return false;
+        };
+        let is_same_link = latest.created == self.after.created;
+        let Some(before) = &self.before else {
+            // Rivals of the same millisecond also have the same `created`.
+            return !is_same_link || latest.version == self.after.version;
         };
         macro_rules! any_undone {
             ($($setting:ident),+) => {
@@ -46,47 +69,25 @@ impl Edit {
             };
         }
         // An order ends with the role that it was given for.
-        any_undone!(from, accounts, trusts_imports, role, credentials, declared)
-            || (now.role == after.role && any_undone!(order))
+        let is_order_undone = now.role == after.role && any_undone!(order);
+        is_same_link && (is_order_undone || any_undone!(from, accounts, trusts_imports, role, credentials, declared))
     }
 }
 
-pub(super) fn change_link(control: &mut Control<'_>, requester: Requester, name: LinkName, wish: Wish) {
-    let Some(record) = control.catalog.links().records().get(&name).cloned() else {
-        return apply(control, requester, name, wish, 0);
-    };
-    if let Err(failure) = control.cluster.check_majority_is_reachable() {
-        return control.reply(requester, Err(failure));
-    }
-    let (edit, rounds) = (None, 0);
-    store(
-        control,
-        requester,
-        Changing {
-            record,
-            wish,
-            edit,
-            rounds,
-        },
-    );
-}
-
-fn apply(control: &mut Control<'_>, requester: Requester, name: LinkName, wish: Wish, rounds: u8) {
-    let before = control.catalog.links().link(&name).map(|(_, link)| link.clone());
-    match wish.next_record(control, name) {
+pub(super) fn change_link(control: &mut Control<'_>, requester: Requester, name: LinkName, change: LinkChange) {
+    match record_to_learn_with(control, name, &change) {
         Ok(record) => {
-            let edit = Some(Edit {
-                before,
-                after: record.clone(),
-            });
-            store(
+            let deadline = control.cluster.now() + control.cluster.settings().timeout;
+            replicate_change(
                 control,
                 requester,
                 Changing {
                     record,
-                    wish,
-                    edit,
-                    rounds,
+                    change,
+                    edit: None,
+                    sent: 0,
+                    rounds: 0,
+                    deadline,
                 },
             );
         }
@@ -94,7 +95,48 @@ fn apply(control: &mut Control<'_>, requester: Requester, name: LinkName, wish: 
     }
 }
 
-fn store(control: &mut Control<'_>, requester: Requester, changing: Changing) {
+/// The known record, or one that every other outranks.
+fn record_to_learn_with(control: &mut Control<'_>, name: LinkName, change: &LinkChange) -> Result<LinkRecord, Failure> {
+    if let Some(known) = control.catalog.links().records().get(&name) {
+        control.cluster.check_majority_is_reachable()?;
+        return Ok(known.clone());
+    }
+    // The first record changes the data format, so a change that is refused must not store one.
+    change.next_record(control, name.clone(), 0)?;
+    Ok(LinkRecord {
+        name,
+        version: 0,
+        by: NodeId(0),
+        created: 0,
+        link: None,
+    })
+}
+
+fn apply(control: &mut Control<'_>, requester: Requester, changing: Changing) {
+    let name = changing.record.name.clone();
+    let before = control.catalog.links().link(&name).map(|(_, link)| link.clone());
+    match changing.change.next_record(control, name, changing.sent) {
+        Ok(record) => {
+            let edit = Some(LinkEdit {
+                before,
+                after: record.clone(),
+            });
+            replicate_change(
+                control,
+                requester,
+                Changing {
+                    record,
+                    edit,
+                    ..changing
+                },
+            );
+        }
+        Err(failure) => control.reply(requester, Err(changing.with_outcome(failure))),
+    }
+}
+
+fn replicate_change(control: &mut Control<'_>, requester: Requester, mut changing: Changing) {
+    changing.sent = control.store.version_after(control.cluster, 0);
     declare(control, requester, Declaration::Link(Box::new(changing)));
 }
 
@@ -103,29 +145,26 @@ pub(crate) fn on_link_stored(
     control: &mut Control<'_>,
     requester: Requester,
     mut changing: Changing,
-    mut stored: Result<(), Failure>,
+    stored: Result<(), Failure>,
 ) {
-    if let (None, Err(Failure::QuorumUnreachable { outcome, .. })) = (&changing.edit, &mut stored) {
-        *outcome = Outcome::None;
-    }
     if let Err(failure) = stored {
-        return control.reply(requester, Err(failure));
+        return control.reply(requester, Err(changing.with_outcome(failure)));
     }
-    let name = changing.record.name.clone();
     let Some(edit) = &changing.edit else {
-        return apply(control, requester, name, changing.wish, 0);
+        return apply(control, requester, changing);
     };
-    let latest = control.catalog.links().records().get(&name);
+    let latest = control.catalog.links().records().get(&changing.record.name);
     let later = latest.filter(|latest| latest.version() != changing.record.version());
     let is_undone = later.is_some_and(|later| edit.is_undone_in(later));
+    let goes_on = changing.rounds < MAX_ROUNDS && control.cluster.now() < changing.deadline;
     changing.rounds += 1;
-    let reply = match later.filter(|_| changing.rounds <= MAX_ROUNDS).cloned() {
-        Some(_) if is_undone => return apply(control, requester, name, changing.wish, changing.rounds),
+    let reply = match later.filter(|_| goes_on).cloned() {
+        Some(_) if is_undone => return apply(control, requester, changing),
         // It includes the change, but may be overtaken itself.
-        Some(record) => return store(control, requester, Changing { record, ..changing }),
+        Some(record) => return replicate_change(control, requester, Changing { record, ..changing }),
         None if is_undone => Err(timed_out(1, 0, Outcome::Unknown)),
         None if edit.after.link.is_none() => Ok(Answer::Dropped),
-        None => read_link(control, &name),
+        None => read_link(control, &changing.record.name),
     };
     control.reply(requester, reply);
 }

@@ -21,22 +21,55 @@ const MAX_LINKS: usize = 128;
 
 /// How an operator wants a link to change.
 #[derive(Debug)]
-pub(super) enum Wish {
+pub(super) enum LinkChange {
     Put(LinkSpec),
     Promote,
     Order(LinkTask),
     Remove,
 }
 
-impl Wish {
-    /// Applies it to the record that this node knows.
-    pub(super) fn next_record(&self, control: &mut Control<'_>, name: LinkName) -> Result<LinkRecord, Failure> {
-        match self {
-            Wish::Put(spec) => put_link(control, name, spec.clone()),
-            Wish::Promote => promote_link(control, name),
-            Wish::Order(task) => order_link(control, name, *task),
-            Wish::Remove => remove_link(control, name),
+impl LinkChange {
+    /// Applies it to the record that this node knows. `learned` is the version at which the node began to ask the others for that. A later one
+    /// could undo what they have stored since.
+    pub(super) fn next_record(
+        &self,
+        control: &mut Control<'_>,
+        name: LinkName,
+        learned: u64,
+    ) -> Result<LinkRecord, Failure> {
+        let (cluster, catalog) = (&*control.cluster, &*control.catalog);
+        let known = catalog.links().records().get(&name);
+        let mut version = learned.max(known.map_or(0, LinkRecord::changed) + 1);
+        let created = catalog.links().link(&name).map_or(version, |(known, _)| known.created);
+        let link = match self {
+            LinkChange::Put(spec) => Some(put_link(control, &name, spec.clone(), version)?),
+            LinkChange::Promote => {
+                let link = existing_link(catalog, &name)?.1;
+                Some(with_role(link.clone(), promoted(link.role)))
+            }
+            LinkChange::Order(task) => {
+                let (known, link) = existing_link(catalog, &name)?;
+                check_order(control, &name, *task)?;
+                let order = Some(LinkOrder { version, task: *task });
+                // So it loses against every change that it has missed. A repair that undid a promotion would drop the writes since then.
+                version = known.version + 1;
+                Some(Link { order, ..link.clone() })
+            }
+            LinkChange::Remove => existing_link(catalog, &name).map(|_| None)?,
+        };
+        // Otherwise a node that is cut off would take writes as if it were promoted.
+        cluster.check_majority_is_reachable()?;
+        let by = cluster.me();
+        if link.is_none() {
+            leave_source(control, &name)?;
         }
+        Ok(LinkRecord {
+            name,
+            version,
+            by,
+            created,
+            link,
+        })
     }
 }
 
@@ -44,11 +77,11 @@ pub(crate) fn on_link_request(control: &mut Control<'_>, requester: Requester, r
     if let Err(failure) = control.store.readiness(control.cluster) {
         return control.reply(requester, Err(failure));
     }
-    let (name, wish) = match request {
-        LinkRequest::Put(name, spec) => (name, Wish::Put(spec)),
-        LinkRequest::Promote(name) => (name, Wish::Promote),
-        LinkRequest::Order(name, task) => (name, Wish::Order(task)),
-        LinkRequest::Remove(name) => (name, Wish::Remove),
+    let (name, change) = match request {
+        LinkRequest::Put(name, spec) => (name, LinkChange::Put(spec)),
+        LinkRequest::Promote(name) => (name, LinkChange::Promote),
+        LinkRequest::Order(name, task) => (name, LinkChange::Order(task)),
+        LinkRequest::Remove(name) => (name, LinkChange::Remove),
         LinkRequest::Get(name) => {
             let reply = read_link(control, &name);
             return control.reply(requester, reply);
@@ -58,7 +91,7 @@ pub(crate) fn on_link_request(control: &mut Control<'_>, requester: Requester, r
             return control.reply(requester, Ok(Answer::Links(views)));
         }
     };
-    change_link(control, requester, name, wish);
+    change_link(control, requester, name, change);
 }
 
 pub(super) fn read_link(control: &Control<'_>, name: &LinkName) -> Reply {
@@ -74,7 +107,7 @@ fn existing_link<'a>(catalog: &'a Catalog, name: &LinkName) -> Result<(&'a LinkR
         .ok_or_else(|| Failure::NoSuchLink { name: name.to_string() })
 }
 
-fn put_link(control: &mut Control<'_>, name: LinkName, spec: LinkSpec) -> Result<LinkRecord, Failure> {
+fn put_link(control: &Control<'_>, name: &LinkName, spec: LinkSpec, declared: u64) -> Result<Link, Failure> {
     control.cluster.check_all_know_links()?;
     check_not_own_address(control.cluster, &spec.from)?;
     match &spec.covers {
@@ -102,10 +135,10 @@ fn put_link(control: &mut Control<'_>, name: LinkName, spec: LinkSpec) -> Result
         role: LinkRole::Active,
         standby_since: None,
         credentials: spec.credentials,
-        declared: 0,
+        declared,
         order: None,
     };
-    match control.catalog.links().link(&name) {
+    match control.catalog.links().link(name) {
         Some((_, known)) if known.covers != link.covers => {
             let parameter = if known.covers.bucket() == link.covers.bucket() {
                 "source_bucket"
@@ -144,14 +177,8 @@ fn put_link(control: &mut Control<'_>, name: LinkName, spec: LinkSpec) -> Result
         Some(false) => promoted(link.role),
         None => link.role,
     };
-    let earlier = standby_since(control.catalog, &link.covers);
-    next_link_record(control, name, |declared| {
-        link.standby_since = earlier.or(Some(declared));
-        Some(Link {
-            declared,
-            ..with_role(link, role)
-        })
-    })
+    link.standby_since = standby_since(control.catalog, &link.covers).or(Some(declared));
+    Ok(with_role(link, role))
 }
 
 /// See [`Link::standby_since`].
@@ -165,15 +192,9 @@ fn standby_since(catalog: &Catalog, covers: &Covers) -> Option<u64> {
     covering.filter_map(|link| link.standby_since).min()
 }
 
-fn promote_link(control: &mut Control<'_>, name: LinkName) -> Result<LinkRecord, Failure> {
-    let link = existing_link(control.catalog, &name)?.1.clone();
-    let role = promoted(link.role);
-    next_link_record(control, name, |_| Some(with_role(link, role)))
-}
-
-fn order_link(control: &mut Control<'_>, name: LinkName, task: LinkTask) -> Result<LinkRecord, Failure> {
-    let (link, links) = (existing_link(control.catalog, &name)?.1, control.catalog.links());
-    let parts = links.of_buckets().filter(|part| part.name == name);
+fn check_order(control: &Control<'_>, name: &LinkName, task: LinkTask) -> Result<(), Failure> {
+    let links = control.catalog.links();
+    let parts = links.of_buckets().filter(|part| part.name == *name);
     // A link for all buckets also has parts for buckets that are empty on both sides. These lose nothing.
     let is_at_risk = |progress: &&LinkProgress| {
         progress.source.lacks_bucket && (!progress.is_part || progress.checks.difference.is_some())
@@ -183,26 +204,21 @@ fn order_link(control: &mut Control<'_>, name: LinkName, task: LinkTask) -> Resu
         let (parameter, detail) = ("keep", would_empty_bucket(progress));
         return Err(Failure::Invalid { parameter, detail });
     }
-    let link = link.clone();
-    check_links_can(control.cluster, "compare keys")?;
-    next_link_record(control, name, |version| {
-        let order = Some(LinkOrder { version, task });
-        Some(Link { order, ..link })
-    })
+    check_links_can(control.cluster, "compare keys")
 }
 
-fn remove_link(control: &mut Control<'_>, name: LinkName) -> Result<LinkRecord, Failure> {
-    let link = existing_link(control.catalog, &name)?.1.clone();
+/// Asks the source to remove the link's consumers.
+fn leave_source(control: &mut Control<'_>, name: &LinkName) -> Result<(), Failure> {
+    let link = existing_link(control.catalog, name)?.1.clone();
     let receiver = control.cluster.formed()?.id.to_string();
     let leave = match &link.covers {
-        Covers::Bucket { bucket, .. } => SourceRequest::Leave(consumer_name(&receiver, bucket, &name)),
+        Covers::Bucket { bucket, .. } => SourceRequest::Leave(consumer_name(&receiver, bucket, name)),
         Covers::Cluster => SourceRequest::Inventory(Box::new(InventoryRequest {
             receiver,
             link: name.clone(),
             wish: InventoryWish::Leave,
         })),
     };
-    let record = next_link_record(control, name, |_| None)?;
     // Nobody waits for the answers. If none arrives, an operator removes the consumer at the source.
     for address in link.from {
         control.outbox.push(Effect::Call(Box::new(Call {
@@ -212,27 +228,7 @@ fn remove_link(control: &mut Control<'_>, name: LinkName) -> Result<LinkRecord, 
             request: leave.clone(),
         })));
     }
-    Ok(record)
-}
-
-/// Needs a majority. Otherwise a node that is cut off would take writes as if it were promoted. `link` gets the record's version.
-fn next_link_record(
-    control: &mut Control<'_>,
-    name: LinkName,
-    link: impl FnOnce(u64) -> Option<Link>,
-) -> Result<LinkRecord, Failure> {
-    let cluster = &*control.cluster;
-    cluster.check_majority_is_reachable()?;
-    let known = control.catalog.links().records().get(&name).cloned();
-    let version = control.store.next_version(cluster, known.as_ref());
-    let existing = known.filter(|known| known.link.is_some());
-    Ok(LinkRecord {
-        name,
-        version,
-        by: cluster.me(),
-        created: existing.map_or(version, |known| known.created),
-        link: link(version),
-    })
+    Ok(())
 }
 
 /// `ability` is what nodes of protocol 10 lack.
