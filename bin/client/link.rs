@@ -10,7 +10,7 @@ use std::{
 };
 
 use annulus_client::{ALL_BUCKETS, Client, Conflicts, Link as Shown, LinkSettings, LinkState, Page};
-use annulus_coordinator::LINK_CONSUMER_PREFIX;
+use annulus_coordinator::{LINK_CONSUMER_PREFIX, LinkTask};
 use annulus_pem::{Files, Wanted, encode_certificate};
 
 use self::{repair::Repair, switch::Switch};
@@ -113,7 +113,7 @@ impl Link {
             Self::Repair(repair) => repair.run().await,
             Self::Verify { name, target } => {
                 let client = target.client()?;
-                let link = finish(&client, client.verify_link(&name).await?, None).await?;
+                let link = finish(&client, LinkTask::Verify, client.verify_link(&name).await?, None).await?;
                 repair::report(&link, &target)
             }
             Self::List { target } => match target.client()?.links().await? {
@@ -369,11 +369,11 @@ async fn watch(client: &Client, mut link: Shown, within: Duration, is_enough: im
 }
 
 /// Waits until a link has finished what it was told to do. Gives up if it gets no further, or at `end`.
-async fn finish(client: &Client, mut link: Shown, end: Option<Instant>) -> Result<Shown, Failure> {
-    let (task, mut moved_at) = (link.checking.clone(), Instant::now());
-    while link.checking.is_some() {
+async fn finish(client: &Client, task: LinkTask, mut link: Shown, end: Option<Instant>) -> Result<Shown, Failure> {
+    let mut moved_at = Instant::now();
+    while let Some(checking) = &link.checking {
         let (name, now) = (&link.name, Instant::now());
-        if link.checking != task {
+        if checking != task.as_str() {
             return Err(Failure::new(format!(
                 "link {name} was told to do something else meanwhile"
             )));

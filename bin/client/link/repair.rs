@@ -5,6 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 use annulus_client::{
     ALL_BUCKETS, AccountSettings, Client, Condition, JsonKey, Keep, Link, LinkSettings, May, Right, Verified,
 };
+use annulus_coordinator::LinkTask;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
@@ -81,7 +82,13 @@ impl Repair {
                 "this bucket keeps what it has; repeat the command when the cause is gone, or {otherwise}"
             ))
         })?;
-        until_interrupted(finish(client, client.verify_link(&self.name).await?, None)).await
+        until_interrupted(finish(
+            client,
+            LinkTask::Verify,
+            client.verify_link(&self.name).await?,
+            None,
+        ))
+        .await
     }
 
     /// It is the same each time, so that a repeated command clears up after one that was killed.
@@ -92,7 +99,11 @@ impl Repair {
 
     /// Lets the link resolve the differences. If it cannot do so now, it must not do so later, when the source may have another state.
     async fn resolve(&self, client: &Client, keep: Keep) -> Result<Link, Failure> {
-        let repair = async || finish(client, client.repair_link(&self.name, keep).await?, None).await;
+        let task = LinkTask::Repair(match keep {
+            Keep::Source => annulus_causality::Keep::Source,
+            Keep::Both => annulus_causality::Keep::Both,
+        });
+        let repair = async || finish(client, task, client.repair_link(&self.name, keep).await?, None).await;
         let begun = Instant::now();
         let mut repaired = until_interrupted(repair()).await;
         // A link ends a repair if it learns that its source was restored. So soon, that was before this command.
@@ -200,7 +211,7 @@ async fn drain(source: &Source, name: &str) -> Result<(), Failure> {
                 let link = watch(client, client.link(name).await?, ACCOUNT_LIFETIME, |_| false).await;
                 working(link).map_err(Failure::new)
             }
-            link => finish(client, link?, None).await,
+            link => finish(client, LinkTask::Drain, link?, None).await,
         }
     };
     let Err(failure) = until_interrupted(drained).await else {

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use annulus_client::{ALL_BUCKETS, Client, Link, LinkSettings, LinkState, Page};
+use annulus_coordinator::LinkTask;
 
 use super::{
     FIRST_ANSWER, PATIENCE, POLL, check_complete, finish, repair, say_who_takes_writes,
@@ -47,7 +48,15 @@ impl Switch {
         let drained = async {
             source.wait_until_settled(end).await?;
             // A strong bucket may have been declared since the verification.
-            check_complete(&finish(&client, client.drain_link(&self.name).await?, Some(end)).await?)
+            check_complete(
+                &finish(
+                    &client,
+                    LinkTask::Drain,
+                    client.drain_link(&self.name).await?,
+                    Some(end),
+                )
+                .await?,
+            )
         };
         drained.await.map_err(|failure| failure.and(&meanwhile))?;
         // Another switch may run at the same time. Of two that both promote, at least one sees that afterwards.
@@ -107,7 +116,7 @@ impl Switch {
             check_complete(link).map_err(|failure| failure.and(WITH_STRONG_BUCKETS))?;
         }
         check_can_hand_over(&source).await?;
-        let link = finish(client, client.verify_link(&link.name).await?, None).await?;
+        let link = finish(client, LinkTask::Verify, client.verify_link(&link.name).await?, None).await?;
         self.say(repair::equal(&link)?);
         check_complete(&link).map_err(|failure| failure.and(WITH_STRONG_BUCKETS))?;
         // That may have taken a long time.
