@@ -123,7 +123,7 @@ pub struct Link {
 /// Something that an operator has told a link to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LinkOrder {
-    /// When it was given, as a hybrid logical time like the versions of records.
+    /// The version of the link's record that has given the order.
     pub version: u64,
     /// What to do.
     pub task: LinkTask,

@@ -8,6 +8,7 @@ mod buckets;
 mod consumers;
 mod eras;
 mod holds;
+mod link_records;
 mod link_reports;
 pub(crate) mod link_state;
 mod links;

@@ -14,12 +14,12 @@ pub const CHECKS_SINCE: u16 = 11;
 /// The first protocol version that knows links for all buckets.
 pub const CLUSTER_LINKS_SINCE: u16 = 11;
 
-/// The declaration of a link. If nodes have different ones, the greatest [rank](LinkRecord::rank) wins.
+/// The declaration of a link. If nodes have different ones, the greatest (`version`, `by`) wins, unless it is based on an outdated one (ADR 35).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkRecord {
     /// The link's name.
     pub name: LinkName,
-    /// The hybrid logical time of the last change, as `millis << 16 | logical`. An order only adds one.
+    /// The hybrid logical time of the last change, as `millis << 16 | logical`.
     pub version: u64,
     /// The node that received that change.
     pub by: NodeId,
@@ -27,20 +27,6 @@ pub struct LinkRecord {
     pub created: u64,
     /// `None` if the link was removed.
     pub link: Option<Link>,
-}
-
-impl LinkRecord {
-    /// The hybrid logical time of the last change, including orders.
-    pub fn changed(&self) -> u64 {
-        let order = self.link.as_ref().and_then(|link| link.order);
-        order.map_or(0, |order| order.version).max(self.version)
-    }
-
-    /// Its place among the records of its name. A removal outranks every change of that link, because the operator may have emptied the
-    /// source since. A link that was added later outranks both.
-    pub fn rank(&self) -> impl Ord + use<> {
-        (self.created, self.link.is_none(), self.version, self.by)
-    }
 }
 
 /// Where a link goes on.

@@ -1,4 +1,4 @@
-//! Links to other clusters, and how far each has come. For each name, the record with the greatest [rank](LinkRecord::rank) applies.
+//! Links to other clusters, and how far each has come.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -7,75 +7,12 @@ use std::sync::Arc;
 use annulus_causality::{Instant, Origin, Reach};
 use annulus_coordinator::{Covers, Failure, Link, LinkName, LinkRole, LinkTimes};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{ClusterProgress, LINKS_SINCE, LinkProgress, LinkRecord, Message};
+use annulus_protocol::{ClusterProgress, LinkProgress, LinkRecord};
 use annulus_ring::{Bucket, NodeId};
 
 use crate::catalog::link_reports::{LinkReports, is_of_live_link};
-use crate::catalog::{Catalog, Kind, Record, Table};
-use crate::stored::{Decode, Lookup, Named, OpenError, encoded_all, read_all};
-
-// Links are stored twice. The name without a number has only what protocol 10 knows, so that a node can go back to that version. `LINKS_11` is
-// loaded first, because the first of two records with the same version counts.
-const LINKS_11: &str = "links-11";
-
-impl Record for LinkRecord {
-    type Name = LinkName;
-
-    const KIND: Kind = Kind::Links;
-    const TABLE: fn(&mut Catalog) -> &mut Table<Self> = |catalog| &mut catalog.links.records;
-    const STORED_AS: &'static str = "links";
-    const ENCODE: fn(&Self, &mut Vec<u8>) = |record, out| record.encode_as(LINKS_SINCE, out);
-    const DECODE: Decode<Self> = Self::decode;
-    const MESSAGE: fn(Vec<Self>) -> Message = Message::Links;
-    const DECLARE: fn(u64, Self) -> Message = |request, record| Message::DeclareLink {
-        request,
-        record: Box::new(record),
-    };
-    const SINCE: Option<u16> = Some(LINKS_SINCE);
-
-    fn name(&self) -> LinkName {
-        self.name.clone()
-    }
-
-    fn version(&self) -> (u64, NodeId) {
-        (self.version, self.by)
-    }
-
-    fn is_removed(&self) -> bool {
-        self.link.is_none()
-    }
-
-    fn max_removed(&self) -> usize {
-        1024
-    }
-
-    /// Nodes of protocol 10 compare only versions, so a removal that wins gets the greater one.
-    fn join(&self, other: Self) -> Option<Self> {
-        let (mut winner, loser) = if other.rank() > self.rank() {
-            (other, self)
-        } else {
-            (self.clone(), &other)
-        };
-        if winner.is_removed() && !loser.is_removed() && loser.version() > winner.version() {
-            winner.version = loser.version + 1;
-        }
-        (winner.rank() != self.rank()).then_some(winner)
-    }
-
-    fn corrects(&self, declared: &Self) -> bool {
-        self.rank() > declared.rank()
-    }
-
-    fn store(table: &Table<Self>) -> Vec<Named> {
-        let whole = encoded_all(table.iter(), Self::encode);
-        vec![(LINKS_11, whole), (Self::STORED_AS, table.encoded())]
-    }
-
-    fn load(get: Lookup<'_>) -> Result<Vec<Self>, OpenError> {
-        let read = |name| read_all(get, name, Self::DECODE);
-        Ok([read(LINKS_11)?, read(Self::STORED_AS)?].concat())
-    }
-}
+use crate::catalog::{Catalog, Table};
+use crate::stored::{Lookup, Named, OpenError};
 
 /// A link as it concerns one bucket. That of a link for all buckets is called a *part*.
 #[derive(Clone, Debug)]
@@ -143,7 +80,7 @@ impl ClusterLink {
 
 #[derive(Debug, Default)]
 pub(crate) struct KnownLinks {
-    records: Table<LinkRecord>,
+    pub(super) records: Table<LinkRecord>,
     reports: LinkReports,
     /// Derived from both.
     by_bucket: BTreeMap<Bucket, Vec<BucketLink>>,
@@ -211,7 +148,7 @@ impl KnownLinks {
 
     /// The version of the last change of any link.
     pub(crate) fn version(&self) -> u64 {
-        self.records.iter().map(LinkRecord::changed).max().unwrap_or(0)
+        self.records.iter().map(|record| record.version).max().unwrap_or(0)
     }
 
     pub(crate) fn has_had_any(&self) -> bool {

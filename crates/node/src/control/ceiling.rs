@@ -5,7 +5,7 @@
 //! could send the limit itself, and the cluster could never change that thing again.
 
 use annulus_membership::{Hello, HelloError};
-use annulus_protocol::{BallotStep, LinkRecord, Message};
+use annulus_protocol::{BallotStep, Message};
 use annulus_ring::NodeId;
 
 use crate::catalog::Record;
@@ -59,12 +59,12 @@ fn highest_number(message: &Message) -> u64 {
         Message::Buckets(records) => highest_version(records),
         Message::Consumers(records) => highest_version(records),
         Message::Access(records) => highest_version(records),
-        Message::Links(records) => records.iter().map(LinkRecord::changed).max(),
+        Message::Links(records) => highest_version(records),
         Message::Declare { record, .. } => Some(record.version),
         Message::Hold { rank: Some(rank), .. } | Message::StillHeld { rank, .. } => Some(rank.version.max(rank.placed)),
         Message::DeclareConsumer { record, .. } => Some(record.version),
         Message::DeclareAccess { record, .. } => Some(record.version().0),
-        Message::DeclareLink { record, .. } => Some(record.changed()),
+        Message::DeclareLink { record, .. } => Some(record.version),
         Message::LinkProgress(reports) => reports.iter().map(|report| report.version).max(),
         Message::ClusterProgress { report, .. } => Some(report.version),
         Message::ClockHashes { durable, synced, .. } => Some(durable.incarnation.max(durable.batch).max(*synced)),

@@ -177,6 +177,36 @@ fn a_change_that_has_waited_for_a_silent_node_does_not_undo_a_later_promotion() 
     assert_eq!(views(&mut world).map(|view| view.unwrap().is_standby), [false; 3]);
 }
 
+/// `link switch` would take the missing drain for a finished one.
+#[test]
+fn an_order_beats_earlier_addresses_that_its_node_has_not_heard_of() {
+    let mut world = standby();
+    keep_apart(&mut world, "n3", "n1");
+    world.ask(id("n1"), put(Covers::Cluster, "http://a", None)).unwrap();
+    world.advance(SECOND);
+    world.ask(id("n3"), verify()).unwrap();
+    world.watch.deaf.clear();
+    world.advance(5 * SECOND);
+    assert_eq!(
+        views(&mut world).map(|view| view.unwrap().task),
+        [Some(LinkTask::Verify); 3]
+    );
+}
+
+#[test]
+fn a_node_that_has_missed_the_end_of_a_drill_does_not_promote_the_standby_again() {
+    let mut world = standby();
+    world.ask(id("n1"), ask(LinkRequest::Promote)).unwrap();
+    world.kill(id("n3"));
+    world.advance(SECOND);
+    for request in [put(Covers::Cluster, "http://a", Some(true)), verify()] {
+        world.ask(id("n1"), request).unwrap();
+    }
+    world.start(id("n3"));
+    world.advance(5 * SECOND);
+    assert_eq!(views(&mut world).map(|view| view.unwrap().is_standby), [true; 3]);
+}
+
 #[test]
 fn changes_at_the_same_time_all_take_effect() {
     let requests = [

@@ -81,7 +81,7 @@ enum OwnBuckets {
 
 impl ClusterRunner {
     pub(super) fn start(cluster: &Cluster, catalog: &Catalog, link: ClusterLink) -> ClusterRunner {
-        let until = cluster.now() + takeover_pause(cluster, &link, link.version);
+        let until = cluster.now() + takeover_pause(cluster, link.version);
         ClusterRunner {
             progress: ClusterProgress {
                 created: link.created,

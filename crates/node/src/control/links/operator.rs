@@ -39,7 +39,7 @@ impl LinkChange {
     ) -> Result<LinkRecord, Failure> {
         let (cluster, catalog) = (&*control.cluster, &*control.catalog);
         let known = catalog.links().records().get(&name);
-        let mut version = learned.max(known.map_or(0, LinkRecord::changed) + 1);
+        let version = learned.max(known.map_or(0, |known| known.version) + 1);
         let created = catalog.links().link(&name).map_or(version, |(known, _)| known.created);
         let link = match self {
             LinkChange::Put(spec) => Some(put_link(control, &name, spec.clone(), version)?),
@@ -51,9 +51,16 @@ impl LinkChange {
                 let (known, link) = existing_link(catalog, &name)?;
                 check_order(control, &name, *task)?;
                 let order = Some(LinkOrder { version, task: *task });
-                // So it loses against every change that it has missed. A repair that undid a promotion would drop the writes since then.
-                version = known.version + 1;
-                Some(Link { order, ..link.clone() })
+                // A node of protocol 10 has left no other trace of when it declared the link.
+                let standby_since = link.standby_since.or(Some(known.version));
+                Some(with_role(
+                    Link {
+                        order,
+                        standby_since,
+                        ..link.clone()
+                    },
+                    link.role,
+                ))
             }
             LinkChange::Remove => existing_link(catalog, &name).map(|_| None)?,
         };

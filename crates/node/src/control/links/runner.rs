@@ -142,7 +142,7 @@ impl Runner {
             (progress.access_hash, progress.error, progress.is_copying) = (access_hash(&link), None, true);
         }
         let pause = if is_taking_over {
-            takeover_pause(cluster, &link, link.version)
+            takeover_pause(cluster, link.version)
         } else {
             Duration::ZERO
         };

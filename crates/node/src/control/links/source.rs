@@ -24,9 +24,8 @@ pub(super) fn pause_after(link: &Link, failures: u32) -> Duration {
 }
 
 /// How long a node waits before it runs a link that another one may have run. `version` is that of the link's record.
-pub(super) fn takeover_pause(cluster: &Cluster, link: &Link, version: u64) -> Duration {
-    let changed = link.order.map_or(0, |order| order.version).max(version);
-    let is_new = wall_ms_of(changed) >= cluster.wall_millis().saturating_sub(1000);
+pub(super) fn takeover_pause(cluster: &Cluster, version: u64) -> Duration {
+    let is_new = wall_ms_of(version) >= cluster.wall_millis().saturating_sub(1000);
     if is_new { Duration::ZERO } else { TAKEOVER }
 }
 
