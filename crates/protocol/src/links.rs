@@ -14,7 +14,7 @@ pub const CHECKS_SINCE: u16 = 11;
 /// The first protocol version that knows links for all buckets.
 pub const CLUSTER_LINKS_SINCE: u16 = 11;
 
-/// The declaration of a link. If nodes have different ones, the greatest (`version`, `by`) wins, unless it is based on an outdated one (ADR 35).
+/// The declaration of a link. If nodes have different ones, the greatest [rank](LinkRecord::rank) wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkRecord {
     /// The link's name.
@@ -27,6 +27,27 @@ pub struct LinkRecord {
     pub created: u64,
     /// `None` if the link was removed.
     pub link: Option<Link>,
+}
+
+impl LinkRecord {
+    /// See [`Link::role_since`]. If that is unknown, the last change counts.
+    pub fn role_since(&self) -> u64 {
+        let known = self.link.as_ref().map(|link| link.role_since);
+        known.filter(|since| *since > 0).unwrap_or(self.version)
+    }
+
+    /// Its place among the records of its name. A change loses if its node has missed a new link, a removal, or a change of the role.
+    ///
+    /// The operator may have emptied the source since a removal, and a repair would drop the writes since a promotion.
+    pub fn rank(&self) -> impl Ord + use<> {
+        (
+            self.created,
+            self.link.is_none(),
+            self.role_since(),
+            self.version,
+            self.by,
+        )
+    }
 }
 
 /// Where a link goes on.

@@ -1,9 +1,6 @@
-//! Stores the records of links, and decides which one of a name applies.
-//!
-//! **The rule.** The later record wins, unless its node [has missed](has_missed) a change that protects data. That change then gets a still
-//! later version, so that nodes of protocol 10 agree.
+//! Stores the records of links, and joins those of one name by their [rank](LinkRecord::rank).
 
-use annulus_coordinator::{LinkName, LinkRole};
+use annulus_coordinator::LinkName;
 use annulus_protocol::{LINKS_SINCE, LinkRecord, Message};
 use annulus_ring::NodeId;
 
@@ -46,20 +43,25 @@ impl Record for LinkRecord {
     }
 
     fn join(&self, other: Self) -> Option<Self> {
-        let is_later = other.version() > self.version();
-        let (earlier, later) = if is_later { (self, &other) } else { (&other, self) };
-        if has_missed(later, earlier) {
-            let version = later.version + 1;
+        // One of them may lack what protocol 10 does not know.
+        if (other.created, other.version()) == (self.created, self.version()) {
+            return None;
+        }
+        let wins = other.rank() > self.rank();
+        let (winner, loser) = if wins { (&other, self) } else { (self, &other) };
+        // Nodes of protocol 10 compare only versions. Other records keep theirs, or they could overtake their successors.
+        if winner.version() < loser.version() && winner.link.as_ref().is_none_or(|link| link.role_since == 0) {
+            let version = loser.version + 1;
             return Some(LinkRecord {
                 version,
-                ..earlier.clone()
+                ..winner.clone()
             });
         }
-        is_later.then_some(other)
+        wins.then_some(other)
     }
 
     fn corrects(&self, declared: &Self) -> bool {
-        self.version() > declared.version()
+        self.rank() > declared.rank()
     }
 
     fn store(table: &Table<Self>) -> Vec<Named> {
@@ -70,24 +72,5 @@ impl Record for LinkRecord {
     fn load(get: Lookup<'_>) -> Result<Vec<Self>, OpenError> {
         let read = |name| read_all(get, name, Self::DECODE);
         Ok([read(LINKS_11)?, read(Self::STORED_AS)?].concat())
-    }
-}
-
-/// Whether `later` would undo a removal, a new link, or the promotion of a standby with an order. The operator may have emptied the source
-/// since a removal, and a repair would drop the writes since a promotion.
-fn has_missed(later: &LinkRecord, earlier: &LinkRecord) -> bool {
-    if later.created != earlier.created {
-        return later.created < earlier.created;
-    }
-    match (&earlier.link, &later.link) {
-        (_, None) => false,
-        (None, Some(_)) => true,
-        (Some(before), Some(link)) => {
-            let declared = link.declared.max(link.standby_since.unwrap_or(0));
-            (before.role, link.role) == (LinkRole::Promoted, LinkRole::Standby)
-                && link
-                    .order
-                    .is_some_and(|order| order.version.min(declared) < earlier.version)
-        }
     }
 }

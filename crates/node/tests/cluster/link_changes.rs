@@ -152,7 +152,9 @@ fn a_promotion_beats_a_later_repair_whose_node_has_not_heard_of_it() {
     world.ask(id("n1"), ask(LinkRequest::Promote)).unwrap();
     world.advance(SECOND);
     let repair = ask(|name| LinkRequest::Order(name, LinkTask::Repair(Keep::Source)));
-    world.ask(id("n3"), repair).unwrap();
+    for request in [put(Covers::Cluster, "http://a", Some(true)), repair] {
+        world.ask(id("n3"), request).unwrap();
+    }
     world.watch.deaf.clear();
     world.advance(5 * SECOND);
     let links = views(&mut world).map(Option::unwrap);
@@ -160,7 +162,7 @@ fn a_promotion_beats_a_later_repair_whose_node_has_not_heard_of_it() {
 }
 
 #[test]
-fn a_change_that_has_waited_for_a_silent_node_does_not_undo_a_later_promotion() {
+fn a_change_that_has_waited_for_a_silent_node_does_not_undo_a_later_one() {
     let mut world = World::formed(5);
     world
         .ask(id("n1"), put(Covers::Cluster, "http://a", Some(true)))
@@ -170,11 +172,11 @@ fn a_change_that_has_waited_for_a_silent_node_does_not_undo_a_later_promotion() 
     world.send(id("n3"), put(Covers::Cluster, "http://b", None));
     world.advance(SECOND);
     world.watch.deaf.retain(|(node, _)| *node != id("n2"));
-    world.ask(id("n1"), ask(LinkRequest::Promote)).unwrap();
+    world.ask(id("n1"), put(Covers::Cluster, "http://c", None)).unwrap();
     world.advance(15 * SECOND);
     world.watch.deaf.clear();
     world.advance(5 * SECOND);
-    assert_eq!(views(&mut world).map(|view| view.unwrap().is_standby), [false; 3]);
+    assert_eq!(views(&mut world).map(|view| view.unwrap().from), [["http://c"]; 3]);
 }
 
 /// `link switch` would take the missing drain for a finished one.
@@ -194,15 +196,16 @@ fn an_order_beats_earlier_addresses_that_its_node_has_not_heard_of() {
 }
 
 #[test]
-fn a_node_that_has_missed_the_end_of_a_drill_does_not_promote_the_standby_again() {
+fn an_order_whose_node_has_missed_the_end_of_a_drill_does_not_promote_the_standby_again() {
     let mut world = standby();
     world.ask(id("n1"), ask(LinkRequest::Promote)).unwrap();
-    world.kill(id("n3"));
+    keep_apart(&mut world, "n3", "n1");
+    world
+        .ask(id("n1"), put(Covers::Cluster, "http://a", Some(true)))
+        .unwrap();
     world.advance(SECOND);
-    for request in [put(Covers::Cluster, "http://a", Some(true)), verify()] {
-        world.ask(id("n1"), request).unwrap();
-    }
-    world.start(id("n3"));
+    world.ask(id("n3"), verify()).unwrap();
+    world.watch.deaf.clear();
     world.advance(5 * SECOND);
     assert_eq!(views(&mut world).map(|view| view.unwrap().is_standby), [true; 3]);
 }

@@ -197,7 +197,8 @@ wire_struct!(Link {
     order since 11,
     accounts since 11,
     standby_since since 11,
-    trusts_imports since 11
+    trusts_imports since 11,
+    role_since since 11
 });
 wire_struct!(LinkRecord {
     name,

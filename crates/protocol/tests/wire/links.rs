@@ -48,6 +48,7 @@ fn record() -> LinkRecord {
             accounts: false,
             trusts_imports: false,
             role: LinkRole::Standby,
+            role_since: 9,
             standby_since: Some(8),
             credentials: SourceCredentials {
                 token: Some("token".to_owned()),
@@ -270,6 +271,7 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
         accounts: false,
         trusts_imports: false,
         role,
+        role_since: 0,
         standby_since: None,
         credentials: SourceCredentials { token, authority },
         declared: 0,

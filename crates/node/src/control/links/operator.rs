@@ -40,30 +40,29 @@ impl LinkChange {
         let (cluster, catalog) = (&*control.cluster, &*control.catalog);
         let known = catalog.links().records().get(&name);
         let version = learned.max(known.map_or(0, |known| known.version) + 1);
-        let created = catalog.links().link(&name).map_or(version, |(known, _)| known.created);
-        let link = match self {
+        let existing = catalog.links().link(&name);
+        let created = existing.map_or(version, |(known, _)| known.created);
+        let mut link = match self {
             LinkChange::Put(spec) => Some(put_link(control, &name, spec.clone(), version)?),
             LinkChange::Promote => {
                 let link = existing_link(catalog, &name)?.1;
                 Some(with_role(link.clone(), promoted(link.role)))
             }
             LinkChange::Order(task) => {
-                let (known, link) = existing_link(catalog, &name)?;
+                let link = existing_link(catalog, &name)?.1.clone();
                 check_order(control, &name, *task)?;
                 let order = Some(LinkOrder { version, task: *task });
-                // A node of protocol 10 has left no other trace of when it declared the link.
-                let standby_since = link.standby_since.or(Some(known.version));
-                Some(with_role(
-                    Link {
-                        order,
-                        standby_since,
-                        ..link.clone()
-                    },
-                    link.role,
-                ))
+                Some(Link { order, ..link })
             }
             LinkChange::Remove => existing_link(catalog, &name).map(|_| None)?,
         };
+        if let Some(link) = &mut link {
+            link.role_since = match existing {
+                _ if !cluster.all_nodes_support_checks() => 0,
+                Some((known, before)) if before.role == link.role => known.role_since(),
+                _ => version,
+            };
+        }
         // Otherwise a node that is cut off would take writes as if it were promoted.
         cluster.check_majority_is_reachable()?;
         let by = cluster.me();
@@ -140,6 +139,7 @@ fn put_link(control: &Control<'_>, name: &LinkName, spec: LinkSpec, declared: u6
         accounts: spec.accounts.unwrap_or(false),
         trusts_imports: spec.trusts_imports.unwrap_or(false),
         role: LinkRole::Active,
+        role_since: 0,
         standby_since: None,
         credentials: spec.credentials,
         declared,
