@@ -43,14 +43,13 @@ impl Record for LinkRecord {
     }
 
     fn join(&self, other: Self) -> Option<Self> {
-        // One of them may lack what protocol 10 does not know.
         if (other.created, other.version()) == (self.created, self.version()) {
-            return None;
+            return (is_of_protocol_10(self) && !is_of_protocol_10(&other)).then_some(other);
         }
         let wins = other.rank() > self.rank();
         let (winner, loser) = if wins { (&other, self) } else { (self, &other) };
         // Nodes of protocol 10 compare only versions. Other records keep theirs, or they could overtake their successors.
-        if winner.version() < loser.version() && winner.link.as_ref().is_none_or(|link| link.role_since == 0) {
+        if winner.version() < loser.version() && is_of_protocol_10(winner) {
             let version = loser.version + 1;
             return Some(LinkRecord {
                 version,
@@ -72,5 +71,57 @@ impl Record for LinkRecord {
     fn load(get: Lookup<'_>) -> Result<Vec<Self>, OpenError> {
         let read = |name| read_all(get, name, Self::DECODE);
         Ok([read(LINKS_11)?, read(Self::STORED_AS)?].concat())
+    }
+}
+
+/// Whether a node of protocol 10 would give the record the same rank. If it has passed through one, it may have had another.
+fn is_of_protocol_10(record: &LinkRecord) -> bool {
+    record.link.as_ref().is_none_or(|link| link.role_since == 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use annulus_coordinator::{Covers, Link, LinkRole, SourceCredentials};
+
+    use super::*;
+
+    fn record(created: u64, role_since: u64, version: u64) -> LinkRecord {
+        let link = Link {
+            from: Vec::new(),
+            covers: Covers::Cluster,
+            accounts: false,
+            trusts_imports: false,
+            role: LinkRole::Standby,
+            role_since,
+            standby_since: None,
+            credentials: SourceCredentials::default(),
+            declared: created,
+            order: None,
+        };
+        LinkRecord {
+            name: LinkName::parse("east").expect("a valid name"),
+            version,
+            by: NodeId(1),
+            created,
+            link: Some(link),
+        }
+    }
+
+    /// The result must not depend on which one a node has first.
+    fn joined(one: &LinkRecord, other: &LinkRecord) -> LinkRecord {
+        let join = |known: &LinkRecord, new: &LinkRecord| known.join(new.clone()).unwrap_or_else(|| known.clone());
+        assert_eq!(join(one, other), join(other, one));
+        join(one, other)
+    }
+
+    #[test]
+    fn a_whole_record_replaces_the_copy_from_an_old_node() {
+        assert_eq!(joined(&record(1, 5, 10), &record(1, 0, 10)), record(1, 5, 10));
+    }
+
+    #[test]
+    fn only_a_winner_for_old_nodes_gets_the_greater_version() {
+        assert_eq!(joined(&record(15, 0, 15), &record(1, 0, 20)), record(15, 0, 21));
+        assert_eq!(joined(&record(15, 15, 15), &record(1, 1, 20)), record(15, 15, 15));
     }
 }

@@ -57,8 +57,11 @@ impl LinkChange {
             LinkChange::Remove => existing_link(catalog, &name).map(|_| None)?,
         };
         if let Some(link) = &mut link {
+            let was_known = existing.is_some_and(|(_, before)| before.role_since > 0);
+            let is_kept =
+                cluster.all_nodes_surely_support_checks() || (was_known && cluster.all_nodes_support_checks());
             link.role_since = match existing {
-                _ if !cluster.all_nodes_support_checks() => 0,
+                _ if !is_kept => 0,
                 Some((known, before)) if before.role == link.role => known.role_since(),
                 _ => version,
             };
