@@ -109,7 +109,7 @@ pub struct Link {
     pub trusts_imports: bool,
     /// Whether clients may write.
     pub role: LinkRole,
-    /// The version of the record that has given it its role. 0 until it changes while all nodes are known to speak protocol 11, because older ones drop this.
+    /// The version at which the link got its role. Nodes of protocol 10 drop this field, so it is 0 while the cluster may have one.
     pub role_since: u64,
     /// For a standby: the version since which its buckets have refused writes without a break, by this link or earlier ones. `None` if a node
     /// of protocol 10 has declared it.

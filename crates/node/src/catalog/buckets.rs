@@ -210,7 +210,7 @@ impl Catalog {
         self.buckets().get(bucket).map_or(0, |record| record.version)
     }
 
-    /// The same with its node. Only both tell one declaration from another.
+    /// The version of a bucket's declaration, and the node that has made it. Two nodes can choose the same version.
     pub(crate) fn declared_by(&self, bucket: &Bucket) -> (u64, NodeId) {
         self.buckets().get(bucket).map_or((0, NodeId(0)), Record::version)
     }

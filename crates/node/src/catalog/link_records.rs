@@ -48,7 +48,8 @@ impl Record for LinkRecord {
         }
         let wins = other.rank() > self.rank();
         let (winner, loser) = if wins { (&other, self) } else { (self, &other) };
-        // Nodes of protocol 10 compare only versions. Other records keep theirs, or they could overtake their successors.
+        // Nodes of protocol 10 compare only versions, so a winner that is meant for them needs the greater one. Any other winner keeps its
+        // version. With a greater one, it could beat a later change of the same link.
         if winner.version() < loser.version() && is_of_protocol_10(winner) {
             let version = loser.version + 1;
             return Some(LinkRecord {
@@ -74,7 +75,7 @@ impl Record for LinkRecord {
     }
 }
 
-/// Whether a node of protocol 10 would give the record the same rank. If it has passed through one, it may have had another.
+/// Whether the record has no `role_since`. It is a removal, was made for nodes of protocol 10, or has passed through one.
 fn is_of_protocol_10(record: &LinkRecord) -> bool {
     record.link.as_ref().is_none_or(|link| link.role_since == 0)
 }

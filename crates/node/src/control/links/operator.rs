@@ -29,8 +29,8 @@ pub(super) enum LinkChange {
 }
 
 impl LinkChange {
-    /// Applies it to the record that this node knows. `learned` is the version at which the node began to ask the others for that. A later one
-    /// could undo what they have stored since.
+    /// Applies it to the record that this node knows. `learned` is the time, as a version, at which this node began to ask the others for
+    /// that record. The new record gets this time. With the present time, it could undo what they have stored since.
     pub(super) fn next_record(
         &self,
         control: &mut Control<'_>,
