@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use annulus_coordinator::{Answer, Outcome, Reply};
+use annulus_coordinator::{Answer, Failure, Outcome};
 use annulus_protocol::{BucketRecord, ConsumerRecord};
 use annulus_ring::NodeId;
 
+use crate::cluster::Cluster;
 use crate::control::access::{AccessChange, access_reply};
 use crate::control::bucket::{bucket_view, on_held};
 use crate::control::consumer::consumer_view;
@@ -126,16 +127,27 @@ fn advance_declare(control: &mut Control<'_>, task: Box<Task<DeclareWork>>) {
 }
 
 fn end_declare(control: &mut Control<'_>, task: Task<DeclareWork>) {
-    let reply = declare_reply(control, &task.work);
-    match (task.work.declaring, task.work.declaration) {
-        (Some(declaring), Declaration::Bucket(record)) => on_replicated(control, declaring, &record, reply),
-        (_, Declaration::Link(changing)) => on_link_stored(control, task.requester, *changing, reply.map(drop)),
-        _ => control.reply(task.requester, reply),
-    }
+    let checked = check_enough_stored(control.cluster, &task.work);
+    let (requester, work) = (task.requester, task.work);
+    let reply = match work.declaration {
+        Declaration::Link(changing) => return on_link_stored(control, requester, *changing, checked),
+        Declaration::Bucket(record) => {
+            let reply = checked.map(|()| bucket_answer(control, &record));
+            if let Some(declaring) = work.declaring {
+                return on_replicated(control, declaring, &record, reply);
+            }
+            reply
+        }
+        Declaration::Consumer(record) => checked
+            .map(|()| consumer_view(control.cluster, control.store, &record).map_or(Answer::Dropped, Answer::Consumer)),
+        Declaration::Access(change) => {
+            checked.and_then(|()| access_reply(control.cluster, control.catalog, &change, &work.stored))
+        }
+    };
+    control.reply(requester, reply);
 }
 
-fn declare_reply(control: &Control<'_>, work: &DeclareWork) -> Reply {
-    let cluster = &*control.cluster;
+fn check_enough_stored(cluster: &Cluster, work: &DeclareWork) -> Result<(), Failure> {
     let stored = &work.stored;
     let members = cluster.count_members(|member| stored.contains(&member));
     let (count, required) = match &work.declaration {
@@ -154,23 +166,10 @@ fn declare_reply(control: &Control<'_>, work: &DeclareWork) -> Reply {
     if count < required {
         return Err(cluster.too_few_members(required, count, Outcome::Unknown));
     }
-    let view = match &work.declaration {
-        Declaration::Bucket(record) => {
-            let config = record.config.clone();
-            config.map(|config| {
-                Answer::Bucket(bucket_view(
-                    cluster,
-                    control.catalog,
-                    record.bucket.clone(),
-                    config,
-                    true,
-                ))
-            })
-        }
-        Declaration::Consumer(record) => consumer_view(cluster, control.store, record).map(Answer::Consumer),
-        // `on_link_stored` replies.
-        Declaration::Link(_) => None,
-        Declaration::Access(change) => return access_reply(cluster, control.catalog, change, stored),
-    };
-    Ok(view.unwrap_or(Answer::Dropped))
+    Ok(())
+}
+
+fn bucket_answer(control: &Control<'_>, record: &BucketRecord) -> Answer {
+    let view = |config| bucket_view(control.cluster, control.catalog, record.bucket.clone(), config, true);
+    record.config.clone().map(view).map_or(Answer::Dropped, Answer::Bucket)
 }

@@ -11,7 +11,7 @@ use annulus_ring::NodeId;
 use crate::catalog::Record;
 use crate::control::Control;
 use crate::control::declare::{Declaration, declare};
-use crate::control::links::operator::{LinkChange, read_link};
+use crate::control::links::operator::{LinkChange, leave_source, read_link};
 use crate::requester::Requester;
 use crate::task::timed_out;
 
@@ -96,7 +96,7 @@ pub(super) fn change_link(control: &mut Control<'_>, requester: Requester, name:
 }
 
 /// The known record, or one that every other outranks.
-fn record_to_learn_with(control: &mut Control<'_>, name: LinkName, change: &LinkChange) -> Result<LinkRecord, Failure> {
+fn record_to_learn_with(control: &Control<'_>, name: LinkName, change: &LinkChange) -> Result<LinkRecord, Failure> {
     if let Some(known) = control.catalog.links().records().get(&name) {
         control.cluster.check_majority_is_reachable()?;
         return Ok(known.clone());
@@ -113,26 +113,27 @@ fn record_to_learn_with(control: &mut Control<'_>, name: LinkName, change: &Link
 }
 
 fn apply(control: &mut Control<'_>, requester: Requester, changing: Changing) {
-    let name = changing.record.name.clone();
-    let before = control.catalog.links().link(&name).map(|(_, link)| link.clone());
-    match changing.change.next_record(control, name, changing.sent) {
-        Ok(record) => {
-            let edit = Some(LinkEdit {
-                before,
-                after: record.clone(),
-            });
-            replicate_change(
-                control,
-                requester,
-                Changing {
-                    record,
-                    edit,
-                    ..changing
-                },
-            );
+    match next_edit(control, &changing) {
+        Ok(edit) => {
+            let changing = Changing {
+                record: edit.after.clone(),
+                edit: Some(edit),
+                ..changing
+            };
+            replicate_change(control, requester, changing);
         }
         Err(failure) => control.reply(requester, Err(changing.with_outcome(failure))),
     }
+}
+
+fn next_edit(control: &mut Control<'_>, changing: &Changing) -> Result<LinkEdit, Failure> {
+    let name = &changing.record.name;
+    let before = control.catalog.links().link(name).map(|(_, link)| link.clone());
+    let after = changing.change.next_record(control, name.clone(), changing.sent)?;
+    if after.link.is_none() {
+        leave_source(control, name)?;
+    }
+    Ok(LinkEdit { before, after })
 }
 
 fn replicate_change(control: &mut Control<'_>, requester: Requester, mut changing: Changing) {

@@ -33,7 +33,7 @@ impl LinkChange {
     /// that record. The new record gets this time. With the present time, it could undo what they have stored since.
     pub(super) fn next_record(
         &self,
-        control: &mut Control<'_>,
+        control: &Control<'_>,
         name: LinkName,
         learned: u64,
     ) -> Result<LinkRecord, Failure> {
@@ -57,28 +57,28 @@ impl LinkChange {
             LinkChange::Remove => existing_link(catalog, &name).map(|_| None)?,
         };
         if let Some(link) = &mut link {
-            let was_known = existing.is_some_and(|(_, before)| before.role_since > 0);
-            let is_kept =
-                cluster.all_nodes_surely_support_checks() || (was_known && cluster.all_nodes_support_checks());
-            link.role_since = match existing {
-                _ if !is_kept => 0,
-                Some((known, before)) if before.role == link.role => known.role_since(),
-                _ => version,
-            };
+            link.role_since = role_since(cluster, existing, link.role, version);
         }
         // Otherwise a node that is cut off would take writes as if it were promoted.
         cluster.check_majority_is_reachable()?;
-        let by = cluster.me();
-        if link.is_none() {
-            leave_source(control, &name)?;
-        }
         Ok(LinkRecord {
             name,
             version,
-            by,
+            by: cluster.me(),
             created,
             link,
         })
+    }
+}
+
+/// See [`Link::role_since`]. It is 0 while a node of protocol 10 may get the record, because that would drop it.
+fn role_since(cluster: &Cluster, existing: Option<(&LinkRecord, &Link)>, role: LinkRole, version: u64) -> u64 {
+    let was_known = existing.is_some_and(|(_, before)| before.role_since > 0);
+    let is_kept = cluster.all_nodes_are_known_to_be_upgraded() || (was_known && cluster.all_nodes_support_checks());
+    match existing {
+        _ if !is_kept => 0,
+        Some((known, before)) if before.role == role => known.role_since(),
+        _ => version,
     }
 }
 
@@ -218,7 +218,7 @@ fn check_order(control: &Control<'_>, name: &LinkName, task: LinkTask) -> Result
 }
 
 /// Asks the source to remove the link's consumers.
-fn leave_source(control: &mut Control<'_>, name: &LinkName) -> Result<(), Failure> {
+pub(super) fn leave_source(control: &mut Control<'_>, name: &LinkName) -> Result<(), Failure> {
     let link = existing_link(control.catalog, name)?.1.clone();
     let receiver = control.cluster.formed()?.id.to_string();
     let leave = match &link.covers {
