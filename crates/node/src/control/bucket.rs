@@ -143,7 +143,12 @@ fn start_declare(
     }
     let gets_other_placement = changes_placement(cluster, control.catalog, &bucket, config.as_ref());
     let known = control.catalog.buckets().get(&bucket).cloned();
-    let version = control.store.next_version(control.cluster, known.as_ref());
+    // A check asks the nodes again, and its holds need a version that no earlier attempt had.
+    let learned = declaring.as_ref().and_then(|declaring| declaring.sent);
+    let version = match learned.filter(|_| check.is_none()) {
+        Some(learned) => learned.max(known.as_ref().map_or(0, |known| known.version) + 1),
+        None => control.store.next_version(control.cluster, known.as_ref()),
+    };
     let said = declaring.as_ref().and_then(Declaring::lacks_keys);
     let record = BucketRecord {
         lacks_keys: config

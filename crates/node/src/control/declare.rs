@@ -76,8 +76,11 @@ pub(super) fn declare_for(
     control: &mut Control<'_>,
     requester: Requester,
     declaration: Declaration,
-    declaring: Option<Declaring>,
+    mut declaring: Option<Declaring>,
 ) {
+    if let Some(declaring) = &mut declaring {
+        declaring.sent = Some(control.store.version_after(control.cluster, 0));
+    }
     let work = DeclareWork::new(declaration, control.cluster.majority_to_declare(), declaring);
     let id = control.begin_task(requester, "declare");
     let task = Task::new(

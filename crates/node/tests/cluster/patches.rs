@@ -195,3 +195,23 @@ fn levels_that_are_the_default_follow_it_when_a_bucket_gets_regions() {
     let config = config_in(world.ask(node, patch(|patch| patch.regions = regions)));
     assert_eq!((config.r, config.w), (Level::LocalQuorum, Level::All));
 }
+
+#[test]
+fn a_patch_that_has_waited_for_a_silent_node_does_not_undo_a_later_one() {
+    let mut world = World::formed(5);
+    let set_ttl = |ttl| patch(|patch| patch.ttl = ttl);
+    world.ask(id("n1"), set_ttl(Patch::Set(MINUTE))).unwrap();
+    world.cut(id("n3"), id("n1"));
+    world.watch.deaf.push((id("n3"), "Buckets"));
+    world.advance(3 * SECOND);
+    world.watch.deaf.push((id("n2"), "Declare"));
+    let waiting = world.send(id("n3"), patch(|patch| patch.w = Patch::Set(Level::All)));
+    world.advance(SECOND);
+    world.watch.deaf.retain(|(node, _)| *node != id("n2"));
+    world.ask(id("n1"), set_ttl(Patch::Reset)).unwrap();
+    world.advance(15 * SECOND);
+    assert!(world.reply(waiting).is_some());
+    world.watch.deaf.clear();
+    world.advance(5 * SECOND);
+    assert_eq!(config_at(&mut world, "n4").ttl, None);
+}
