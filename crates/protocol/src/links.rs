@@ -24,6 +24,9 @@ pub struct LinkRecord {
     /// The node that received that change.
     pub by: NodeId,
     /// The `version` that added the link. A link that is removed and added again is another one.
+    ///
+    /// A removal has the `version` that removed it, so that it also outranks earlier links that its node has not heard of. Nodes of protocol 10
+    /// keep that of the link.
     pub created: u64,
     /// `None` if the link was removed.
     pub link: Option<Link>,
@@ -36,7 +39,7 @@ impl LinkRecord {
         known.filter(|since| *since > 0).unwrap_or(self.version)
     }
 
-    /// Its place among the records of its name. A change loses if its node has missed a new link, a removal, or a change of the role.
+    /// Its place among the records of its name. A change loses if its node has missed an addition, a removal, or a change of the role.
     ///
     /// The operator may have emptied the source since a removal, and a repair would drop the writes since a promotion.
     pub fn rank(&self) -> impl Ord + use<> {

@@ -212,6 +212,17 @@ impl Cluster {
         counted.count() / 2 + 1
     }
 
+    /// A region whose other members could have [declared](Self::majority_to_declare) something that none of these nodes knows.
+    pub(crate) fn region_deciding_without(&self, nodes: &BTreeSet<NodeId>) -> Option<&str> {
+        let mut lead_of_others = BTreeMap::<&str, isize>::new();
+        for member in self.topology()?.members() {
+            *lead_of_others.entry(self.region_of(member)).or_default() += if nodes.contains(&member) { -1 } else { 1 };
+        }
+        lead_of_others
+            .into_iter()
+            .find_map(|(region, lead)| (lead > 0).then_some(region))
+    }
+
     /// The regions whose owners have answered and count, for the client. `None` if the bucket has no regions.
     pub(crate) fn regions_answering(&self, partition: PartitionId, quorum: &Quorum) -> Option<String> {
         self.regions_of_nodes(partition.placement, quorum.answerers())

@@ -133,7 +133,9 @@ fn end_declare(control: &mut Control<'_>, task: Task<DeclareWork>) {
     let checked = check_enough_stored(control.cluster, &task.work);
     let (requester, work) = (task.requester, task.work);
     let reply = match work.declaration {
-        Declaration::Link(changing) => return on_link_stored(control, requester, *changing, checked),
+        Declaration::Link(changing) => {
+            return on_link_stored(control, requester, *changing, checked.map(|()| &work.stored));
+        }
         Declaration::Bucket(record) => {
             let reply = checked.map(|()| bucket_answer(control, &record));
             if let Some(declaring) = work.declaring {

@@ -7,6 +7,7 @@ use annulus_coordinator::{
     Answer, Covers, Failure, LinkName, LinkRequest, LinkSpec, LinkTask, LinkView, Outcome, Request, SourceCredentials,
 };
 
+use crate::regions::{HERE, THERE, two_regions};
 use crate::testbed::{SECOND, World, bucket, id};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -31,6 +32,10 @@ fn verify() -> Request {
     ask(|name| LinkRequest::Order(name, LinkTask::Verify))
 }
 
+fn repair(keep: Keep) -> Request {
+    ask(|name| LinkRequest::Order(name, LinkTask::Repair(keep)))
+}
+
 fn standby() -> World {
     let mut world = World::formed(3);
     world
@@ -44,6 +49,14 @@ fn keep_apart(world: &mut World, deaf: &str, other: &str) {
     world.cut(id(deaf), id(other));
     world.watch.deaf.push((id(deaf), "Links"));
     world.advance(Duration::from_millis(2345));
+}
+
+/// The nodes of `one` and `other` cannot reach each other, and know that.
+fn cut_off(world: &mut World, one: &[&str], other: &[&str]) {
+    for (one, other) in one.iter().flat_map(|one| other.iter().map(move |other| (one, other))) {
+        world.cut(id(one), id(other));
+    }
+    world.advance(5 * SECOND);
 }
 
 /// The link as each node shows it.
@@ -151,8 +164,7 @@ fn a_promotion_beats_a_later_repair_whose_node_has_not_heard_of_it() {
     keep_apart(&mut world, "n3", "n1");
     world.ask(id("n1"), ask(LinkRequest::Promote)).unwrap();
     world.advance(SECOND);
-    let repair = ask(|name| LinkRequest::Order(name, LinkTask::Repair(Keep::Source)));
-    for request in [put(Covers::Cluster, "http://a", Some(true)), repair] {
+    for request in [put(Covers::Cluster, "http://a", Some(true)), repair(Keep::Source)] {
         world.ask(id("n3"), request).unwrap();
     }
     world.watch.deaf.clear();
@@ -270,4 +282,40 @@ fn a_node_that_has_missed_a_promotion_does_not_undo_it() {
     world.watch.lose.clear();
     world.ask(id("n3"), verify()).unwrap();
     assert_eq!(views(&mut world).map(|view| view.unwrap().is_standby), [false; 3]);
+}
+
+#[test]
+fn a_removal_beats_a_link_that_another_region_has_added_before_it() {
+    let mut world = two_regions();
+    cut_off(&mut world, &HERE, &THERE);
+    let add = || put(Covers::Cluster, "http://a", None);
+    for (node, request) in [("n1", add()), ("n2", add()), ("n1", ask(LinkRequest::Remove))] {
+        world.ask(id(node), request).unwrap();
+        world.advance(SECOND);
+    }
+    world.heal();
+    world.advance(10 * SECOND);
+    assert_eq!(views(&mut world), [None, None, None]);
+}
+
+/// The other region may have promoted the link, and taken writes.
+#[test]
+fn a_repair_that_drops_writes_is_refused_while_most_of_a_region_is_away() {
+    for away in [&THERE[..], &THERE[..2]] {
+        let mut world = two_regions();
+        cut_off(&mut world, &[&HERE[..], &THERE[away.len()..]].concat(), away);
+        world
+            .ask(id("n1"), put(Covers::Cluster, "http://a", Some(true)))
+            .unwrap();
+        let refused = world.ask(id("n1"), repair(Keep::Source));
+        assert!(
+            matches!(&refused, Err(Failure::NotReady { reason }) if reason.contains("region there")),
+            "{refused:?}"
+        );
+        assert_eq!(views(&mut world)[0].as_ref().unwrap().task, None);
+        world.ask(id("n1"), verify()).unwrap();
+        world.heal();
+        world.advance(10 * SECOND);
+        world.ask(id("n1"), repair(Keep::Source)).unwrap();
+    }
 }

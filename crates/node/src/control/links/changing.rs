@@ -3,6 +3,8 @@
 //! A change follows [the rule for a bucket's patch](crate::control::declaring): it learns the latest record, applies itself, and does so again
 //! if a record that has overtaken its own lacks it.
 
+use std::collections::BTreeSet;
+
 use annulus_causality::Instant;
 use annulus_coordinator::{Answer, Failure, Link, LinkName, Outcome};
 use annulus_protocol::LinkRecord;
@@ -112,8 +114,8 @@ fn record_to_learn_with(control: &Control<'_>, name: LinkName, change: &LinkChan
     })
 }
 
-fn apply(control: &mut Control<'_>, requester: Requester, changing: Changing) {
-    match next_edit(control, &changing) {
+fn apply(control: &mut Control<'_>, requester: Requester, changing: Changing, heard: &BTreeSet<NodeId>) {
+    match next_edit(control, &changing, heard) {
         Ok(edit) => {
             let changing = Changing {
                 record: edit.after.clone(),
@@ -126,10 +128,11 @@ fn apply(control: &mut Control<'_>, requester: Requester, changing: Changing) {
     }
 }
 
-fn next_edit(control: &mut Control<'_>, changing: &Changing) -> Result<LinkEdit, Failure> {
+fn next_edit(control: &mut Control<'_>, changing: &Changing, heard: &BTreeSet<NodeId>) -> Result<LinkEdit, Failure> {
     let name = &changing.record.name;
     let before = control.catalog.links().link(name).map(|(_, link)| link.clone());
     let after = changing.change.next_record(control, name.clone(), changing.sent)?;
+    changing.change.check_enough_heard(control.cluster, heard)?;
     if after.link.is_none() {
         leave_source(control, name)?;
     }
@@ -146,13 +149,14 @@ pub(crate) fn on_link_stored(
     control: &mut Control<'_>,
     requester: Requester,
     mut changing: Changing,
-    stored: Result<(), Failure>,
+    heard: Result<&BTreeSet<NodeId>, Failure>,
 ) {
-    if let Err(failure) = stored {
-        return control.reply(requester, Err(changing.with_outcome(failure)));
-    }
+    let heard = match heard {
+        Ok(heard) => heard,
+        Err(failure) => return control.reply(requester, Err(changing.with_outcome(failure))),
+    };
     let Some(edit) = &changing.edit else {
-        return apply(control, requester, changing);
+        return apply(control, requester, changing, heard);
     };
     let latest = control.catalog.links().records().get(&changing.record.name);
     let later = latest.filter(|latest| latest.version() != changing.record.version());
@@ -160,7 +164,7 @@ pub(crate) fn on_link_stored(
     let goes_on = changing.rounds < MAX_ROUNDS && control.cluster.now() < changing.deadline;
     changing.rounds += 1;
     let reply = match later.filter(|_| goes_on).cloned() {
-        Some(_) if is_undone => return apply(control, requester, changing),
+        Some(_) if is_undone => return apply(control, requester, changing, heard),
         // It includes the change, but may be overtaken itself.
         Some(record) => return replicate_change(control, requester, Changing { record, ..changing }),
         None if is_undone => Err(timed_out(1, 0, Outcome::Unknown)),

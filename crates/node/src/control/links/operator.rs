@@ -1,11 +1,14 @@
 //! Operators' requests about links, and the records that they make.
 
+use std::collections::BTreeSet;
+
 use annulus_causality::Keep;
 use annulus_coordinator::{
     Answer, Covers, Failure, InventoryRequest, InventoryWish, Link, LinkName, LinkOrder, LinkRequest, LinkRole,
     LinkSpec, LinkTask, Reply, SourceRequest,
 };
 use annulus_protocol::{LinkProgress, LinkRecord};
+use annulus_ring::NodeId;
 
 use crate::catalog::Catalog;
 use crate::catalog::origins::consumer_name;
@@ -41,7 +44,6 @@ impl LinkChange {
         let known = catalog.links().records().get(&name);
         let version = learned.max(known.map_or(0, |known| known.version) + 1);
         let existing = catalog.links().link(&name);
-        let created = existing.map_or(version, |(known, _)| known.created);
         let mut link = match self {
             LinkChange::Put(spec) => Some(put_link(control, &name, spec.clone(), version)?),
             LinkChange::Promote => {
@@ -59,6 +61,8 @@ impl LinkChange {
         if let Some(link) = &mut link {
             link.role_since = role_since(cluster, existing, link.role, version);
         }
+        let changed = existing.filter(|_| link.is_some());
+        let created = changed.map_or(version, |(known, _)| known.created);
         // Otherwise a node that is cut off would take writes as if it were promoted.
         cluster.check_majority_is_reachable()?;
         Ok(LinkRecord {
@@ -68,6 +72,20 @@ impl LinkChange {
             created,
             link,
         })
+    }
+
+    /// A repair must not drop the writes after a promotion that nobody here knows of. `heard` are the nodes whose records this one has learned.
+    pub(super) fn check_enough_heard(&self, cluster: &Cluster, heard: &BTreeSet<NodeId>) -> Result<(), Failure> {
+        match (self, cluster.region_deciding_without(heard)) {
+            (LinkChange::Order(LinkTask::Repair(Keep::Source)), Some(region)) => {
+                let reason = format!(
+                    "most nodes of region {region} do not answer; they may have promoted the link, and taken writes that this repair would \
+                     drop; try again when they are back or declared lost"
+                );
+                Err(Failure::NotReady { reason })
+            }
+            _ => Ok(()),
+        }
     }
 }
 
