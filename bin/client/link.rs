@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use annulus_client::{ALL_BUCKETS, Client, Conflicts, Link as Shown, LinkSettings, LinkState, Page};
+use annulus_client::{ALL_BUCKETS, Client, Conflicts, Link as Shown, LinkSettings, LinkState, Page, RegionState};
 use annulus_coordinator::{LINK_CONSUMER_PREFIX, LinkTask};
 use annulus_pem::{Files, Wanted, encode_certificate};
 
@@ -161,35 +161,39 @@ impl Link {
                     ),
                 }
             }
-            Self::Remove { name, target } => {
-                let client = target.client()?;
-                let bucket = client.link(&name).await.map(|link| link.bucket);
-                client.remove_link(&name).await?;
-                if let Ok(bucket) = &bucket {
-                    for follower in followers(&client, bucket).await.unwrap_or_default() {
-                        let emptied = if bucket == ALL_BUCKETS {
-                            "any bucket"
-                        } else {
-                            "the bucket"
-                        };
-                        eprintln!(
-                            "annulus: another cluster still has a link from {} (consumer {follower}); remove that too before you empty {emptied}",
-                            subject(bucket)
-                        );
-                    }
-                }
-                if target.json {
-                    return Ok(());
-                }
-                let keep = if bucket.is_ok_and(|bucket| bucket == ALL_BUCKETS) {
-                    "all buckets keep their keys"
-                } else {
-                    "its bucket keeps its keys"
-                };
-                output::line(format!("link {name} is removed; {keep}"))
-            }
+            Self::Remove { name, target } => remove(&name, &target).await,
         }
     }
+}
+
+async fn remove(name: &str, target: &Target) -> Result<(), Failure> {
+    let client = target.client()?;
+    let bucket = client.link(name).await.map(|link| link.bucket).ok();
+    client.remove_link(name).await?;
+    let (emptied, keep) = if bucket.as_deref() == Some(ALL_BUCKETS) {
+        ("any bucket", "all buckets keep their keys")
+    } else {
+        ("the bucket", "its bucket keeps its keys")
+    };
+    if let Some(bucket) = &bucket {
+        for follower in followers(&client, bucket).await.unwrap_or_default() {
+            eprintln!(
+                "annulus: another cluster still has a link from {} (consumer {follower}); remove that too before you empty {emptied}",
+                subject(bucket)
+            );
+        }
+    }
+    let regions = client.regions().await.unwrap_or_default();
+    for region in regions.iter().filter(|region| region.state == RegionState::Away) {
+        eprintln!(
+            "annulus: region {} is away, and may still run the link; do not empty the source until that region is back or declared lost",
+            region.name
+        );
+    }
+    if target.json {
+        return Ok(());
+    }
+    output::line(format!("link {name} is removed; {keep}"))
 }
 
 impl Add {

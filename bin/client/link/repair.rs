@@ -1,9 +1,12 @@
 //! `annulus link repair`, and the result of comparing a bucket with its source.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::{
+    cell::Cell,
+    time::{Duration, Instant, SystemTime},
+};
 
 use annulus_client::{
-    ALL_BUCKETS, AccountSettings, Client, Condition, JsonKey, Keep, Link, LinkSettings, May, Right, Verified,
+    ALL_BUCKETS, AccountSettings, Client, Condition, JsonKey, Keep, Link, LinkSettings, May, Outcome, Right, Verified,
 };
 use annulus_coordinator::LinkTask;
 use xxhash_rust::xxh3::xxh3_64;
@@ -103,9 +106,21 @@ impl Repair {
             Keep::Source => annulus_causality::Keep::Source,
             Keep::Both => annulus_causality::Keep::Both,
         });
-        let repair = async || finish(client, task, client.repair_link(&self.name, keep).await?, None).await;
+        let is_refused = Cell::new(false);
+        let repair = async || {
+            let ordered = client.repair_link(&self.name, keep).await;
+            is_refused.set(
+                ordered
+                    .as_ref()
+                    .is_err_and(|error| error.outcome() == Some(Outcome::None)),
+            );
+            finish(client, task, ordered?, None).await
+        };
         let begun = Instant::now();
         let mut repaired = until_interrupted(repair()).await;
+        if is_refused.get() {
+            return repaired;
+        }
         // A link ends a repair if it learns that its source was restored. So soon, that was before this command.
         if repaired
             .as_ref()
