@@ -15,12 +15,12 @@ use crate::cluster::Cluster;
 const MAX_ERAS: usize = 16;
 
 impl Catalog {
-    /// The eras for a bucket's next declaration, which has this version and these `conflicts`.
+    /// The eras for a bucket's next declaration, which has these `conflicts`. `now` is the present time as a version.
     pub(crate) fn eras_until(
         &self,
         cluster: &Cluster,
         bucket: &Bucket,
-        version: u64,
+        now: u64,
         next: Option<ConflictPolicy>,
     ) -> Vec<Era> {
         let policy = self.bucket_config(cluster, bucket).conflicts;
@@ -30,7 +30,7 @@ impl Catalog {
             eras.clear();
         } else if next != Some(policy) {
             eras.drain(..eras.len().saturating_sub(MAX_ERAS - 1));
-            let until_ms = wall_ms_of(version);
+            let until_ms = wall_ms_of(now);
             eras.push(Era { policy, until_ms });
         }
         eras

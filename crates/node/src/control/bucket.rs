@@ -16,7 +16,7 @@ use bytes::Bytes;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::control::bucket_config::declared_config;
-use crate::control::declare::{Declaration, DeclareWork, declare_for, replicate};
+use crate::control::declare::{Declaration, DeclareWork, declare_for, replicate, version_of_change};
 use crate::control::declaring::{Declaring, Way};
 use crate::control::holding::{ask_to_hold, release};
 use crate::control::{Behaviour, Control, ControlPlane};
@@ -143,11 +143,11 @@ fn start_declare(
     }
     let gets_other_placement = changes_placement(cluster, control.catalog, &bucket, config.as_ref());
     let known = control.catalog.buckets().get(&bucket).cloned();
-    // A check asks the nodes again, and its holds need a version that no earlier attempt had.
-    let learned = declaring.as_ref().and_then(|declaring| declaring.sent);
-    let version = match learned.filter(|_| check.is_none()) {
-        Some(learned) => learned.max(known.as_ref().map_or(0, |known| known.version) + 1),
-        None => control.store.next_version(control.cluster, known.as_ref()),
+    let now = control.store.next_version(control.cluster, known.as_ref());
+    let version = match declaring.as_ref().and_then(|declaring| declaring.asked_at) {
+        // A check asks the nodes again, and the holds of each attempt need their own version.
+        Some(asked_at) if check.is_none() => version_of_change(known.as_ref(), asked_at),
+        _ => now,
     };
     let said = declaring.as_ref().and_then(Declaring::lacks_keys);
     let record = BucketRecord {
@@ -157,7 +157,7 @@ fn start_declare(
         eras: control.catalog.eras_until(
             control.cluster,
             &bucket,
-            version,
+            now,
             config.as_ref().map(|config| config.conflicts),
         ),
         // Nodes of protocol 10 would not pass it on.

@@ -6,6 +6,7 @@ use annulus_coordinator::{Answer, Failure, Outcome};
 use annulus_protocol::{BucketRecord, ConsumerRecord};
 use annulus_ring::NodeId;
 
+use crate::catalog::Record;
 use crate::cluster::Cluster;
 use crate::control::access::{AccessChange, access_reply};
 use crate::control::bucket::{bucket_view, on_held};
@@ -66,6 +67,12 @@ impl Behaviour for Task<DeclareWork> {
     }
 }
 
+/// The version for a change of `known`. `asked_at` is the time, as a version, at which this node began to ask the others for that record.
+/// With the present time, the change could undo what they have stored since they answered.
+pub(super) fn version_of_change(known: Option<&impl Record>, asked_at: u64) -> u64 {
+    asked_at.max(known.map_or(0, |known| known.version().0) + 1)
+}
+
 /// Succeeds if a majority has stored the record.
 pub(super) fn declare(control: &mut Control<'_>, requester: Requester, declaration: Declaration) {
     declare_for(control, requester, declaration, None);
@@ -79,7 +86,7 @@ pub(super) fn declare_for(
     mut declaring: Option<Declaring>,
 ) {
     if let Some(declaring) = &mut declaring {
-        declaring.sent = Some(control.store.version_after(control.cluster, 0));
+        declaring.asked_at = Some(control.store.version_after(control.cluster, 0));
     }
     let work = DeclareWork::new(declaration, control.cluster.majority_to_declare(), declaring);
     let id = control.begin_task(requester, "declare");

@@ -5,8 +5,7 @@
 //! **The rule.** A patch first sends the declaration that it knows to all nodes, and those that know a later one send that back. Then it
 //! applies itself, and sends the result to all nodes. It ends only if that is still the latest declaration when all have answered. A node that
 //! has made another one meanwhile has sent it before its answer. If that undoes the patch, the patch applies itself again.
-//!
-//! The result is dated from when the patch last asked the nodes. With the present time, it could undo what they have stored since they answered.
+//! The result is [dated](super::declare::version_of_change) from when the patch asked.
 
 use std::time::Duration;
 
@@ -77,7 +76,7 @@ pub(crate) struct Declaring {
     /// What the request last tried to store.
     edit: Option<Edit>,
     /// When the request last sent a declaration to all nodes, as a version.
-    pub(super) sent: Option<u64>,
+    pub(super) asked_at: Option<u64>,
     rounds: u8,
     /// Whether the bucket had regions when a patch was first applied.
     had_regions: Option<bool>,
@@ -133,7 +132,7 @@ impl Declaring {
             way: Way::Short,
             copied: None,
             edit: None,
-            sent: None,
+            asked_at: None,
             rounds: 0,
             had_regions: None,
         }

@@ -215,3 +215,26 @@ fn a_patch_that_has_waited_for_a_silent_node_does_not_undo_a_later_one() {
     world.advance(5 * SECOND);
     assert_eq!(config_at(&mut world, "n4").ttl, None);
 }
+
+#[test]
+fn what_expires_while_a_patch_waits_does_so_under_the_former_conflicts() {
+    use ConflictPolicy::{LastWriteWins, Siblings};
+    for (former, next, expected) in [(Siblings, LastWriteWins, &["old"][..]), (LastWriteWins, Siblings, &[])] {
+        let mut world = World::formed(3);
+        let change = |conflicts| patch(|patch| patch.conflicts = Patch::Set(conflicts));
+        world.ask(id("n1"), change(Siblings)).unwrap();
+        let token = world.put(id("n1"), "k", "first", None, strict()).unwrap().token;
+        for (value, ttl) in [("old", None), ("new", Some(SECOND / 2))] {
+            let options = Options { ttl, ..strict() };
+            world.put(id("n1"), "k", value, Some(&token), options).unwrap();
+        }
+        world.ask(id("n1"), change(former)).unwrap();
+        world.watch.deaf.push((id("n3"), "Declare"));
+        let waiting = world.send(id("n1"), change(next));
+        world.advance(SECOND);
+        world.watch.deaf.clear();
+        world.advance(15 * SECOND);
+        assert_eq!(config_in(world.reply(waiting).unwrap()).conflicts, next);
+        assert_eq!(values(&world.get(id("n1"), "k", strict()).unwrap()), expected);
+    }
+}

@@ -28,7 +28,7 @@ pub(crate) struct Changing {
     /// `None` while it learns the latest record.
     edit: Option<LinkEdit>,
     /// The time at which it sent `record`, as a version.
-    sent: u64,
+    asked_at: u64,
     rounds: u8,
     /// No further round begins then.
     deadline: Instant,
@@ -87,7 +87,7 @@ pub(super) fn change_link(control: &mut Control<'_>, requester: Requester, name:
                     record,
                     change,
                     edit: None,
-                    sent: 0,
+                    asked_at: 0,
                     rounds: 0,
                     deadline,
                 },
@@ -131,7 +131,7 @@ fn apply(control: &mut Control<'_>, requester: Requester, changing: Changing, he
 fn next_edit(control: &mut Control<'_>, changing: &Changing, heard: &BTreeSet<NodeId>) -> Result<LinkEdit, Failure> {
     let name = &changing.record.name;
     let before = control.catalog.links().link(name).map(|(_, link)| link.clone());
-    let after = changing.change.next_record(control, name.clone(), changing.sent)?;
+    let after = changing.change.next_record(control, name.clone(), changing.asked_at)?;
     changing.change.check_enough_heard(control.cluster, heard)?;
     if after.link.is_none() {
         leave_source(control, name)?;
@@ -140,7 +140,7 @@ fn next_edit(control: &mut Control<'_>, changing: &Changing, heard: &BTreeSet<No
 }
 
 fn replicate_change(control: &mut Control<'_>, requester: Requester, mut changing: Changing) {
-    changing.sent = control.store.version_after(control.cluster, 0);
+    changing.asked_at = control.store.version_after(control.cluster, 0);
     declare(control, requester, Declaration::Link(Box::new(changing)));
 }
 

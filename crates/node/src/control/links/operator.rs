@@ -14,6 +14,7 @@ use crate::catalog::Catalog;
 use crate::catalog::origins::consumer_name;
 use crate::cluster::Cluster;
 use crate::control::Control;
+use crate::control::declare::version_of_change;
 use crate::control::links::changing::change_link;
 use crate::control::links::view::{link_view, link_views, would_empty_bucket};
 use crate::io::{Call, Effect};
@@ -32,17 +33,15 @@ pub(super) enum LinkChange {
 }
 
 impl LinkChange {
-    /// Applies it to the record that this node knows. `learned` is the time, as a version, at which this node began to ask the others for
-    /// that record. The new record gets this time. With the present time, it could undo what they have stored since.
+    /// Applies it to the record that this node knows. See [`version_of_change`] for `asked_at`.
     pub(super) fn next_record(
         &self,
         control: &Control<'_>,
         name: LinkName,
-        learned: u64,
+        asked_at: u64,
     ) -> Result<LinkRecord, Failure> {
         let (cluster, catalog) = (&*control.cluster, &*control.catalog);
-        let known = catalog.links().records().get(&name);
-        let version = learned.max(known.map_or(0, |known| known.version) + 1);
+        let version = version_of_change(catalog.links().records().get(&name), asked_at);
         let existing = catalog.links().link(&name);
         let mut link = match self {
             LinkChange::Put(spec) => Some(put_link(control, &name, spec.clone(), version)?),
