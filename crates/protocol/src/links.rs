@@ -25,8 +25,8 @@ pub struct LinkRecord {
     pub by: NodeId,
     /// The `version` that added the link. A link that is removed and added again is another one.
     ///
-    /// A removal has the `version` that removed it, so that it also outranks earlier links that its node has not heard of. Nodes of protocol 10
-    /// keep that of the link.
+    /// A removal has the `version` that removed it, so that it also outranks earlier links that its node has not heard of. A removal by a node
+    /// of protocol 10 keeps the link's `created`.
     pub created: u64,
     /// `None` if the link was removed.
     pub link: Option<Link>,

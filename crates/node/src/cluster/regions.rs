@@ -212,13 +212,14 @@ impl Cluster {
         counted.count() / 2 + 1
     }
 
-    /// A region whose other members could have [declared](Self::majority_to_declare) something that none of these nodes knows.
-    pub(crate) fn region_deciding_without(&self, nodes: &BTreeSet<NodeId>) -> Option<&str> {
-        let mut lead_of_others = BTreeMap::<&str, isize>::new();
+    /// A region with more than half of its members outside `nodes`. These could have [declared](Self::majority_to_declare) something by themselves.
+    pub(crate) fn region_mostly_outside(&self, nodes: &BTreeSet<NodeId>) -> Option<&str> {
+        let mut outside_minus_inside = BTreeMap::<&str, isize>::new();
         for member in self.topology()?.members() {
-            *lead_of_others.entry(self.region_of(member)).or_default() += if nodes.contains(&member) { -1 } else { 1 };
+            *outside_minus_inside.entry(self.region_of(member)).or_default() +=
+                if nodes.contains(&member) { -1 } else { 1 };
         }
-        lead_of_others
+        outside_minus_inside
             .into_iter()
             .find_map(|(region, lead)| (lead > 0).then_some(region))
     }

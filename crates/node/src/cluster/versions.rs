@@ -70,8 +70,8 @@ impl Cluster {
         self.settings.newest_protocol >= CHECKS_SINCE && self.nodes_before(CHECKS_SINCE).is_empty()
     }
 
-    /// Whether no node speaks protocol 10. False if the version of a node is unknown, as that of one that has been down since this one has started.
-    pub(crate) fn all_nodes_are_known_to_be_upgraded(&self) -> bool {
+    /// Whether all nodes know checks and eras. False if the version of a node is unknown, as that of one that has been down since this one has started.
+    pub(crate) fn all_nodes_surely_support_checks(&self) -> bool {
         let mut nodes = self.shown_members().map(|(state, _)| state.record.id());
         self.all_nodes_support_checks() && nodes.all(|node| node == self.me || self.speaks(node, CHECKS_SINCE))
     }

@@ -81,7 +81,7 @@ pub(super) fn declare_bucket(
     // `siblings` and `lww` store the same (ADR 6). But a declaration that forgets `conflicts` must not change what readers get.
     // A node of protocol 10 would show the values that an expired winner hides.
     let fits_keys = spec.conflicts.is_some()
-        && control.cluster.all_nodes_are_known_to_be_upgraded()
+        && control.cluster.all_nodes_surely_support_checks()
         && !config.conflicts.is_typed()
         && !current.conflicts.is_typed();
     let check = if declaring.way != Way::Moves {

@@ -115,7 +115,7 @@ fn record_to_learn_with(control: &Control<'_>, name: LinkName, change: &LinkChan
 }
 
 fn apply(control: &mut Control<'_>, requester: Requester, changing: Changing, heard: &BTreeSet<NodeId>) {
-    match next_edit(control, &changing, heard) {
+    match begin_edit(control, &changing, heard) {
         Ok(edit) => {
             let changing = Changing {
                 record: edit.after.clone(),
@@ -128,11 +128,12 @@ fn apply(control: &mut Control<'_>, requester: Requester, changing: Changing, he
     }
 }
 
-fn next_edit(control: &mut Control<'_>, changing: &Changing, heard: &BTreeSet<NodeId>) -> Result<LinkEdit, Failure> {
+/// Works out the next record. A removal also tells the source.
+fn begin_edit(control: &mut Control<'_>, changing: &Changing, heard: &BTreeSet<NodeId>) -> Result<LinkEdit, Failure> {
     let name = &changing.record.name;
     let before = control.catalog.links().link(name).map(|(_, link)| link.clone());
     let after = changing.change.next_record(control, name.clone(), changing.asked_at)?;
-    changing.change.check_enough_heard(control.cluster, heard)?;
+    changing.change.check_repair_may_drop(control.cluster, heard)?;
     if after.link.is_none() {
         leave_source(control, name)?;
     }

@@ -60,8 +60,10 @@ impl LinkChange {
         if let Some(link) = &mut link {
             link.role_since = role_since(cluster, existing, link.role, version);
         }
-        let changed = existing.filter(|_| link.is_some());
-        let created = changed.map_or(version, |(known, _)| known.created);
+        let created = match (existing, &link) {
+            (Some((known, _)), Some(_)) => known.created,
+            _ => version,
+        };
         // Otherwise a node that is cut off would take writes as if it were promoted.
         cluster.check_majority_is_reachable()?;
         Ok(LinkRecord {
@@ -74,24 +76,24 @@ impl LinkChange {
     }
 
     /// A repair must not drop the writes after a promotion that nobody here knows of. `heard` are the nodes whose records this one has learned.
-    pub(super) fn check_enough_heard(&self, cluster: &Cluster, heard: &BTreeSet<NodeId>) -> Result<(), Failure> {
-        match (self, cluster.region_deciding_without(heard)) {
-            (LinkChange::Order(LinkTask::Repair(Keep::Source)), Some(region)) => {
-                let reason = format!(
-                    "most nodes of region {region} do not answer; they may have promoted the link, and taken writes that this repair would \
-                     drop; try again when they are back or declared lost"
-                );
-                Err(Failure::NotReady { reason })
-            }
-            _ => Ok(()),
+    pub(super) fn check_repair_may_drop(&self, cluster: &Cluster, heard: &BTreeSet<NodeId>) -> Result<(), Failure> {
+        if matches!(self, LinkChange::Order(LinkTask::Repair(Keep::Source)))
+            && let Some(region) = cluster.region_mostly_outside(heard)
+        {
+            let reason = format!(
+                "most nodes of region {region} do not answer; they may have promoted the link, and taken writes that this repair would drop; \
+                 start them, or declare them lost with `annulus ring recover`"
+            );
+            return Err(Failure::NotReady { reason });
         }
+        Ok(())
     }
 }
 
-/// See [`Link::role_since`]. It is 0 while a node of protocol 10 may get the record, because that would drop it.
+/// See [`Link::role_since`]. It is 0 while a node of protocol 10 may get the record, because such a node drops the field.
 fn role_since(cluster: &Cluster, existing: Option<(&LinkRecord, &Link)>, role: LinkRole, version: u64) -> u64 {
     let was_known = existing.is_some_and(|(_, before)| before.role_since > 0);
-    let is_kept = cluster.all_nodes_are_known_to_be_upgraded() || (was_known && cluster.all_nodes_support_checks());
+    let is_kept = cluster.all_nodes_surely_support_checks() || (was_known && cluster.all_nodes_support_checks());
     match existing {
         _ if !is_kept => 0,
         Some((known, before)) if before.role == role => known.role_since(),

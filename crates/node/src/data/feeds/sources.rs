@@ -61,9 +61,7 @@ pub(super) fn choose_sources(cluster: &Cluster, catalog: &Catalog, work: &mut Ch
         let rule = match position.siblings {
             SiblingsSeen::By(rule) => Some(rule),
             // The token is from before the upgrade ended, and only since then can a bucket with keys change its rule.
-            SiblingsSeen::Untracked
-                if work.request.values.are_shown() && cluster.all_nodes_are_known_to_be_upgraded() =>
-            {
+            SiblingsSeen::Untracked if work.request.values.are_shown() && cluster.all_nodes_surely_support_checks() => {
                 catalog.first_conflicts(&work.request.bucket)
             }
             SiblingsSeen::Untracked | SiblingsSeen::None => None,
