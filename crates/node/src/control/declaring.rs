@@ -153,22 +153,17 @@ impl Declaring {
             Asked::Removal => return Ok(None),
             Asked::Patch(patch) => patch,
         };
-        let mut present = bucket_view(
-            cluster,
-            catalog,
-            self.bucket.clone(),
-            catalog.bucket_config(cluster, &self.bucket),
-            true,
-        );
+        let stored = catalog.bucket_config(cluster, &self.bucket);
+        let mut present = bucket_view(cluster, catalog, self.bucket.clone(), stored.clone(), true);
         if present.n == 0 {
             return Err(cluster.no_owners(present.config.placement));
         }
-        // The patch may have given the bucket its regions already. A level that was the default before that still follows them.
-        if !*self.had_regions.get_or_insert(present.regions.is_some()) && present.regions.is_some() {
-            let levels = [&mut present.config.r, &mut present.config.w].into_iter();
-            levels
-                .filter(|level| **level == Level::Quorum)
-                .for_each(|level| *level = Level::LocalQuorum);
+        // The patch may have changed the ring already. A level that was the default before that still follows the regions.
+        let has_got_regions = !*self.had_regions.get_or_insert(present.regions.is_some()) && present.regions.is_some();
+        for (level, stored) in [(&mut present.config.r, stored.r), (&mut present.config.w, stored.w)] {
+            if stored == Level::LocalQuorum || (has_got_regions && stored == Level::Quorum) {
+                *level = Level::LocalQuorum;
+            }
         }
         patch.applied_to(&present).map(Some)
     }
