@@ -50,6 +50,15 @@ impl Absent {
     }
 }
 
+/// The names of the nodes that one of them does not hear, whether they are suspect or down.
+pub(crate) async fn silent(client: &Client) -> Result<Vec<String>, annulus_client::Error> {
+    let nodes = client.cluster().await?.nodes.into_iter();
+    Ok(nodes
+        .filter(|node| node.state != Liveness::Alive)
+        .map(|node| node.name)
+        .collect())
+}
+
 /// A client that asks only this node of a cluster, and only once.
 pub(crate) fn one_attempt(cluster: &Client, address: &str) -> Result<Client, annulus_client::Error> {
     Client::builder()
@@ -66,7 +75,7 @@ pub(crate) async fn unconfirmed(client: &Client) -> u64 {
 }
 
 /// The names with the form of the verb that fits.
-fn subject(names: &[String], one: &str, many: &str) -> String {
+pub(crate) fn subject(names: &[String], one: &str, many: &str) -> String {
     match names {
         [name] => format!("{name} {one}"),
         [first @ .., last] => format!("{} and {last} {many}", first.join(", ")),

@@ -9,12 +9,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use annulus_client::{ALL_BUCKETS, Client, Conflicts, Link as Shown, LinkSettings, LinkState, Page, RegionState};
+use annulus_client::{ALL_BUCKETS, Client, Conflicts, Link as Shown, LinkSettings, LinkState, Page};
 use annulus_coordinator::{LINK_CONSUMER_PREFIX, LinkTask};
 use annulus_pem::{Files, Wanted, encode_certificate};
 
 use self::{repair::Repair, switch::Switch};
-use super::{failure::Failure, output, table::Table, target::Target};
+use super::{absent, failure::Failure, output, table::Table, target::Target};
 
 /// How often a command looks at a link that it waits for.
 const POLL: Duration = Duration::from_millis(100);
@@ -61,6 +61,7 @@ pub(crate) enum Link {
     Repair(Repair),
     /// End a link; the bucket keeps its keys
     Remove {
+        /// The link
         name: String,
         #[command(flatten)]
         target: Target,
@@ -183,11 +184,14 @@ async fn remove(name: &str, target: &Target) -> Result<(), Failure> {
             );
         }
     }
-    let regions = client.regions().await.unwrap_or_default();
-    for region in regions.iter().filter(|region| region.state == RegionState::Away) {
+    let silent = match absent::silent(&client).await {
+        Ok(silent) if silent.is_empty() => None,
+        Ok(silent) => Some(absent::subject(&silent, "does not answer", "do not answer")),
+        Err(error) => Some(format!("cannot tell whether all nodes answer: {error}")),
+    };
+    if let Some(silent) = silent {
         eprintln!(
-            "annulus: region {} is away, and may still run the link; do not empty the source until that region is back or declared lost",
-            region.name
+            "annulus: {silent}; a node that is cut off may still run the link, so do not empty the source until all are back or declared lost"
         );
     }
     if target.json {

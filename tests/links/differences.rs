@@ -562,3 +562,20 @@ fn a_primary_that_was_restored_after_a_switch_keeps_its_backup_if_the_operator_s
         ["good"; 2]
     );
 }
+
+#[test]
+fn commands_name_nodes_that_may_know_the_link_in_another_state() {
+    let source = Cluster::start(1);
+    let mut standby = Cluster::start_in_regions(tempfile::tempdir().unwrap(), &["eu", "us", "eu"]);
+    source.write("b/k", "v");
+    standby.follow("dr", "b", &source, json!({"standby": true}));
+    standby.await_following("dr");
+    standby.kill(1);
+    let refused = standby.command_ending(1, "link repair dr --keep source --deadline 3s");
+    assert!(
+        refused.contains("region us") && !refused.contains("may have changed"),
+        "{refused}"
+    );
+    let removed = standby.command("link remove dr");
+    assert!(removed.contains("n2 does not answer"), "{removed}");
+}
