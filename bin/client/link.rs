@@ -146,19 +146,22 @@ impl Link {
                     );
                 }
                 match (&link.current_at, link.state) {
-                    _ if link.differs => output::line("it differs from its source; `annulus link list` says how"),
+                    _ if link.differs => {
+                        output::line("this cluster differs from its source; `annulus link list` says how")
+                    }
                     _ if drill => output::line(format!(
                         "after the drill, run `annulus link add {name} --standby …` and `annulus link repair {name} --keep source`"
                     )),
-                    (_, LinkState::Following) => output::line(
+                    // A promotion makes the last report count again, however old it is.
+                    (_, LinkState::Following) if link.behind_seconds < PATIENCE.as_secs_f64() => output::line(
                         "the source was running a moment ago, and may still take writes, which the link merges; `annulus link switch` would stop them",
                     ),
                     (Some(at), _) => output::line(format!(
-                        "it has all writes of the source until {at}, {} ago; later ones are merged if the source returns",
+                        "this cluster has all writes of the source until {at}, {} ago; later ones are merged if the source returns",
                         seconds(link.behind_seconds)
                     )),
                     (None, _) => output::line(
-                        "it has never caught up with the source, so it lacks keys; they are merged if the source returns",
+                        "this cluster has never caught up with the source, so it lacks keys; they are merged if the source returns",
                     ),
                 }
             }
