@@ -74,10 +74,11 @@ pub(super) fn declare_bucket(
 ) {
     let (requester, bucket) = (declaring.requester, declaring.bucket.clone());
     let current = control.catalog.bucket_config(control.cluster, &bucket);
-    let config = match declared_config(control.cluster, spec, chosen) {
+    let mut config = match declared_config(control.cluster, spec, chosen) {
         Ok(config) => config,
         Err(failure) => return control.reply(requester, Err(failure)),
     };
+    declaring.keep_levels(&current, &mut config);
     // `siblings` and `lww` store the same (ADR 6). But a declaration that forgets `conflicts` must not change what readers get.
     // A node of protocol 10 would show the values that an expired winner hides.
     let fits_keys = spec.conflicts.is_some()

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::{Answer, BucketConfig, BucketPatch, BucketSpec, Failure, Level, Outcome, Reply};
+use annulus_coordinator::{Answer, BucketConfig, BucketPatch, BucketSpec, Failure, Level, Outcome, Patch, Reply};
 use annulus_protocol::BucketRecord;
 use annulus_ring::{Bucket, NodeId};
 
@@ -166,6 +166,19 @@ impl Declaring {
             }
         }
         patch.applied_to(&present).map(Some)
+    }
+
+    /// A patch that leaves the shape alone keeps the levels as they are stored, and not as they are shown. A bucket that is moving shows them
+    /// for its next shape, which it does not get if the move is cancelled.
+    pub(super) fn keep_levels(&self, stored: &BucketConfig, next: &mut BucketConfig) {
+        let Asked::Patch(patch) = &self.asked else { return };
+        if let (Patch::Keep, Patch::Keep, Patch::Keep) = (&patch.n, &patch.regions, &patch.consistency) {
+            for (asked, level, stored) in [(&patch.r, &mut next.r, stored.r), (&patch.w, &mut next.w, stored.w)] {
+                if matches!(asked, Patch::Keep) {
+                    *level = stored;
+                }
+            }
+        }
     }
 
     /// What it makes of [`BucketRecord::lacks_keys`]. `None` if that stays.

@@ -241,22 +241,32 @@ fn what_expires_while_a_patch_waits_does_so_under_the_former_conflicts() {
 
 #[test]
 fn levels_are_as_before_if_a_move_out_of_the_regions_is_cancelled() {
-    let mut world = crate::regions::two_regions();
-    let node = id("n1");
-    world.put(node, "k", "v", None, strict()).unwrap();
-    let regions = Patch::Set([("here".to_owned(), 2), ("there".to_owned(), 2)].into());
-    let placing = patch(|patch| (patch.regions, patch.w) = (regions, Patch::Set(Level::Quorum)));
-    world.ask(node, placing).unwrap();
-    world.advance(MINUTE);
-    world.kill(id("n6"));
-    world.advance(5 * SECOND);
-    let Ok(Answer::Bucket(moving)) = world.ask(node, patch(|patch| patch.regions = Patch::Reset)) else {
-        panic!("no move")
-    };
-    world.ask(node, patch(|patch| patch.ttl = Patch::Set(MINUTE))).unwrap();
-    world.send(node, Request::CancelRingChange(moving.change.unwrap().to_string()));
-    world.start(id("n6"));
-    world.advance(MINUTE);
-    let config = config_at(&mut world, "n1");
-    assert_eq!((config.r, config.w), (Level::LocalQuorum, Level::Quorum));
+    let by_ring = Request::ChangeRing(annulus_api::RingChange {
+        n: [("b".to_owned(), 2)].into(),
+        ..Default::default()
+    });
+    let by_patch = patch(|patch| patch.regions = Patch::Reset);
+    for (w, moving) in [
+        (Level::Quorum, by_patch),
+        (Level::EachQuorum, by_ring.clone()),
+        (Level::Count(3), by_ring),
+    ] {
+        let (mut world, node) = (crate::regions::two_regions(), id("n1"));
+        world.put(node, "k", "v", None, strict()).unwrap();
+        let regions = Patch::Set([("here".to_owned(), 2), ("there".to_owned(), 2)].into());
+        world
+            .ask(node, patch(|patch| (patch.regions, patch.w) = (regions, Patch::Set(w))))
+            .unwrap();
+        world.advance(MINUTE);
+        world.kill(id("n6"));
+        world.advance(5 * SECOND);
+        world.ask(node, moving).unwrap();
+        world.ask(node, patch(|patch| patch.ttl = Patch::Set(MINUTE))).unwrap();
+        let change = crate::ring_changes::latest(&mut world).id;
+        world.send(node, Request::CancelRingChange(change));
+        world.start(id("n6"));
+        world.advance(MINUTE);
+        let config = config_at(&mut world, "n1");
+        assert_eq!((config.r, config.w), (Level::LocalQuorum, w));
+    }
 }
