@@ -571,7 +571,7 @@ fn commands_name_nodes_that_may_know_the_link_in_another_state() {
     standby.follow("dr", "b", &source, json!({"standby": true}));
     standby.await_following("dr");
     standby.kill(1);
-    let refused = standby.command_ending(1, "link repair dr --keep source --deadline 3s");
+    let refused = standby.command_ending(1, "link repair dr --keep source");
     assert!(
         refused.contains("region us") && !refused.contains("may have changed"),
         "{refused}"
