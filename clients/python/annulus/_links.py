@@ -173,7 +173,10 @@ class Links(BaseClient):
 
     @method
     def delete_link(self, name: str) -> Plan[None]:
-        """Removes a link. The data stays. If there is none, the error has the status 404."""
+        """Removes a link. The data stays. If there is none, the error has the status 404.
+
+        Nodes that are cut off may still run it, so do not empty its source until they are back or declared lost.
+        """
         yield from self._cluster.send(
             Request(f"delete link {name}", "DELETE", path_of(name), True), self._cluster.end()
         )

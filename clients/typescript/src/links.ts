@@ -217,7 +217,11 @@ export class Links {
     return linkOf(await this.#json({ ...about(name, "repair", "POST"), params: { op: "repair", keep } }, others));
   }
 
-  /** Removes a link. The data stays. */
+  /**
+   * Removes a link. The data stays.
+   *
+   * Nodes that are cut off may still run it, so do not empty its source until they are back or declared lost.
+   */
   async delete(name: string, options: CallOptions = {}): Promise<void> {
     await this.#cluster.send(about(name, "delete", "DELETE"), this.#cluster.begin(options));
   }

@@ -106,6 +106,8 @@ impl Client {
 
     /// Ends a link. The bucket keeps its keys.
     ///
+    /// Nodes that are cut off may still run it, so do not empty its source until they are back or declared lost.
+    ///
     /// # Errors
     /// The status is 404 if there is no link with this name.
     pub async fn remove_link(&self, name: &str) -> Result<(), Error> {

@@ -224,6 +224,10 @@ resources! {
             ])
             .refuses(&[NOT_FOUND, DEADLINE_PASSED]),
         delete("removeLink", "End a link. The bucket keeps its keys")
+            .details(
+                "Nodes that are cut off may still run it. Before you empty its source, check that `GET /v1/cluster` shows \
+                 all nodes as `alive`",
+            )
             .answers(&[status(204, "The link is removed", &[])])
             .refuses(&[NOT_FOUND, DEADLINE_PASSED]),
     }
