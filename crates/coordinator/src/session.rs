@@ -167,21 +167,18 @@ impl Session {
         }
     }
 
-    /// Forgets partitions until the token fits into `limit` characters. Returns how many. `is_everywhere` says whether all owners of a
-    /// partition are known to have these dots. What has spread furthest is forgotten first, and then what was used longest ago.
-    pub fn shorten(
-        &mut self,
-        limit: usize,
-        mut is_everywhere: impl FnMut(PartitionId, &CausalContext) -> bool,
-    ) -> usize {
+    /// Forgets partitions until the token fits into `limit` characters. Returns how many. `spread_of` says how far these dots of a
+    /// partition are known to have spread by now. What has spread furthest is forgotten first, and then what was used longest ago.
+    pub fn shorten(&mut self, limit: usize, mut spread_of: impl FnMut(PartitionId, &CausalContext) -> Spread) -> usize {
         let before = self.partitions.len();
         let fits = |session: &Session| session.compact().len() <= sealed_bytes(limit);
         if fits(self) {
             return 0;
         }
         for seen in &mut self.partitions {
-            if is_everywhere(seen.partition, &seen.dots) {
-                seen.spread = Spread::Everywhere;
+            // Less would let a plain token forget, and all later requests would need all owners.
+            if let spread @ (Spread::Majority | Spread::Everywhere) = spread_of(seen.partition, &seen.dots) {
+                seen.spread = seen.spread.max(spread);
             }
         }
         // All of these at once, so that the next requests need not look again.
@@ -208,15 +205,15 @@ impl Session {
     }
 
     /// Returns a plain token again if the session came in one, and [shortening](Session::shorten) would end it. A plain token records no
-    /// spread, so its writes count as [`Spread::Nowhere`] until a node knows that all owners have them. `None` also if the plain token is full.
+    /// spread, so its writes count as [`Spread::Nowhere`] until a node knows that most owners have them. `None` also if the plain token is full.
     pub fn stay_plain(
         &self,
         key: &TokenKey,
         limit: usize,
-        is_everywhere: impl FnMut(PartitionId, &CausalContext) -> bool,
+        spread_of: impl FnMut(PartitionId, &CausalContext) -> Spread,
     ) -> Option<String> {
         let mut shorter = self.came_plain.then(|| self.clone())?;
-        shorter.shorten(limit, is_everywhere);
+        shorter.shorten(limit, spread_of);
         if shorter.forgotten != Some(Spread::Nowhere) {
             return None;
         }
@@ -323,7 +320,7 @@ fn fill_in(outline: &CausalContext, mut next_end: impl FnMut() -> Option<u64>) -
     Some(dots)
 }
 
-fn spread_of(number: u8) -> Option<Spread> {
+fn spread_numbered(number: u8) -> Option<Spread> {
     let all = [Spread::Nowhere, Spread::Somewhere, Spread::Majority, Spread::Everywhere];
     all.into_iter().find(|spread| *spread as u8 == number)
 }
@@ -333,7 +330,7 @@ fn read_compact(reader: &mut Reader) -> Option<Session> {
     reader.u8("form").ok()?;
     let forgotten = match reader.u8("forgotten").ok()? {
         0 => None,
-        number => Some(spread_of(number - 1)?),
+        number => Some(spread_numbered(number - 1)?),
     };
     let outlines: Vec<CausalContext> = (0..reader.count(1, "outlines").ok()?)
         .map(|_| CausalContext::decode(reader).ok())
@@ -346,7 +343,7 @@ fn read_compact(reader: &mut Reader) -> Option<Session> {
         partitions.push(SeenPartition {
             partition,
             dots: fill_in(outlines.get(outline)?, || reader.varint("end").ok())?,
-            spread: spread_of(kind & 3)?,
+            spread: spread_numbered(kind & 3)?,
         });
     }
     Some(Session {

@@ -210,23 +210,22 @@ proptest! {
     #[test]
     fn prop_a_short_token_forgets_what_most_owners_have(
         seen in vec((0u32..40, 1u64..300, spread()), 1..60),
-        known_everywhere in vec(any::<bool>(), 40),
+        known in vec(spread(), 40),
     ) {
         const LIMIT: usize = 300;
         let mut session = Session::default();
         for (index, writes, spread) in &seen {
             session.add(numbered(*index), &clock(3, *writes), *spread);
-            session.shorten(LIMIT, |partition, _| known_everywhere[partition.index as usize]);
+            session.shorten(LIMIT, |partition, _| known[partition.index as usize]);
             let token = session.seal(&KEY);
             prop_assert!(token.len() <= LIMIT);
             session = Session::open(&KEY, &token).unwrap();
         }
         for (index, writes, spread) in &seen {
             // All owners have a write if they have a later one of the same clock.
-            let is_everywhere = known_everywhere[*index as usize]
-                || seen.iter().any(|(of, more, spread)| of == index && more >= writes && *spread == Spread::Everywhere);
+            let is_everywhere = seen.iter().any(|(of, more, spread)| of == index && more >= writes && *spread == Spread::Everywhere);
             let is_remembered = clock(3, *writes).is_subset(&session.seen(&Layout::default(), numbered(*index)));
-            let is_found = session.forgotten().is_some_and(|least| is_everywhere || least <= *spread);
+            let is_found = session.forgotten().is_some_and(|least| is_everywhere || least <= known[*index as usize].max(*spread));
             prop_assert!(is_remembered || is_found, "{writes} writes to {index}, {spread:?}, {:?}", session.forgotten());
         }
     }
@@ -306,7 +305,7 @@ fn what_was_used_last_is_remembered_longest() {
     let mut session = Session::default();
     for index in 0..1000 {
         session.add(numbered(index), &clock(3, u64::from(index)), Spread::Majority);
-        session.shorten(MAX_SESSION_BYTES, |_, _| false);
+        session.shorten(MAX_SESSION_BYTES, |_, _| Spread::Nowhere);
     }
     let remembered: Vec<u32> = (0..1000)
         .filter(|index| !session.seen(&Layout::default(), numbered(*index)).is_empty())
@@ -322,7 +321,7 @@ fn what_few_owners_have_is_forgotten_last() {
     session.add(numbered(0), &clock(3, 9), Spread::Somewhere);
     for index in 1..1000 {
         session.add(numbered(index), &clock(3, u64::from(index)), Spread::Majority);
-        session.shorten(MAX_SESSION_BYTES, |_, _| false);
+        session.shorten(MAX_SESSION_BYTES, |_, _| Spread::Nowhere);
     }
     assert_eq!(
         (session.seen(&Layout::default(), numbered(0)), session.forgotten()),
@@ -335,7 +334,7 @@ fn too_large_partition_is_forgotten() {
     let mut session = Session::default();
     let gaps: Vec<u64> = (1..20_000).map(|counter| 2 * counter).collect();
     session.add(numbered(2), &seen(&gaps), Spread::Somewhere);
-    assert_eq!(session.shorten(MAX_SESSION_BYTES, |_, _| false), 1);
+    assert_eq!(session.shorten(MAX_SESSION_BYTES, |_, _| Spread::Nowhere), 1);
     assert_eq!(session.forgotten(), Some(Spread::Somewhere));
 }
 

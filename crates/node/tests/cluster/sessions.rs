@@ -87,6 +87,27 @@ fn what_all_owners_have_needs_no_other_answers() {
     assert_eq!(client.get(&mut world, id("n1"), "k0", one()).unwrap(), ["v"]);
 }
 
+/// A read just after a write cannot tell that a majority has all that it has seen. A moment later, its node can.
+#[test]
+fn a_long_session_with_quorums_needs_no_owner_that_is_down() {
+    let mut world = World::with(3, |settings| settings.session_bytes = 150);
+    world.kill(id("n3"));
+    world.advance(5 * SECOND);
+    let mut client = Client::default();
+    for number in 0..60 {
+        let key = format!("k{number}");
+        let request = put("b", &key, "v", None, Options::default());
+        client.ask(&mut world, id("n1"), request).unwrap();
+        assert_eq!(
+            client.get(&mut world, id("n1"), &key, Options::default()).unwrap(),
+            ["v"]
+        );
+        world.advance(SECOND / 2);
+    }
+    assert!(world.metric(id("n1"), "session_partitions_dropped_total") > 0);
+    assert_eq!(client.get(&mut world, id("n2"), "k0", one()).unwrap(), ["v"]);
+}
+
 /// Only the node that is away may have what the session has forgotten, so the read fails and does not go back.
 #[test]
 fn a_session_that_forgot_does_not_go_back() {

@@ -115,13 +115,13 @@ impl Requests {
             session.add(session.partition_of(&address), &seen, spread);
         }
         let limit = cluster.settings().session_bytes;
-        let is_everywhere = |partition, dots: &_| cx.store.spread_of(cluster, partition, dots) == Spread::Everywhere;
+        let spread_of = |partition, dots: &_| cx.store.spread_of(cluster, partition, dots);
         let (token, left_out) = if cluster.has_older_peers() && session.is_plain() {
             session.seal_plain(&formed.key)
-        } else if let Some(token) = session.stay_plain(&formed.key, limit, is_everywhere) {
+        } else if let Some(token) = session.stay_plain(&formed.key, limit, spread_of) {
             (token, 0)
         } else {
-            let left_out = session.shorten(limit, is_everywhere);
+            let left_out = session.shorten(limit, spread_of);
             (session.seal(&formed.key), left_out)
         };
         cx.outbox.counters.session_partitions_dropped += left_out as u64;
