@@ -126,11 +126,16 @@ pub(super) fn ask<S: Service>(
         Operation::Write { condition, .. } => condition.clone(),
         _ => None,
     };
+    let continues_session = matches!(session, Session::Token(_));
     let reply = connection.ask(session.with(request));
-    async move { reply.await.map_err(|failure| problem_of(failure, condition)) }
+    async move {
+        reply
+            .await
+            .map_err(|failure| problem_of(failure, condition, continues_session))
+    }
 }
 
-fn problem_of(failure: Failure, condition: Option<Condition>) -> Problem {
+fn problem_of(failure: Failure, condition: Option<Condition>, continues_session: bool) -> Problem {
     match (failure, condition) {
         (Failure::ConditionFailed { etag, region }, Some(condition)) => {
             conditions::failed(&condition, etag).in_region(region.as_deref())
@@ -138,6 +143,8 @@ fn problem_of(failure: Failure, condition: Option<Condition>) -> Problem {
         (Failure::ConditionFailed { etag, .. }, None) => problem::condition_failed(etag).advise(
             "the counter has changed since this Annulus-Context was read; read it again, or delete it without a context",
         ),
+        (failure @ Failure::QuorumUnreachable { .. }, _) if continues_session => Problem::from(failure)
+            .advise("a long session can require more replicas than a new one (`Annulus-Session: new`)"),
         (failure, _) => failure.into(),
     }
 }

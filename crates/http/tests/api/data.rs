@@ -527,6 +527,23 @@ fn session_token_is_updated_by_every_answer() {
 }
 
 #[test]
+fn a_missed_quorum_names_a_session_that_may_have_raised_it() {
+    test(async |server| {
+        for method in ["GET", "PUT", "DELETE"] {
+            for (session, is_named) in [("mine", true), ("new", false)] {
+                let head = format!("{method} /v1/kv/fail-quorum/k\nAnnulus-Session: {session}");
+                let problem = server.ask(&head, b"").await.problem(503, "quorum-unreachable");
+                assert_eq!(
+                    problem["detail"].as_str().unwrap().contains("session"),
+                    is_named,
+                    "{head}"
+                );
+            }
+        }
+    });
+}
+
+#[test]
 fn invalid_session_is_refused_without_a_write() {
     test(async |server| {
         for head in ["PUT /v1/kv/b/k", "GET /v1/kv/b/k", "DELETE /v1/kv/b/k"] {
