@@ -11,7 +11,7 @@
 //! `n - s + 1` owners. Together these are more than `n`, so one owner that answers is one that has the write. A write that an owner has
 //! stays there, or a write that replaced it. The exceptions are a lost disk and an old copy of one, and a restarted owner counts in a read
 //! only once it has caught up with as many others (`crates/node/src/data/store/confirmation.rs`). When the ring changes, new owners take over only
-//! once they have everything that the old ones had.
+//! once they have everything that the old ones had. What is written meanwhile counts as spread only as far as it is in each of the rings.
 //!
 //! So forgetting costs answers, and never a guarantee. It costs nothing if all owners have what was forgotten, which is true a second or
 //! two after a write. That is forgotten first.
@@ -176,7 +176,7 @@ impl Session {
             return 0;
         }
         for seen in &mut self.partitions {
-            // Less would let a plain token forget, and all later requests would need all owners.
+            // Not `Somewhere`: a plain token would then forget the partition, and all later requests would need all owners.
             if let spread @ (Spread::Majority | Spread::Everywhere) = spread_of(seen.partition, &seen.dots) {
                 seen.spread = seen.spread.max(spread);
             }
@@ -205,7 +205,7 @@ impl Session {
     }
 
     /// Returns a plain token again if the session came in one, and [shortening](Session::shorten) would end it. A plain token records no
-    /// spread, so its writes count as [`Spread::Nowhere`] until a node knows that most owners have them. `None` also if the plain token is full.
+    /// spread, so its writes count as [`Spread::Nowhere`] until a node knows that a majority has them. `None` also if the plain token is full.
     pub fn stay_plain(
         &self,
         key: &TokenKey,

@@ -252,6 +252,15 @@ impl Topology {
         holders
     }
 
+    /// Whether more than half of a partition's owners remain without these nodes, in each ring. A majority of one ring is not enough: two
+    /// of three old owners may be only one of two new ones.
+    pub fn has_majority_without(&self, absent: &[NodeId], partition: PartitionId) -> bool {
+        self.rings().all(|ring| {
+            let owners = ring.preference_list(partition).owners;
+            2 * owners.iter().filter(|owner| absent.contains(owner)).count() < owners.len()
+        })
+    }
+
     /// The new owners of a partition once writes need them; before that, the old ones.
     pub fn lasting_owners(&self, partition: PartitionId) -> &[NodeId] {
         let ring = match &self.change {

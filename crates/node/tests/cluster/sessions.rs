@@ -19,12 +19,12 @@ fn one() -> Options {
 
 /// A client that sends its latest token with each request.
 #[derive(Default)]
-struct Client {
+pub(crate) struct Client {
     token: Option<String>,
 }
 
 impl Client {
-    fn ask(&mut self, world: &mut World, node: NodeId, request: Request) -> Reply {
+    pub(crate) fn ask(&mut self, world: &mut World, node: NodeId, request: Request) -> Reply {
         let Request::Key(request) = request else { unreachable!() };
         let token = self.token.clone();
         let Answer::InSession { token, answer } = world.ask(node, Request::InSession { token, request })? else {
@@ -34,7 +34,13 @@ impl Client {
         Ok(*answer)
     }
 
-    fn get(&mut self, world: &mut World, node: NodeId, key: &str, options: Options) -> Result<Vec<String>, Failure> {
+    pub(crate) fn get(
+        &mut self,
+        world: &mut World,
+        node: NodeId,
+        key: &str,
+        options: Options,
+    ) -> Result<Vec<String>, Failure> {
         match self.ask(world, node, on_key("b", key, Operation::Get, options))? {
             Answer::Found(found) => Ok(values(&found)),
             other => panic!("{other:?}"),
@@ -87,7 +93,7 @@ fn what_all_owners_have_needs_no_other_answers() {
     assert_eq!(client.get(&mut world, id("n1"), "k0", one()).unwrap(), ["v"]);
 }
 
-/// A read just after a write cannot tell that a majority has all that it has seen. A moment later, its node can.
+/// Just after a write, a node has not heard yet that a majority has it. By the time that the token is full, it has.
 #[test]
 fn a_long_session_with_quorums_needs_no_owner_that_is_down() {
     let mut world = World::with(3, |settings| settings.session_bytes = 150);

@@ -136,12 +136,11 @@ impl Store {
                 .get(peer, partition)
                 .is_some_and(|clock| dots.is_subset(clock))
         };
-        let others = cluster.other_holders(partition);
-        let lacking = others.into_iter().filter(|peer| !has(*peer)).count();
-        // While the ring changes, there are more holders than owners. Then a majority in each ring has the dots.
-        match lacking {
-            0 => Spread::Everywhere,
-            _ if 2 * lacking < cluster.owner_count(partition) => Spread::Majority,
+        let mut lacking = cluster.other_holders(partition);
+        lacking.retain(|peer| !has(*peer));
+        match cluster.topology() {
+            _ if lacking.is_empty() => Spread::Everywhere,
+            Some(topology) if topology.has_majority_without(&lacking, partition) => Spread::Majority,
             _ => Spread::Somewhere,
         }
     }
