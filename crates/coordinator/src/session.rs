@@ -10,8 +10,11 @@
 //! **Proof.** Let a partition have `n` owners, and let `s` of them be known to have a write that the session has forgotten. A read needs
 //! `n - s + 1` owners. Together these are more than `n`, so one owner that answers is one that has the write. A write that an owner has
 //! stays there, or a write that replaced it. The exceptions are a lost disk and an old copy of one, and a restarted owner counts in a read
-//! only once it has caught up with as many others (`crates/node/src/data/store/confirmation.rs`). When the ring changes, new owners take over only
-//! once they have everything that the old ones had. What is written meanwhile counts as spread only as far as it is in each of the rings.
+//! only once it has caught up with as many others (`crates/node/src/data/store/confirmation.rs`).
+//!
+//! **While the ring changes**, there are two sets of owners, and reads at different nodes may use either. So a majority must be one in each
+//! ring. A single owner may be in just one of them, so a read that needs all owners asks those of both. The change ends only when the
+//! owners that stay have everything that the others had.
 //!
 //! So forgetting costs answers, and never a guarantee. It costs nothing if all owners have what was forgotten, which is true a second or
 //! two after a write. That is forgotten first.

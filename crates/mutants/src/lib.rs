@@ -75,6 +75,8 @@ mutants! {
     SessionIgnored,
     /// A session that has forgotten what it had seen does not ask more owners.
     ForgottenIgnored,
+    /// While the ring changes, a session that has forgotten what only one owner may have asks only the owners of one ring.
+    ForgottenInOtherRing,
     /// The coordinator of a counter treats the totals of other nodes as its own.
     CounterFoldsOthers,
     /// A fallback adds to any of its totals for which it still has a hint, not only to the last one.

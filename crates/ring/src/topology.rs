@@ -252,8 +252,8 @@ impl Topology {
         holders
     }
 
-    /// Whether more than half of a partition's owners remain without these nodes, in each ring. A majority of one ring is not enough: two
-    /// of three old owners may be only one of two new ones.
+    /// Whether each ring still has a majority of a partition's owners if these nodes are left out. A majority of one ring is not enough:
+    /// two of three old owners may be only one of two new ones.
     pub fn has_majority_without(&self, absent: &[NodeId], partition: PartitionId) -> bool {
         self.rings().all(|ring| {
             let owners = ring.preference_list(partition).owners;

@@ -173,6 +173,7 @@ fn scope(mutant: Mutant) -> Scope {
         ),
         Mutant::EditRestoresToken => (&["administrators"], &["registers"], Some(3)),
         Mutant::MissedDeleteUnexplained => (&["questions", "isolate", "no-catch-up"], &["cycles"], Some(3)),
+        Mutant::ForgottenInOtherRing => (&["undone"], &["sessions"], Some(5)),
         Mutant::ForgottenIgnored => (&["isolate", "no-catch-up"], &["sessions"], Some(3)),
         Mutant::DeletesOnlyKnown => (&["isolate", "no-catch-up"], &["own-keys"], Some(3)),
         Mutant::ClosedUnheard => (

@@ -144,7 +144,7 @@ fn problem_of(failure: Failure, condition: Option<Condition>, continues_session:
             "the counter has changed since this Annulus-Context was read; read it again, or delete it without a context",
         ),
         (failure @ Failure::QuorumUnreachable { .. }, _) if continues_session => Problem::from(failure)
-            .advise("if its session is long, a request can require more replicas than its level; a new session does not, but may read older values"),
+            .advise("a long session can require more replicas; a new one (`Annulus-Session: new`) does not, but may read older values"),
         (failure, _) => failure.into(),
     }
 }

@@ -129,6 +129,14 @@ impl Cluster {
             .map_or(0, |topology| topology.preference_list(partition).owners.len())
     }
 
+    /// The nodes that do not answer reads of a partition here, but may do so at other nodes, or have done so in the change in progress.
+    pub(crate) fn owners_of_other_rings(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> + '_ {
+        self.topology().into_iter().flat_map(move |topology| {
+            let list = topology.preference_list(partition);
+            topology.sources(partition).filter(move |node| !list.is_owner(*node))
+        })
+    }
+
     /// Whether this node stores a partition. While the ring changes, old and new owners do.
     pub(crate) fn holds(&self, partition: PartitionId) -> bool {
         self.topology()

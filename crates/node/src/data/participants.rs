@@ -44,11 +44,28 @@ pub(super) fn participants(
 pub(super) fn readers(cx: &Context<'_>, address: &Address, options: &ResolvedOptions) -> RequestNodes {
     let (cluster, store) = (cx.cluster, &*cx.store);
     let order = |owner| (reading_order(cluster, store, owner), !cx.outbox.is_last_receiver(owner));
-    if cluster.is_regional(address.partition.placement) {
-        return regional_participants(cluster, store, address, options, Stores::Nothing, false, order);
+    let partition = address.partition;
+    let mut who = if cluster.is_regional(partition.placement) {
+        regional_participants(cluster, store, address, options, Stores::Nothing, false, order)
+    } else {
+        let mut who = in_order(cluster, store, address, options.mode, Stores::Nothing, order);
+        who.further.clear();
+        who
+    };
+    if options.reads_both_rings {
+        for owner in cluster.owners_of_other_rings(partition) {
+            who.owners.push(owner);
+            who.reachable.push(can_take_part(
+                cluster,
+                store,
+                partition,
+                options.mode,
+                Stores::Nothing,
+                owner,
+            ));
+            who.fallbacks.retain(|fallback| *fallback != owner);
+        }
     }
-    let mut who = in_order(cluster, store, address, options.mode, Stores::Nothing, order);
-    who.further.clear();
     who
 }
 

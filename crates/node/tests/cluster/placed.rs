@@ -2,6 +2,7 @@
 
 mod ending;
 mod fewer;
+mod long_sessions;
 mod moves;
 mod pin;
 mod recover;

@@ -119,7 +119,7 @@ impl Requests {
             cluster.open_token(&address, token)?;
         }
         let required = if is_read { options.r } else { options.w };
-        let counted = answers_needed_from(&request, options, cluster.owner_count(address.partition));
+        let counted = answers_needed_from(cluster, &request, options, address.partition);
         let is_write = matches!(request.operation, Operation::Write { .. });
         let identity =
             is_write.then(|| Box::new(self.new_identity(cluster, cx.store, address.partition, options.expiry)));
@@ -226,7 +226,7 @@ impl Requests {
             return Err(Failure::NotReady { reason });
         }
         let forgotten = request.seen.as_ref().and_then(|seen| seen.forgotten);
-        let options = options.after_forgetting(forgotten, cluster.owner_count(address.partition));
+        let options = options.after_forgetting(forgotten, cluster, address.partition);
         let seen = request.seen.map(|seen| seen.dots);
         match request.operation {
             Operation::Get => {
@@ -331,9 +331,14 @@ fn write_coordinators(
 }
 
 /// Whose answers the coordinator may wait for. A write with `local_quorum` may [first read](options_of_first_read) from other regions.
-fn answers_needed_from(request: &KeyRequest, options: ResolvedOptions, owner_count: usize) -> Counted {
+fn answers_needed_from(
+    cluster: &Cluster,
+    request: &KeyRequest,
+    options: ResolvedOptions,
+    partition: PartitionId,
+) -> Counted {
     let forgotten = request.seen.as_ref().and_then(|seen| seen.forgotten);
-    let reads = options.after_forgetting(forgotten, owner_count).reads;
+    let reads = options.after_forgetting(forgotten, cluster, partition).reads;
     let may_read_first = match &request.operation {
         Operation::Get => return reads,
         Operation::Write { condition, .. } => condition.is_some() || request.seen.is_some(),

@@ -57,6 +57,8 @@ pub(crate) struct ResolvedOptions {
     /// So many owners must answer a read even if it is sloppy, and a restarted owner does not count. The session has forgotten what it had
     /// seen, and one of them has it ([`annulus_coordinator::Spread`]). 0 if it has forgotten nothing.
     pub(crate) least: u8,
+    /// Whether a read also asks [the owners of other rings](Cluster::owners_of_other_rings). Then `r` and `least` include them.
+    pub(crate) reads_both_rings: bool,
     pub(crate) w: u8,
     /// The level from which `w` was computed.
     pub(crate) w_level: Level,
@@ -94,6 +96,7 @@ impl ResolvedOptions {
         Ok(ResolvedOptions {
             r: required("r", options.r, config.r, owners(reads))?,
             least: 0,
+            reads_both_rings: false,
             w: required("w", options.w, config.w, owners(w_level.counted()))?,
             w_level,
             other_w_level,
@@ -142,8 +145,20 @@ impl ResolvedOptions {
     }
 
     /// The options of a request whose session has forgotten what is known to have spread so far.
-    pub(super) fn after_forgetting(self, forgotten: Option<Spread>, owners: usize) -> ResolvedOptions {
-        let owners = u8::try_from(owners).unwrap_or(u8::MAX);
+    pub(super) fn after_forgetting(
+        self,
+        forgotten: Option<Spread>,
+        cluster: &Cluster,
+        partition: PartitionId,
+    ) -> ResolvedOptions {
+        // A read can see a write that has reached only the owners of one ring, and the next read may use the other ring.
+        let reads_both_rings = forgotten == Some(Spread::Somewhere) && !planted(Mutant::ForgottenInOtherRing);
+        let others = if reads_both_rings {
+            cluster.owners_of_other_rings(partition).count()
+        } else {
+            0
+        };
+        let owners = u8::try_from(cluster.owner_count(partition) + others).unwrap_or(u8::MAX);
         let least = match forgotten {
             Some(spread) if !planted(Mutant::ForgottenIgnored) => spread.required(owners),
             _ => 0,
@@ -157,6 +172,7 @@ impl ResolvedOptions {
         ResolvedOptions {
             r,
             least,
+            reads_both_rings,
             reads,
             ..self
         }

@@ -14,8 +14,8 @@ use annulus_ring::{Address, Layout, NodeId};
 use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
-use crate::data::participants::readers;
 use crate::data::participants::regional::required_near;
+use crate::data::participants::{RequestNodes, readers};
 use crate::data::request::change::NewChange;
 use crate::data::request::forwarded::ForwardedWrite;
 use crate::data::request::merge::NewMerge;
@@ -85,7 +85,7 @@ impl Behaviour for Task<ReadWork> {
             // An owner in another region may know what the session has seen there.
             let reads = Counted::All;
             let who = readers(cx, &work.address, &ResolvedOptions { reads, ..work.options });
-            let local = known_here(cx, &work.address);
+            let local = known_here(cx, &work.address, &who);
             work.round.ask_again(&who.as_participants(), local, &mut steps);
             cx.outbox.counters.session_rounds += 1;
         } else {
@@ -215,7 +215,7 @@ impl Requests {
             then,
         } = read;
         let who = readers(cx, &address, &options);
-        let known = known_here(cx, &address);
+        let known = known_here(cx, &address, &who);
         let required = required_near(cluster, cluster.me(), address.partition, &options);
         let (local, unconfirmed) = if cx
             .store
@@ -438,8 +438,9 @@ impl Requests {
 }
 
 /// What this node knows of the key as an owner. `None` if it is no owner, is recovering, or the record is damaged.
-fn known_here(cx: &mut Context<'_>, address: &Address) -> Option<Object> {
-    if !cx.cluster.owns(address.partition) || cx.store.is_recovering(address.partition) {
+fn known_here(cx: &mut Context<'_>, address: &Address, who: &RequestNodes) -> Option<Object> {
+    let is_owner = who.owners.contains(&who.me) || cx.cluster.owns(address.partition);
+    if !is_owner || cx.store.is_recovering(address.partition) {
         return None;
     }
     match cx.store.read_stored(address) {

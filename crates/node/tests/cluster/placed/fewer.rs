@@ -5,12 +5,11 @@ use annulus_ring::NodeId;
 
 use super::*;
 use crate::ring_changes::{begin, cancel, latest, names, remove};
-use crate::sessions::Client;
 use crate::testbed::keys_beside;
 
 const KEYS: usize = 40;
 /// Without these messages, a node neither catches up nor gets hints.
-const CATCHING_UP: [&str; 3] = ["CaughtUp", "HintsWait", "Hint"];
+pub(super) const CATCHING_UP: [&str; 3] = ["CaughtUp", "HintsWait", "Hint"];
 
 /// These nodes miss all keys, and cannot fetch them until `world.watch.deaf` is cleared.
 fn write_without(world: &mut World, behind: &[&str], near: &str) {
@@ -175,42 +174,6 @@ fn reads_move_only_after_a_write_of_the_stage_before() {
         assert_eq!(values(&world.get(staying, "k", strict()).unwrap()), ["v"]);
         world.watch.lose.clear();
         assert_kept(&mut world, staying, "k");
-    }
-}
-
-/// The two old owners that have the writes are a majority. But only one of them may stay, and one of two is none.
-#[test]
-fn a_long_session_sees_its_writes_when_fewer_owners_answer_reads() {
-    let mut world = World::with(3, |settings| settings.session_bytes = 150);
-    let [near, behind] = ["n1", "n3"].map(id);
-    declare(&mut world, "b", regions(&[("default", 3)], None)).unwrap();
-    world.advance(5 * SECOND);
-    let two_copies = regions(&[("default", 2)], None);
-    world.send(near, Request::DeclareBucket(Bucket::parse("b").unwrap(), two_copies));
-    while stage(&world, "n1") != Some(Stage::WritingBoth) {
-        if !world.deliver(None) {
-            world.advance(SECOND / 1000);
-        }
-    }
-    // The owners that stay have caught up, but the next stage cannot be decided.
-    world.watch.lose = vec!["Ballot"];
-    world.advance(15 * SECOND);
-    let kinds = CATCHING_UP.into_iter().chain(["Write", "Forward"]);
-    world.watch.deaf = kinds.map(|kind| (behind, kind)).collect();
-    let (mut client, keys) = (Client::default(), (0..KEYS).map(|number| format!("k{number}")));
-    for key in keys.clone() {
-        let request = put("b", &key, "v", None, level(Level::One));
-        client.ask(&mut world, near, request).unwrap();
-        world.advance(SECOND / 2);
-    }
-    assert_eq!(stage(&world, "n1"), Some(Stage::WritingBoth));
-    assert!(world.metric(near, "session_partitions_dropped_total") > 0);
-
-    world.watch.lose.clear();
-    await_stage(&mut world, "n3", Some(Stage::ReadingNew));
-    for key in keys {
-        let found = client.get(&mut world, behind, &key, level(Level::One));
-        assert_eq!(found.unwrap(), ["v"], "{key}");
     }
 }
 
