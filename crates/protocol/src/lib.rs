@@ -29,7 +29,8 @@ mod regions;
 
 pub use access::{ACCESS_SINCE, AccessRecord, Account, AccountRecord, Edit};
 pub use catch_up::{
-    BARE_STREAMS_SINCE, Caught, CaughtObject, CaughtPart, ClockRange, PartitionClock, SUB_RANGES, StreamWant, Want,
+    BARE_STREAMS_SINCE, CLOCKS_WANTED_SINCE, Caught, CaughtObject, CaughtPart, ClockRange, PartitionClock, SUB_RANGES,
+    StreamWant, Want,
 };
 pub use changes::{BACKUPS_SINCE, Pull, PullFrom, Pulled};
 pub use closing::{ClosingStep, PartitionDots};

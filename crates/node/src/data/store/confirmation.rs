@@ -56,6 +56,12 @@ impl Confirmation {
         !self.unconfirmed.contains_key(&partition)
     }
 
+    /// Whether a partition is unconfirmed, and this node has not caught up with this peer yet.
+    pub(crate) fn awaits(&self, peer: NodeId, partition: PartitionId) -> bool {
+        let state = self.unconfirmed.get(&partition);
+        state.is_some_and(|state| !state.caught.contains(&peer))
+    }
+
     /// Whether this node has every write of a partition that it has ever acknowledged.
     pub(crate) fn counts(&self, partition: PartitionId) -> bool {
         self.unconfirmed.get(&partition).is_none_or(|state| state.counts)

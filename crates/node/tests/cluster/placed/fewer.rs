@@ -201,6 +201,19 @@ fn an_owner_that_restarts_during_the_change_still_catches_up() {
     assert_all_keys(&mut world, "n3");
 }
 
+/// If one node gets all writes, its hashes arrive after them, and are equal. Those of a distant owner are always outdated, and tell it nothing.
+#[test]
+fn an_owner_that_gets_no_equal_hash_asks_for_clocks() {
+    let mut world = World::formed(3);
+    declare(&mut world, "carts", regions(&[("default", 3)], None)).unwrap();
+    write_without(&mut world, &[], "n1");
+    world.watch.deaf = vec![(id("n1"), "ClockHashes")];
+    declare(&mut world, "carts", regions(&[("default", 2)], None)).unwrap();
+    await_stage(&mut world, "n1", Some(Stage::WritingBoth));
+    await_stage(&mut world, "n1", None);
+    assert_all_keys(&mut world, "n1");
+}
+
 #[test]
 fn a_change_that_waits_can_be_cancelled() {
     let mut world = three_copies();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use annulus_coordinator::Place;
-use annulus_protocol::{ClockRange, Message, PartitionClock};
+use annulus_protocol::{CLOCKS_WANTED_SINCE, ClockRange, Message, PartitionClock};
 use annulus_ring::{NodeId, PartitionId, Placement, Stage, Topology};
 use annulus_storage::clock_hash;
 
@@ -19,6 +19,8 @@ const FAR_SECONDS: u64 = 5;
 /// Slices alone do not do: a new owner learns that a range is equal only from a hash that it receives, and in each slice, busy partitions could
 /// hide a quiet one.
 const WHOLE_SECONDS: u64 = 5;
+/// How often a node that waits for clocks asks for them, in seconds. Usually comparing has brought them by then.
+const ASKING_SECONDS: u64 = 5;
 /// So many rounds at the start of an epoch are never skipped. A small change then ends soon, and feeds soon know where new owners could continue.
 const FIRST_ROUNDS: u64 = 3;
 /// A range that differs is divided into this many parts.
@@ -38,6 +40,7 @@ impl CatchUp {
         let change = cluster.topology().and_then(Topology::change);
         let is_long = change.is_some_and(|change| matches!(change.stage, Stage::Announced | Stage::Copying));
         let is_whole_due = is_waiting && (!is_long || is_turn(WHOLE_SECONDS));
+        let is_asking_due = is_waiting && cluster.is_epoch_confirmed() && self.rounds.is_multiple_of(ASKING_SECONDS);
         let may_spread = !is_whole_due && cx.store.is_busy(cluster);
         let mut peers = cluster.reachable_peers();
         peers.retain(|peer| {
@@ -53,6 +56,28 @@ impl CatchUp {
             {
                 self.send_roots(cx, peer);
             }
+            if is_asking_due && cluster.speaks(peer, CLOCKS_WANTED_SINCE) {
+                self.ask_for_clocks(cx, peer, change.is_some() && !is_long);
+            }
+        }
+    }
+
+    /// Asks for the clocks that this node waits for, because an equal hash informs only its receiver. If this node gets all writes, its hashes
+    /// arrive after them and are equal, and those of a distant peer never are. So comparing alone may tell it nothing until the writes end.
+    ///
+    /// It waits for a clock to confirm a partition. If it `hands_over`, it also waits to see that the peer has its writes.
+    fn ask_for_clocks(&self, cx: &mut Context<'_>, peer: NodeId, hands_over: bool) {
+        let store = &*cx.store;
+        let is_awaited = |partition: &PartitionId| {
+            let (ours, theirs) = (store.replica.clock(*partition), store.heard.get(peer, *partition));
+            let seems_behind = || theirs.map_or(!ours.is_empty(), |theirs| !ours.is_subset(theirs));
+            self.wanted(peer, *partition).is_none()
+                && (store.confirmation.awaits(peer, *partition) || (hands_over && seems_behind()))
+        };
+        let shared = self.shared.with.get(&peer).into_iter().flat_map(BTreeMap::values);
+        let awaited: Vec<PartitionId> = shared.flatten().copied().filter(is_awaited).collect();
+        for partitions in awaited.chunks(MAX_RANGES) {
+            cx.outbox.send(peer, Message::ClocksWanted(partitions.to_vec()));
         }
     }
 
