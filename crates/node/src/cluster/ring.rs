@@ -129,12 +129,13 @@ impl Cluster {
             .map_or(0, |topology| topology.preference_list(partition).owners.len())
     }
 
-    /// The nodes that do not answer reads of a partition here, but may do so at other nodes, or have done so in the change in progress.
-    pub(crate) fn owners_of_other_rings(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> + '_ {
-        self.topology().into_iter().flat_map(move |topology| {
+    /// The [sources](Topology::sources) of a partition that do not answer its reads. They may do so at other nodes, or may have done so before.
+    pub(crate) fn owners_of_other_rings(&self, partition: PartitionId) -> BTreeSet<NodeId> {
+        let others = self.topology().into_iter().flat_map(|topology| {
             let list = topology.preference_list(partition);
             topology.sources(partition).filter(move |node| !list.is_owner(*node))
-        })
+        });
+        others.collect()
     }
 
     /// Whether this node stores a partition. While the ring changes, old and new owners do.

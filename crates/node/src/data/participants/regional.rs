@@ -11,12 +11,11 @@ use crate::data::participants::{RequestNodes, can_take_part};
 use crate::data::request::options::ResolvedOptions;
 use crate::data::store::Store;
 
-/// How many owners a read requires of the group that this one belongs to. It counts only if it has caught up with as many.
+/// How many owners a read requires of the group that this one belongs to. The owner counts only if it has caught up with as many.
 pub(crate) fn required_near(cluster: &Cluster, owner: NodeId, partition: PartitionId, options: &ResolvedOptions) -> u8 {
-    let is_of_other_ring = || cluster.owners_of_other_rings(partition).any(|other| other == owner);
     match options.reads {
         // It is asked only for what it may have shown to the session, and it has that without catching up.
-        _ if options.reads_both_rings && is_of_other_ring() => 0,
+        _ if options.reads_both_rings && cluster.owners_of_other_rings(partition).contains(&owner) => 0,
         Counted::EachRegion => majority(cluster.counted_owners(partition, owner, Counted::Region).into()),
         Counted::All | Counted::Region => options.r,
     }

@@ -154,7 +154,7 @@ impl ResolvedOptions {
         // A read can see a write that has reached only the owners of one ring, and the next read may use the other ring.
         let reads_both_rings = forgotten == Some(Spread::Somewhere) && !planted(Mutant::ForgottenInOtherRing);
         let others = if reads_both_rings {
-            cluster.owners_of_other_rings(partition).count()
+            cluster.owners_of_other_rings(partition).len()
         } else {
             0
         };

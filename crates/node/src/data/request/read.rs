@@ -9,7 +9,7 @@ use annulus_coordinator::{
 };
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Asks, Delta, DeltaKind, Known, Message, PeerRead, PeerRelay, PeerWrite, Refusal};
-use annulus_ring::{Address, Layout, NodeId};
+use annulus_ring::{Address, Layout, NodeId, Topology};
 
 use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
@@ -192,6 +192,29 @@ impl InformedWrite {
 }
 
 impl ReadWork {
+    /// Whether this node was asked only because it was an owner in another ring.
+    fn asked_other_ring(&self, cluster: &Cluster, node: NodeId) -> bool {
+        let is_owner = |topology: &Topology| topology.preference_list(self.address.partition).is_owner(node);
+        self.options.reads_both_rings && !cluster.topology().is_some_and(is_owner)
+    }
+
+    /// The same read, of all owners in the ring that answers reads.
+    fn again_in_one_ring(self, cluster: &Cluster) -> NewRead {
+        let owners = u8::try_from(cluster.owner_count(self.address.partition)).unwrap_or(u8::MAX);
+        let options = ResolvedOptions {
+            r: owners,
+            least: owners,
+            reads_both_rings: false,
+            ..self.options
+        };
+        NewRead {
+            address: self.address,
+            options,
+            seen: self.seen,
+            then: self.then,
+        }
+    }
+
     /// The failure of a read whose owners lack writes that the session has seen.
     fn session_behind(&self) -> Option<Failure> {
         self.pause.as_ref()?;
@@ -263,6 +286,11 @@ impl Requests {
         result: Result<Known, Refusal>,
     ) {
         self.latency.observe(from, task.started, cx.cluster.now());
+        if matches!(result, Err(Refusal::NotOwner)) && !task.replied && task.work.asked_other_ring(cx.cluster, from) {
+            // That node knows that the change has ended. So the owners here have all that it had, but their answers may be older.
+            let read = task.work.again_in_one_ring(cx.cluster);
+            return self.start_read(cx, task.requester, read);
+        }
         let (round, mut steps) = (&mut task.work.round, Vec::new());
         match result {
             Ok(Known::Same) => round.on_same(from, &mut steps),

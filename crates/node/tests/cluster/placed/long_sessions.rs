@@ -29,6 +29,15 @@ fn hold_move(world: &mut World, from: &[(&str, u8)], to: &[(&str, u8)], held: St
     assert_eq!(stage(world, "n1"), Some(held));
 }
 
+fn moving_from_n2_to_n1(held: Stage) -> World {
+    let mut world = World::with(2, |settings| {
+        settings.session_bytes = SHORT_TOKEN;
+        settings.region = if settings.name.as_str() == "n1" { "eu" } else { "us" }.to_owned();
+    });
+    hold_move(&mut world, &[("us", 1)], &[("eu", 1)], held);
+    world
+}
+
 fn miss_writes(world: &mut World, node: NodeId) {
     let kinds = CATCHING_UP.into_iter().chain(["Write", "Relay", "Forward"]);
     world.watch.deaf = kinds.map(|kind| (node, kind)).collect();
@@ -64,13 +73,8 @@ fn a_session_sees_its_writes_when_fewer_owners_answer_reads() {
 /// The writes fail, because they reach only the owner in one ring. But the session reads them there, and then the other ring answers reads.
 #[test]
 fn a_session_does_not_go_back_when_reads_move() {
-    for (held, [first, second]) in [(Stage::WritingBoth, ["n1", "n2"]), (Stage::ReadingNew, ["n2", "n1"])] {
-        let mut world = World::with(2, |settings| {
-            settings.session_bytes = SHORT_TOKEN;
-            settings.region = if settings.name.as_str() == "n1" { "eu" } else { "us" }.to_owned();
-        });
-        let mut client = Client::default();
-        hold_move(&mut world, &[("eu", 1)], &[("us", 1)], held);
+    for (held, [first, second]) in [(Stage::WritingBoth, ["n2", "n1"]), (Stage::ReadingNew, ["n1", "n2"])] {
+        let (mut world, mut client) = (moving_from_n2_to_n1(held), Client::default());
         miss_writes(&mut world, id(second));
         for key in keys() {
             world.put(id(first), &key, "v", None, strict()).unwrap_err();
@@ -89,4 +93,18 @@ fn a_session_does_not_go_back_when_reads_move() {
         await_stage(&mut world, second, Some(next));
         assert_seen(&mut world, &mut client, id(second));
     }
+}
+
+#[test]
+fn a_session_goes_on_when_the_old_owner_is_first_to_hear_that_the_move_has_ended() {
+    let (mut world, mut client) = (moving_from_n2_to_n1(Stage::ReadingNew), Client::default());
+    for key in keys() {
+        let request = put("b", &key, "v", None, strict());
+        client.ask(&mut world, id("n1"), request).unwrap();
+    }
+    world.watch.lose.clear();
+    world.watch.deaf = vec![(id("n1"), "Topology")];
+    await_stage(&mut world, "n2", None);
+    assert_seen(&mut world, &mut client, id("n1"));
+    assert_eq!(stage(&world, "n1"), Some(Stage::ReadingNew));
 }
