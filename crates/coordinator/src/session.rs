@@ -12,11 +12,11 @@
 //! stays there, or a write that replaced it. The exceptions are a lost disk and an old copy of one, and a restarted owner counts in a read
 //! only once it has caught up with as many others (`crates/node/src/data/store/confirmation.rs`).
 //!
-//! **While the ring changes**, there are two sets of owners, and reads at different nodes may use either. So a majority must be one in each
-//! ring. A single owner may be in just one of them, so a read that needs all owners asks those of both. The change ends only when the
+//! **While writes go to two rings**, reads at different nodes may use either. So a write is on a majority only if each ring has one. The
+//! only owner that has a write may be in just one ring, so a read that needs all owners asks those of both. A change ends only when the
 //! owners that stay have everything that the others had.
 //!
-//! So forgetting costs answers, and never a guarantee. It costs nothing if all owners have what was forgotten, which is true a second or
+//! After forgetting, a session needs more owners, but keeps its guarantees. It costs nothing if all owners have what was forgotten, which is true a second or
 //! two after a write. That is forgotten first.
 //!
 //! What only fallbacks have is forgotten last, because then `s` is 0 and no read is sure to find it. Such a session is over: its next

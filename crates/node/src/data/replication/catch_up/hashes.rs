@@ -62,10 +62,10 @@ impl CatchUp {
         }
     }
 
-    /// Asks for the clocks that this node waits for, because an equal hash informs only its receiver. If this node gets all writes, its hashes
-    /// arrive after them and are equal, and those of a distant peer never are. So comparing alone may tell it nothing until the writes end.
+    /// Asks for the clocks that this node waits for, because an equal hash informs only its receiver. If this node gets all writes, a distant
+    /// peer's hashes are outdated when they arrive. Then comparing tells this node nothing until the writes end.
     ///
-    /// It waits for a clock to confirm a partition. If it `hands_over`, it also waits to see that the peer has its writes.
+    /// It needs a peer's clock to confirm a partition. If it `hands_over`, it must also see that the peer has its writes.
     fn ask_for_clocks(&self, cx: &mut Context<'_>, peer: NodeId, hands_over: bool) {
         let store = &*cx.store;
         let is_awaited = |partition: &PartitionId| {
