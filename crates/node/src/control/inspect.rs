@@ -26,7 +26,7 @@ use annulus_ring::{Address, Bucket, Key, NodeId};
 use self::copies::explanation;
 pub(crate) use self::overview::Overviews;
 use crate::control::{Behaviour, Control, ControlPlane};
-use crate::data::request::read::own_copy;
+use crate::data::request::peer_read::own_copy;
 use crate::requester::{Requester, TaskId};
 use crate::task::Task;
 

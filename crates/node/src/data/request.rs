@@ -10,6 +10,7 @@ pub(crate) mod list;
 mod merge;
 pub(crate) mod options;
 mod peer_forward;
+pub(crate) mod peer_read;
 pub(crate) mod peer_write;
 pub(crate) mod read;
 mod recent;

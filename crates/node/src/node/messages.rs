@@ -18,8 +18,8 @@ use crate::control::topology::{advertise, confirm_epoch, on_topology};
 use crate::data::feeds::majority::on_probe;
 use crate::data::replication::handoff::{on_hint, on_hints_wait};
 use crate::data::request::list::on_peer_list;
+use crate::data::request::peer_read::on_peer_read;
 use crate::data::request::peer_write::{on_peer_write, on_relay};
-use crate::data::request::read::on_peer_read;
 use crate::data::store::durable::Completion;
 use crate::node::Node;
 

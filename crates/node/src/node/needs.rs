@@ -11,7 +11,7 @@ use annulus_storage::Fetch;
 use super::Node;
 use super::lanes::Lane;
 use crate::control::inspect::sizes::fetch_own_sample;
-use crate::data::request::read::is_surely_same;
+use crate::data::request::peer_read::is_surely_same;
 use crate::data::request::traffic::written_bytes;
 use crate::data::strong::{answer_key, group_index_of};
 use crate::io::{Input, Priority};

@@ -1,0 +1,99 @@
+//! Answers the reads that a peer coordinates, as an owner or as a fallback.
+
+use annulus_causality::Object;
+use annulus_coordinator::Counted;
+use annulus_protocol::{Asks, Known, Message, PeerRead, Refusal};
+use annulus_ring::{Address, NodeId};
+
+use crate::cluster::Cluster;
+use crate::data::Context;
+use crate::data::store::Store;
+use crate::outbox::Outbox;
+
+fn hints_of(cx: &mut Context<'_>, address: &Address) -> Result<Known, Refusal> {
+    cx.store.replica.hinted(address).map(Known::Object).map_err(|error| {
+        cx.store.on_damaged_hint(cx.cluster, cx.outbox, &error);
+        Refusal::Damaged
+    })
+}
+
+pub(crate) fn on_peer_read(cx: &mut Context<'_>, from: NodeId, read: &PeerRead) {
+    let result = if cx.catalog.may_be_strong(cx.cluster, &read.at.bucket) {
+        cx.catalog.send_declaration(cx.outbox, from, &read.at.bucket);
+        Err(Refusal::Expired)
+    } else if cx.store.admit_peer_request(cx.cluster, cx.outbox, read.deadline) {
+        known_to_peer(cx, read)
+    } else {
+        Err(Refusal::Expired)
+    };
+    let message = Message::ReadDone {
+        request: read.request,
+        result,
+    };
+    cx.outbox.send(from, message);
+}
+
+fn known_to_peer(cx: &mut Context<'_>, request: &PeerRead) -> Result<Known, Refusal> {
+    let cluster = cx.cluster;
+    let address = cx.store.address_of(cluster, &request.at).ok_or(Refusal::NotOwner)?;
+    cluster.check_epoch(request.epoch)?;
+    let Some((r, counted)) = quorum_of(request) else {
+        return hints_of(cx, &address);
+    };
+    if is_surely_same(cluster, cx.store, &address, request) {
+        return Ok(Known::Same);
+    }
+    let object = own_copy(cluster, cx.store, cx.outbox, &address)?;
+    if !cx.store.has_caught_up_with(cluster, address.partition, r, counted) {
+        Ok(Known::Unconfirmed(object))
+    } else if request.digest == Some(object.digest()) {
+        Ok(Known::Same)
+    } else {
+        Ok(Known::Object(object))
+    }
+}
+
+/// How many owners the read needs, and which of them count. `None` if it asks for hints.
+fn quorum_of(request: &PeerRead) -> Option<(u8, Counted)> {
+    match request.asks {
+        Asks::Object { r } => Some((r, Counted::All)),
+        Asks::ObjectInRegion { r } => Some((r, Counted::Region)),
+        Asks::Hints => None,
+    }
+}
+
+/// Whether this node can answer [`Known::Same`] without reading its record. Never for a read of all copies, which is meant to find damage.
+pub(crate) fn is_surely_same(cluster: &Cluster, store: &Store, address: &Address, request: &PeerRead) -> bool {
+    let (Some(digest), Some((r, counted))) = (request.digest, quorum_of(request)) else {
+        return false;
+    };
+    usize::from(r) < cluster.owner_count(address.partition)
+        && store.remembers_digest(address, digest)
+        && check_readable(cluster, store, address).is_ok()
+        && store.has_caught_up_with(cluster, address.partition, r, counted)
+}
+
+/// Whether others may see this node's copy of a key.
+fn check_readable(cluster: &Cluster, store: &Store, address: &Address) -> Result<(), Refusal> {
+    if !cluster.holds(address.partition) {
+        Err(Refusal::NotOwner)
+    } else if store.is_recovering(address.partition) {
+        Err(Refusal::Recovering)
+    } else {
+        Ok(())
+    }
+}
+
+/// The object that this node shows to others.
+pub(crate) fn own_copy(
+    cluster: &Cluster,
+    store: &mut Store,
+    outbox: &mut Outbox,
+    address: &Address,
+) -> Result<Object, Refusal> {
+    check_readable(cluster, store, address)?;
+    store.read_to_compare(address).map_err(|error| {
+        store.on_damaged_record(cluster, outbox, address.partition, &error);
+        Refusal::Damaged
+    })
+}
