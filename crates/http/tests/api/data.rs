@@ -534,7 +534,7 @@ fn a_missed_quorum_names_a_session_that_may_have_raised_it() {
                 let head = format!("{method} /v1/kv/fail-quorum/k\nAnnulus-Session: {session}");
                 let problem = server.ask(&head, b"").await.problem(503, "quorum-unreachable");
                 assert_eq!(
-                    problem["detail"].as_str().unwrap().contains("session"),
+                    problem["detail"].as_str().expect("text").contains("session"),
                     is_named,
                     "{head}"
                 );
