@@ -235,6 +235,25 @@ fn leader_that_leaves_hands_over_before_the_change_ends() {
     assert!(!log.nodes[0].replica.is_leader() && !log.nodes[0].replica.config().votes(10));
 }
 
+/// An idle leader sends nothing, so no answer tells it of the later term.
+#[test]
+fn leader_steps_down_for_a_successor_whose_election_has_failed() {
+    let mut log = Log::led_by_first();
+    log.act(1, |replica| replica.ask_to_lead(0));
+    while log.nodes[1].replica.term() == log.nodes[0].replica.term() {
+        let flight = log.wire.remove(0);
+        log.deliver(flight);
+    }
+    log.sync(1);
+    log.wire.clear();
+    log.act(1, |replica| replica.ask_to_lead(0));
+    log.settle();
+    assert!(!log.nodes[0].replica.is_leader());
+    log.act(1, Replica::campaign);
+    log.settle();
+    assert!(log.nodes[1].replica.is_established());
+}
+
 #[test]
 fn late_answer_confirms_no_later_read() {
     let mut log = Log::led_by_first();

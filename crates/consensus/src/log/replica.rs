@@ -233,6 +233,10 @@ impl Replica {
             }
             Step::Heard(_) if envelope.term == self.term() => self.on_heard(envelope.from),
             Step::WantsToLead if envelope.term == self.term() => self.hand_over(envelope.from),
+            // An election has failed without this leader. While it is idle, nothing else tells it so, and nobody campaigns against it.
+            Step::WantsToLead if is_current && self.is_leader() => {
+                self.raw.raft.become_follower(envelope.term, raft::INVALID_ID)
+            }
             Step::TakeOver if self.would_win_unsynced() => return Ok(()),
             _ => {}
         }
