@@ -16,8 +16,8 @@
 //! only owner that has a write may be in just one ring, so a read that needs all owners asks those of both. A change ends only when the
 //! owners that stay have everything that the others had.
 //!
-//! After forgetting, a session needs more owners, but keeps its guarantees. It costs nothing if all owners have what was forgotten, which is true a second or
-//! two after a write. That is forgotten first.
+//! A session that forgets keeps its guarantees, but needs more owners. It needs no more if all owners have what it forgets, which is true
+//! a second or two after a write. That is forgotten first.
 //!
 //! What only fallbacks have is forgotten last, because then `s` is 0 and no read is sure to find it. Such a session is over: its next
 //! request fails, and the client begins a new one.

@@ -233,7 +233,7 @@ impl Replica {
             }
             Step::Heard(_) if envelope.term == self.term() => self.on_heard(envelope.from),
             Step::WantsToLead if envelope.term == self.term() => self.hand_over(envelope.from),
-            // An election has failed without this leader. While it is idle, nothing else tells it so, and nobody campaigns against it.
+            // The voter is in a later term, after an election that failed. An idle leader has no other way to hear of that term.
             Step::WantsToLead if is_current && self.is_leader() => {
                 self.raw.raft.become_follower(envelope.term, raft::INVALID_ID)
             }

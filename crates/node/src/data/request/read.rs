@@ -191,7 +191,7 @@ impl InformedWrite {
 }
 
 impl ReadWork {
-    /// Whether this node was asked only because it was an owner in another ring.
+    /// Whether `node` was asked only because it was an owner in another ring.
     fn asked_other_ring(&self, cluster: &Cluster, node: NodeId) -> bool {
         let is_owner = |topology: &Topology| topology.preference_list(self.address.partition).is_owner(node);
         self.options.reads_both_rings && !cluster.topology().is_some_and(is_owner)
@@ -286,7 +286,7 @@ impl Requests {
     ) {
         self.latency.observe(from, task.started, cx.cluster.now());
         if matches!(result, Err(Refusal::NotOwner)) && !task.replied && task.work.asked_other_ring(cx.cluster, from) {
-            // That node knows that the change has ended. So the owners here have all that it had, but their answers may be older.
+            // The change has ended, so the present owners have all that this peer had. They may have answered before they got it, so ask again.
             let read = task.work.again_in_one_ring(cx.cluster);
             return self.start_read(cx, task.requester, read);
         }
