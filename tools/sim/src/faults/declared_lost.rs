@@ -113,7 +113,9 @@ pub(crate) fn add_lost_regions(world: &mut World) -> bool {
     let Some((asked, topology)) = rings.rev().max_by_key(|(_, topology)| topology.epoch()) else {
         return false;
     };
-    let ring = topology.ring();
+    // A recovery may still be removing the last nodes of a region.
+    let after_removal = topology.ring_after_removal();
+    let ring = after_removal.as_ref().unwrap_or(topology.final_ring());
     let needed = ring.placements().filter_map(|placement| ring.regions_of(placement));
     let needed: Vec<&str> = needed
         .flat_map(|regions| regions.iter().map(|(region, _)| region))
