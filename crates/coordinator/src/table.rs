@@ -285,8 +285,13 @@ pub enum Answer {
     Merged(MergeEffect),
     /// The answer to an [`Operation::Merge`] that has written nothing, because its caution forbids that.
     NotMerged(Difference),
-    /// A consumer, a link or the declaration of a bucket was removed.
+    /// A consumer or the declaration of a bucket was removed.
     Dropped,
+    /// A link was removed.
+    Unlinked {
+        /// The names of the nodes that have not confirmed it, and may still run the link.
+        unreached: Vec<String>,
+    },
     /// The answer to `/v1/cluster`.
     Cluster(api::Cluster),
     /// The answer to `/v1/ring`.
@@ -362,6 +367,7 @@ impl Rights {
             | Answer::Merged(_)
             | Answer::NotMerged(_)
             | Answer::Dropped
+            | Answer::Unlinked { .. }
             | Answer::Cluster(_)
             | Answer::Ring(_)
             | Answer::Located(_)

@@ -25,6 +25,7 @@ pub(crate) const SIBLINGS: HeaderName = HeaderName::from_static("annulus-sibling
 pub(crate) const REPLICAS: HeaderName = HeaderName::from_static("annulus-replicas");
 pub(crate) const REGION: HeaderName = HeaderName::from_static("annulus-region");
 pub(crate) const BEHIND: HeaderName = HeaderName::from_static("annulus-behind");
+const UNREACHED: HeaderName = HeaderName::from_static("annulus-unreached");
 pub(crate) const UNCONFIRMED: HeaderName = HeaderName::from_static("annulus-unconfirmed");
 pub(crate) const FALLBACKS: HeaderName = HeaderName::from_static("annulus-fallbacks");
 pub(crate) const COUNT: HeaderName = HeaderName::from_static("annulus-count");
@@ -204,6 +205,16 @@ pub(crate) fn served(served: Option<&Served>, headers: &mut HeaderMap) {
     if let Some(behind) = served.and_then(|served| served.behind) {
         headers.insert(BEHIND, HeaderValue::from(behind.as_secs()));
     }
+}
+
+/// Names the nodes that have not confirmed a change, if there are any.
+pub(crate) fn with_unreached(mut response: Response, nodes: &[String]) -> Response {
+    if let Ok(names) = HeaderValue::try_from(nodes.join(", "))
+        && !names.is_empty()
+    {
+        response.headers_mut().insert(UNREACHED, names);
+    }
+    response
 }
 
 /// Names of regions may have any characters. `None` if a header cannot contain them.

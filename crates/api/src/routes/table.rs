@@ -225,10 +225,10 @@ resources! {
             .refuses(&[NOT_FOUND, DEADLINE_PASSED]),
         delete("removeLink", "End a link. The bucket keeps its keys")
             .details(
-                "Nodes that are cut off may still run it. Before you empty its source, check that `GET /v1/cluster` shows \
-                 all nodes as `alive`",
+                "The nodes in `Annulus-Unreached` may still run it. Do not empty its source until they are back or \
+                 declared lost",
             )
-            .answers(&[status(204, "The link is removed", &[])])
+            .answers(&[status(204, "The link is removed", &[]).with(&[UNREACHED])])
             .refuses(&[NOT_FOUND, DEADLINE_PASSED]),
     }
     Accounts Admin "/v1/accounts" {

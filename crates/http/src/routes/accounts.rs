@@ -11,7 +11,7 @@ use annulus_coordinator::{
 };
 use annulus_ring::{Bucket, MAX_KEY_BYTES};
 use annulus_security::Token;
-use http::{HeaderName, HeaderValue, StatusCode, header, request::Parts};
+use http::{HeaderValue, StatusCode, header, request::Parts};
 
 use super::{buckets::accept_json, consumers, unexpected};
 use crate::{
@@ -23,9 +23,6 @@ use crate::{
     response::{self, Body, Response},
     state::{Connection, Service},
 };
-
-/// Names the members that have not confirmed a change.
-const UNREACHED: HeaderName = HeaderName::from_static("annulus-unreached");
 
 /// Stands for all buckets in a right.
 const ALL_BUCKETS: &str = "*";
@@ -94,16 +91,11 @@ pub(super) async fn ask<S: Service>(
 
 /// The response to a change. It has `offered` if that has become the account's token.
 pub(super) fn changed(change: &AccessChanged, offered: Option<&Token>) -> Response {
-    let mut response = match &change.account {
+    let response = match &change.account {
         Some((view, hash)) => show(view, offered.filter(|token| token.hash() == *hash)),
         None => response::new(StatusCode::NO_CONTENT, Body::empty()),
     };
-    if let Ok(names) = HeaderValue::try_from(change.unreached.join(", "))
-        && !names.is_empty()
-    {
-        response.headers_mut().insert(UNREACHED, names);
-    }
-    response
+    response::with_unreached(response, &change.unreached)
 }
 
 fn show(view: &AccountView, token: Option<&Token>) -> Response {

@@ -133,6 +133,16 @@ impl Cluster {
         Err(self.too_few_members(required, reachable, Outcome::None))
     }
 
+    /// The sorted names of all nodes but these, whether they are in the ring or only run.
+    pub(crate) fn names_outside(&self, nodes: &BTreeSet<NodeId>) -> Vec<String> {
+        let in_ring = self.topology().map(Topology::members).unwrap_or_default();
+        let running = self.shown_members().map(|(state, _)| state.record.id());
+        let all: BTreeSet<NodeId> = running.chain(in_ring).collect();
+        let mut names: Vec<String> = all.difference(nodes).map(|node| self.name_of(*node)).collect();
+        names.sort_unstable();
+        names
+    }
+
     /// 0 if the node is unknown.
     pub(crate) fn latest_incarnation(&self, node: NodeId) -> u64 {
         if node == self.me {

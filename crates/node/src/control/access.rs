@@ -7,7 +7,7 @@ use annulus_coordinator::{
     Reply, Revocation, Serial, TokenHash,
 };
 use annulus_protocol::{AccessRecord, Account, AccountRecord, Edit};
-use annulus_ring::{NodeId, Topology};
+use annulus_ring::NodeId;
 use rand::RngExt;
 
 use crate::catalog::{Catalog, account_view, latest_edit};
@@ -204,12 +204,7 @@ pub(super) fn access_reply(
             account.map(|account| (account_view(name, account, cluster.wall_millis()), account.token.1))
         }
     };
-    let in_ring = cluster.topology().map(Topology::members).unwrap_or_default();
-    let running = cluster.shown_members().map(|(state, _)| state.record.id());
-    let all: BTreeSet<NodeId> = running.chain(in_ring).collect();
-    let unreached = all.difference(stored).copied();
-    let mut unreached: Vec<String> = unreached.map(|member| cluster.name_of(member)).collect();
-    unreached.sort_unstable();
+    let unreached = cluster.names_outside(stored);
     Ok(answer(AccessAnswer::Changed(AccessChanged { account, unreached })))
 }
 

@@ -103,6 +103,21 @@ fn an_order_at_the_same_time_does_not_bring_back_a_removed_link() {
 }
 
 #[test]
+fn a_removal_names_the_nodes_that_may_still_run_the_link() {
+    let remove = |world: &mut World| match world.ask(id(HERE[0]), ask(LinkRequest::Remove)) {
+        Ok(Answer::Unlinked { unreached }) => unreached,
+        other => panic!("{other:?}"),
+    };
+    let add = || put(Covers::Cluster, "http://a", Some(true));
+    let mut world = two_regions();
+    world.ask(id(HERE[0]), add()).unwrap();
+    assert!(remove(&mut world).is_empty());
+    world.ask(id(HERE[0]), add()).unwrap();
+    cut_off(&mut world, &HERE, &THERE);
+    assert_eq!(remove(&mut world), THERE);
+}
+
+#[test]
 fn a_removal_beats_a_later_order_whose_node_has_not_heard_of_it() {
     let mut world = standby();
     keep_apart(&mut world, "n3", "n1");

@@ -169,7 +169,9 @@ pub(crate) fn on_link_stored(
         // It includes the change, but may be overtaken itself.
         Some(record) => return replicate_change(control, requester, Changing { record, ..changing }),
         None if is_undone => Err(timed_out(1, 0, Outcome::Unknown)),
-        None if edit.after.link.is_none() => Ok(Answer::Dropped),
+        None if edit.after.link.is_none() => Ok(Answer::Unlinked {
+            unreached: control.cluster.names_outside(heard),
+        }),
         None => read_link(control, &changing.record.name),
     };
     control.reply(requester, reply);
