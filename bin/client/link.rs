@@ -173,7 +173,7 @@ impl Link {
 async fn remove(name: &str, target: &Target) -> Result<(), Failure> {
     let client = target.client()?;
     let bucket = client.link(name).await.map(|link| link.bucket).ok();
-    client.remove_link(name).await?;
+    let unreached = client.delete_link(name).await?;
     let (emptied, keep) = if bucket.as_deref() == Some(ALL_BUCKETS) {
         ("any bucket", "all buckets keep their keys")
     } else {
@@ -187,7 +187,13 @@ async fn remove(name: &str, target: &Target) -> Result<(), Failure> {
             );
         }
     }
-    let silent = match absent::silent(&client).await {
+    // A node of protocol 10 does not say whom it has not reached.
+    let silent = if unreached.is_empty() {
+        absent::silent(&client).await
+    } else {
+        Ok(unreached)
+    };
+    let silent = match silent {
         Ok(silent) if silent.is_empty() => None,
         Ok(silent) => Some(absent::subject(&silent, "does not answer", "do not answer")),
         Err(error) => Some(format!("cannot tell whether all nodes answer: {error}")),

@@ -8,11 +8,13 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Literal
 
+from ._accounts import unreached
 from ._buckets import BaseClient, check_name, text_or_bytes
 from ._cluster import Plan, Request
 from ._methods import method
 from ._pem import File, certificates, certificates_in
 from ._values import Key, parse_time, time_of
+from ._warnings import warn
 
 
 @dataclass(frozen=True)
@@ -172,14 +174,17 @@ class Links(BaseClient):
         return self._link(request)
 
     @method
-    def delete_link(self, name: str) -> Plan[None]:
+    def delete_link(self, name: str) -> Plan[list[str]]:
         """Removes a link. The data stays. If there is none, the error has the status 404.
 
-        Nodes that are cut off may still run it, so do not empty its source until they are back or declared lost.
+        Returns the nodes that have not confirmed this, and warns of them. They may still run the link, so do not empty
+        its source until they are back or declared lost.
         """
-        yield from self._cluster.send(
-            Request(f"delete link {name}", "DELETE", path_of(name), True), self._cluster.end()
-        )
+        request = Request(f"delete link {name}", "DELETE", path_of(name), True)
+        nodes = unreached((yield from self._cluster.send(request, self._cluster.end())))
+        if nodes:
+            warn(f"{', '.join(nodes)} may still run link {name}. Do not empty its source while a node is cut off")
+        return nodes
 
     def _link(self, request: Request) -> Plan[Link]:
         return link_of((yield from self._cluster.send(request, self._cluster.end())).json())

@@ -25,6 +25,7 @@ from annulus import (
     OutcomeUnknownError,
     Right,
     StandbyError,
+    UsageWarning,
     Verification,
 )
 from annulus._cluster import Attempt
@@ -321,3 +322,12 @@ def test_strong_bucket_lacks_keys_until_the_loss_is_accepted() -> None:
         locks.configure(consistency="strong", accept_loss=True)
         assert ["lacks_keys" in bucket for bucket in follower.buckets()] == [False]
         assert locks.get("k") is None
+
+
+def test_removal_names_the_nodes_that_may_still_run_the_link(
+    cluster: LocalCluster, follower: Client, source_url: str
+) -> None:
+    follower.put_link("unheard", "unheard", source_url)
+    cluster.kill(3)
+    with pytest.warns(UsageWarning, match="n3 may still run link unheard"):
+        assert follower.delete_link("unheard") == ["n3"]

@@ -160,6 +160,6 @@ function changeOf(answer: Answer): AccountChange {
   return Object.defineProperty(change, "token", { enumerable: false });
 }
 
-function unreached({ headers }: Answer): string[] {
+export function unreached({ headers }: Answer): string[] {
   return headers.get("annulus-unreached")?.match(/[^,\s]+/g) ?? [];
 }

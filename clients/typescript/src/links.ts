@@ -1,10 +1,12 @@
 /** Links, which make a bucket follow a bucket of another cluster. */
 
+import { unreached } from "./accounts.js";
 import { checkName } from "./changes.js";
 import type { CallOptions, Cluster, Request } from "./cluster.js";
 import { checkNames } from "./options.js";
 import { certificates, type Pem } from "./pem.js";
 import { type Key, textOrBytes, toBytes, toText } from "./values.js";
+import { warn } from "./warnings.js";
 
 /** What an administrator decides about a link. */
 export interface LinkSettings {
@@ -220,10 +222,13 @@ export class Links {
   /**
    * Removes a link. The data stays.
    *
-   * Nodes that are cut off may still run it, so do not empty its source until they are back or declared lost.
+   * A warning names the nodes that have not confirmed this. They may still run the link, so do not empty its source until
+   * they are back or declared lost.
    */
   async delete(name: string, options: CallOptions = {}): Promise<void> {
-    await this.#cluster.send(about(name, "delete", "DELETE"), this.#cluster.begin(options));
+    const answer = await this.#cluster.send(about(name, "delete", "DELETE"), this.#cluster.begin(options));
+    const nodes = unreached(answer).join(", ");
+    if (nodes) warn(`${nodes} may still run link ${name}. Do not empty its source while a node is cut off`);
   }
 
   async #json(request: Request, options: CallOptions) {

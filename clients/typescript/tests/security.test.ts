@@ -379,12 +379,16 @@ test("unusable credentials are explained, and not shown", async () => {
 });
 
 // This is the last test, because it leaves two nodes.
-test("a change names the nodes that it has not reached", async () => {
+test("a change names the nodes that it has not reached", async (t) => {
   const node = nodes.pop() as ChildProcess;
   node.kill("SIGKILL");
   await once(node, "exit");
-  const { accounts } = new Client(address, { cert: file("admin.pem"), discover: false });
+  const { accounts, links } = new Client(address, { cert: file("admin.pem"), discover: false });
   assert.deepEqual((await accounts.put("late", {})).unreached, ["n2"]);
+  const warn = t.mock.method(console, "warn", () => {});
+  await links.put("dr", { bucket: "copy", from: addresses[2] as string });
+  await links.delete("dr");
+  assert.match(String(warn.mock.calls[0]?.arguments[0]), /n2 may still run link dr/);
 });
 
 /** The key, the certificate and the authority. */

@@ -135,7 +135,7 @@ fn account_change(reply: &Reply) -> Result<AccountChange, Error> {
     Ok(change)
 }
 
-fn unreached(reply: &Reply) -> Vec<String> {
+pub(crate) fn unreached(reply: &Reply) -> Vec<String> {
     let names = reply
         .headers
         .get("annulus-unreached")

@@ -11,6 +11,7 @@ use http::{
 use http_body_util::BodyExt;
 
 use crate::{
+    accounts::unreached,
     client::{Client, call},
     error::{Cause, Error},
     path,
@@ -106,13 +107,21 @@ impl Client {
 
     /// Ends a link. The bucket keeps its keys.
     ///
-    /// Nodes that are cut off may still run it, so do not empty its source until they are back or declared lost.
+    /// Returns the nodes that have not confirmed it. They may still run the link, so do not empty its source until they are back or declared lost.
+    ///
+    /// # Errors
+    /// The status is 404 if there is no link with this name.
+    pub async fn delete_link(&self, name: &str) -> Result<Vec<String>, Error> {
+        let call = link_call(format!("remove link {name}"), Method::DELETE, name)?;
+        Ok(unreached(&self.transport.call(call).await?.expect_success()?))
+    }
+
+    /// The same as [`Client::delete_link`], without the nodes that may still run the link.
     ///
     /// # Errors
     /// The status is 404 if there is no link with this name.
     pub async fn remove_link(&self, name: &str) -> Result<(), Error> {
-        let call = link_call(format!("remove link {name}"), Method::DELETE, name)?;
-        self.transport.call(call).await?.expect_success().map(drop)
+        self.delete_link(name).await.map(drop)
     }
 
     /// Sends the request of a link to its source, and returns the body of the answer. `None` stands for all buckets. Only nodes need this.
