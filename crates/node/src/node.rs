@@ -202,7 +202,7 @@ impl Node {
     }
 
     fn on_synced(&mut self, batch: u64) {
-        self.store.on_synced(batch);
+        self.store.on_synced(self.cluster.now(), batch);
         self.outbox.counters.syncs += 1;
         self.run_completions();
     }

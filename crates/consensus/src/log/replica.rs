@@ -177,6 +177,11 @@ impl Replica {
         self.raw.raft.state == StateRole::Leader
     }
 
+    /// Whether it has asked for votes in its term, and waits for them.
+    pub fn is_candidate(&self) -> bool {
+        self.raw.raft.state == StateRole::Candidate
+    }
+
     /// Whether a member's node has used another ID since. Then that replica is gone.
     pub fn is_replaced(&self, member: Member) -> bool {
         self.present.get(&member.node).is_some_and(|id| *id != member.id)
@@ -233,8 +238,8 @@ impl Replica {
             }
             Step::Heard(_) if envelope.term == self.term() => self.on_heard(envelope.from),
             Step::WantsToLead if envelope.term == self.term() => self.hand_over(envelope.from),
-            // The voter is in a later term, after an election that failed. An idle leader has no other way to hear of that term.
-            Step::WantsToLead if is_current && self.is_leader() => {
+            // An idle leader has no other way to hear of the later term that a failed election has left.
+            Step::WantsToLead if envelope.term > self.term() && self.is_leader() => {
                 self.raw.raft.become_follower(envelope.term, raft::INVALID_ID)
             }
             Step::TakeOver if self.would_win_unsynced() => return Ok(()),
@@ -297,6 +302,10 @@ impl Replica {
         // Only a follower takes over, and no timer ends a campaign that the others have ignored.
         if self.raw.raft.state == StateRole::PreCandidate {
             self.step_down();
+        }
+        // Its campaign waits for the disk. If this message came first, the leader would take the election for a failed one.
+        if self.durable_term < self.term() {
+            return;
         }
         let is_there = |member: &Member| member.node == node && !self.is_replaced(*member);
         let leader = self.config().members().find(is_there);

@@ -244,10 +244,6 @@ impl Store {
         self.durable.after_sync(completion);
     }
 
-    pub(crate) fn on_synced(&mut self, batch: u64) {
-        self.durable.on_synced(batch);
-    }
-
     /// The next completion whose batch is durable.
     pub(crate) fn next_completion(&mut self) -> Option<Completion> {
         self.durable.next()

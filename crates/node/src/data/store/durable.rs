@@ -73,6 +73,8 @@ pub(crate) struct Durable {
     syncing: bool,
     /// When the last sync was requested.
     pub(super) sync_began: Instant,
+    /// How long the last two syncs took.
+    sync_times: [Duration; 2],
     /// When the current batch began to collect.
     since: Option<Instant>,
     /// Smoothed number of completions per batch, times eight.
@@ -208,6 +210,18 @@ impl Store {
         let sync = self.durable.syncing.then_some(self.durable.sync_began);
         let mut waits = sync.into_iter().chain(self.fetches.stalled_since());
         waits.any(|since| since + STUCK < now)
+    }
+
+    /// The running sync has ended.
+    pub(crate) fn on_synced(&mut self, now: Instant, batch: u64) {
+        let durable = &mut self.durable;
+        durable.sync_times = [durable.sync_times[1], now.saturating_duration_since(durable.sync_began)];
+        durable.on_synced(batch);
+    }
+
+    /// How long a sync takes at present. A single slow one does not count.
+    pub(crate) fn sync_time(&self) -> Duration {
+        self.durable.sync_times.into_iter().fold(STUCK, Duration::min)
     }
 
     /// Lets a task wait until what is staged is on this node's disk.

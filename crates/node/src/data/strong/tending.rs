@@ -22,7 +22,7 @@ use crate::data::store::Store;
 
 /// Pause before a replica that waits for something is looked at again.
 pub(super) const TEND_AFTER: Duration = Duration::from_millis(50);
-/// How long a voter has for its campaign before the next one begins, beyond the round trips. It grows if there is no winner.
+/// How long a voter has for its campaign before the next one begins, beyond the round trips and syncs. It grows if there is no winner.
 const TURN: Duration = Duration::from_millis(200);
 const LONGEST_TURNS: u32 = 4;
 /// How long a leader waits for its successor, beyond the round trips. It takes no requests meanwhile.
@@ -296,15 +296,16 @@ impl Held {
         let own = rank(cluster, group, cluster.me());
         let after_the_fit = if is_fit { 0 } else { ranks.len() };
         let place = (after_the_fit + ranks.iter().filter(|other| **other < own).count()) as u32;
-        let turn = TURN + 3 * self.round_trip(cluster);
+        // The candidate and then a voter each need a sync, and may first have to wait for one that is running.
+        let turn = TURN + 3 * self.round_trip(cluster) + 4 * cx.store.sync_time();
         let turns = |count: u32, attempts: u32| cluster.now() + turn * count * attempts.clamp(1, LONGEST_TURNS);
         // Voters that take the same place would otherwise split the vote again and again.
         let mut again = |count: u32, attempts: u32| turns(count, attempts) + turn.mul_f64(cx.rng.random());
         self.election = Some(match self.election {
-            // After a handover, the claim of the successor is on its way.
+            // After a handover, the successor's votes or its claim are on their way.
             None => Election {
                 term,
-                at: turns(place, 1) + self.round_trip(cluster) + TEND_AFTER,
+                at: turns(place + u32::from(self.replica.is_candidate()), 1) + self.round_trip(cluster) + TEND_AFTER,
                 attempts: 0,
             },
             Some(Election {

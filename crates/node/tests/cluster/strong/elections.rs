@@ -19,6 +19,38 @@ fn keys_take_writes_within_a_second_of_a_crash() {
     world.assert_all(leader, "1");
 }
 
+/// An election needs one sync at the candidate, and then one at a voter. Nobody may interrupt it again and again.
+#[test]
+fn elections_end_although_disks_are_slow() {
+    let mut restless = Vec::new();
+    for (own, others) in [(1500, 0), (900, 100), (500, 500), (1200, 1200), (100, 900)] {
+        let mut world = World::strong(3);
+        let (leader, _) = world.roles();
+        let led = |world: &mut World| {
+            world
+                .nodes()
+                .into_iter()
+                .map(|node| world.groups(node).led)
+                .collect::<Vec<_>>()
+        };
+        let before = led(&mut world);
+        world.sync_time = Duration::from_millis(others);
+        world.slow_disk = Some((leader, Duration::from_millis(own)));
+        world.kill(leader);
+        world.advance(5 * SECOND);
+        world.start(leader);
+        world.advance(40 * SECOND);
+        for _ in 0..40 {
+            world.advance(SECOND / 4);
+            if led(&mut world) != before {
+                restless.push((own, others, led(&mut world), before));
+                break;
+            }
+        }
+    }
+    assert_eq!(restless, []);
+}
+
 #[test]
 fn node_hands_over_before_it_stops() {
     let mut world = World::strong(3);

@@ -60,6 +60,8 @@ pub(crate) struct World<W> {
     pub(crate) is_stepwise: bool,
     /// The duration of a sync.
     pub(crate) sync_time: Duration,
+    /// A node whose syncs take another time.
+    pub(crate) slow_disk: Option<(NodeId, Duration)>,
     /// Whether [`World::evict`] can be used. Set it before the nodes start. Other tests count instructions, and must not pay for it.
     pub(crate) has_slow_disks: bool,
     /// The nodes whose fetches do not end.
@@ -380,7 +382,8 @@ impl<W: Watch> World<W> {
                 self.may_connect = true;
             }
             Effect::Sync { batch } => {
-                let due = self.now + self.sync_time;
+                let own = self.slow_disk.filter(|(slow, _)| *slow == node);
+                let due = self.now + own.map_or(self.sync_time, |(_, time)| time);
                 let running = self.process(node).syncing.replace(Sync { batch, due });
                 assert!(running.is_none(), "a node began two syncs");
             }
