@@ -51,7 +51,7 @@ pub(super) struct Runner {
     repaired: u64,
     /// The errand of the last request. Checks take turns with the changes, so that neither starves.
     last_errand: Errand,
-    /// For a drain: the token that has the ends of the source's logs, and when it was asked for.
+    /// For a drain or a verification: the token that has the ends of the source's logs, and when it was asked for.
     barrier: Option<(String, Instant)>,
     /// Failures since the last page that was applied.
     failures: u32,

@@ -23,7 +23,7 @@ use crate::settings::Now;
 
 /// How long a link waits for changes while a check or an order has something to do soon.
 const SHORT_WAIT: Duration = Duration::from_millis(100);
-/// A drain asks again where the logs end after this time. The ring may have changed, or a node may have restarted.
+/// A link asks again where the logs end after this time. The ring may have changed, or a node may have restarted.
 const BARRIER_LIFETIME: Duration = Duration::from_secs(10);
 
 /// A request to the source.
@@ -83,14 +83,11 @@ impl Runner {
             asked,
             ..HeldKeys::default()
         };
-        let Some(check) = &mut self.check else {
-            self.barrier.take_if(|(_, asked)| *asked + BARRIER_LIFETIME <= now);
-            let is_due = self.is_draining() && is_traced && self.barrier.is_none();
-            return is_due.then(|| (Errand::Ends, (None, asking(Asked::Ends))));
-        };
-        if check.is_postponed(now) {
-            return None;
+        self.barrier.take_if(|(_, asked)| *asked + BARRIER_LIFETIME <= now);
+        if self.needs_barrier(now) && is_traced && self.barrier.is_none() {
+            return Some((Errand::Ends, (None, asking(Asked::Ends))));
         }
+        let check = self.check.as_mut().filter(|check| !check.is_postponed(now))?;
         let may_compare = is_traced && check.may_go_on() && matches!(check.pass, Pass::At { .. });
         let Some(suspects) = check.due_suspects(now, self.check_size.held_keys()) else {
             return may_compare.then(|| (Errand::Compare, (None, HeldKeys::default())));
@@ -103,8 +100,12 @@ impl Runner {
     }
 
     /// Whether the link waits for the ends of the source's logs. A source of the first version cannot name them.
-    fn is_draining(&self) -> bool {
-        self.task() == Some(LinkTask::Drain) && self.progress.source.role != SourceRole::Unknown
+    fn needs_barrier(&self, now: Instant) -> bool {
+        let is_needed = match &self.check {
+            Some(check) => check.needs_barrier(now),
+            None => self.task() == Some(LinkTask::Drain),
+        };
+        is_needed && self.progress.source.role != SourceRole::Unknown
     }
 
     /// A source keeps no record of the keys that it has deleted itself. So to copy its state, the link names the keys that it has here.
@@ -236,7 +237,7 @@ impl Runner {
             Some(_) => SHORT_WAIT,
             // After a failure or a copy, learn at once that the link has caught up.
             None if self.progress.is_copying => Duration::ZERO,
-            None if self.is_draining() => SHORT_WAIT,
+            None if self.needs_barrier(now) => SHORT_WAIT,
             // Get a token soon. One from after the consumer was stored guards these writes.
             None if self.progress.checks.has_unguarded_writes && self.progress.unconfirmed.is_none() => SHORT_WAIT,
             None => HEARTBEAT,

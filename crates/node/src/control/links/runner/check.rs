@@ -113,8 +113,10 @@ pub(super) struct Check {
     suspects: VecDeque<Suspects>,
     /// By the hash of the key.
     standings: BTreeMap<u64, Standing>,
-    /// The link has read all changes that the source had at this time.
+    /// The link has read all changes that any node of the source had at this time.
     caught_up_at: Instant,
+    /// A suspect waits until `caught_up_at` has reached this.
+    must_catch_up_to: Option<Instant>,
     resumes_at: Instant,
 }
 
@@ -135,6 +137,7 @@ impl Check {
             suspects: VecDeque::new(),
             standings: BTreeMap::new(),
             caught_up_at: Instant::ZERO,
+            must_catch_up_to: None,
             resumes_at: Instant::ZERO,
         }
     }
@@ -184,7 +187,12 @@ impl Check {
     }
 
     pub(super) fn on_caught_up(&mut self, asked: Instant) {
-        self.caught_up_at = asked;
+        (self.caught_up_at, self.must_catch_up_to) = (asked, None);
+    }
+
+    /// Whether a suspect waits until the link has read the logs of all owners. The one that serves the link may lag behind the others.
+    pub(super) fn needs_barrier(&self, now: Instant) -> bool {
+        self.must_catch_up_to.is_some_and(|at| at <= now) && !self.is_postponed(now)
     }
 
     /// The link has merged a change of this key.
@@ -269,7 +277,12 @@ impl Check {
                     anew.push(key);
                 }
                 Some(&why) if self.is_certain(now, asked.found, why, reviewed.evidence) => certain.push((key, why)),
-                Some(_) => open.push(key),
+                Some(&why) => {
+                    if (why, reviewed.evidence) == (Difference::Unproven, Evidence::WholeButAhead) {
+                        self.must_catch_up_to.get_or_insert(asked.found + STARTUP_WAIT);
+                    }
+                    open.push(key);
+                }
             }
         }
         self.suspect(now, asked.since.clone(), anew);
