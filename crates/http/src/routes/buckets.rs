@@ -261,7 +261,12 @@ fn is_member(name: &str) -> bool {
 fn set(spec: &mut BucketSpec, bucket: &Bucket, name: &str, value: &Value) -> Result<(), Problem> {
     match name {
         "consistency" => spec.consistency = Some(consistency(text("consistency", value)?)?),
-        "n" => spec.n = Some(number("n", value, 1..=u8::MAX.into())? as u8),
+        "n" => {
+            let n = number("n", value, 1..=u8::MAX.into());
+            spec.n = Some(
+                n.map_err(|_| invalid("n", "it must be a number from 1 to the cluster's replication factor"))? as u8,
+            )
+        }
         // [`regions`] reads them.
         "regions" | "home" => {}
         "r" => spec.r = Some(level("r", value)?),

@@ -12,7 +12,7 @@ use std::time::Duration;
 use annulus_causality::Instant;
 use annulus_coordinator::{Answer, BucketConfig, BucketPatch, BucketSpec, Failure, Level, Outcome, Patch, Reply};
 use annulus_protocol::BucketRecord;
-use annulus_ring::{Bucket, NodeId};
+use annulus_ring::{Bucket, NodeId, Topology};
 
 use crate::catalog::{Catalog, Record};
 use crate::cluster::Cluster;
@@ -69,6 +69,8 @@ pub(crate) struct Declaring {
     /// Whether it waits for another declaration of its bucket.
     pub(crate) is_held_up: bool,
     pub(crate) way: Way,
+    /// The change of the ring that it has proposed to move the bucket.
+    pub(crate) proposed_move: Option<u64>,
     /// If a link copies another cluster's declaration.
     pub(crate) copied: Option<Copied>,
     asked: Asked,
@@ -130,12 +132,25 @@ impl Declaring {
             asked,
             is_held_up: false,
             way: Way::Short,
+            proposed_move: None,
             copied: None,
             edit: None,
             asked_at: None,
             rounds: 0,
             had_regions: None,
         }
+    }
+
+    /// Answers the client. If the bucket has kept its owners, the ring shows only the new shape, and no longer which bucket has moved.
+    fn end(&self, control: &mut Control<'_>, mut reply: Reply) {
+        let change = control.cluster.topology().and_then(Topology::change);
+        if let (Ok(Answer::Bucket(view)), Some(change)) = (&mut reply, change)
+            && self.proposed_move == Some(change.id)
+            && control.cluster.topology().is_some_and(Topology::has_taken_effect)
+        {
+            view.change = self.proposed_move;
+        }
+        control.reply(self.requester, reply);
     }
 
     /// The whole declaration that the client wants, given what this node knows now. `None` if it wants none.
@@ -279,7 +294,7 @@ pub(super) fn on_replicated(
         *outcome = Outcome::None;
     }
     if reply.is_err() || !matches!(declaring.asked, Asked::Patch(_)) {
-        return control.reply(declaring.requester, reply);
+        return declaring.end(control, reply);
     }
     declaring.step = match declaring.step {
         Step::Learning => Step::Ready,
@@ -327,11 +342,11 @@ fn check_stored(control: &mut Control<'_>, mut declaring: Declaring, version: (u
         _ => Ok(Answer::Bucket(bucket_view(
             control.cluster,
             control.catalog,
-            declaring.bucket,
+            declaring.bucket.clone(),
             config,
             true,
         ))),
     };
-    control.reply(declaring.requester, reply);
+    declaring.end(control, reply);
     None
 }

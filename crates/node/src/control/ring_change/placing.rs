@@ -30,8 +30,8 @@ const NO_SPLIT_TO_DELETE_AFTER: usize = MAX_SPLITS as usize / 4;
 
 const GROUPS_ARE_CLOSED: &str =
     "the groups that the bucket would get are closed; they open when all nodes are up, and none knows a bucket in them";
-const RING_IS_CHANGING: &str = "the bucket's copies get other places only after the change of the ring in progress; \
-                                `annulus ring changes` shows what it waits for";
+const RING_IS_CHANGING: &str = "the ring is changing, and the bucket can get another shape only afterwards; \
+                                `annulus ring changes` shows what the change waits for";
 
 /// What a declaration needs before it can be stored.
 enum Needs {
@@ -212,7 +212,11 @@ fn needs_of_shape(
         }
     }
     declaring.way = Way::Moves;
-    Ok((Some(placement), needs_of_move(control, bucket, placement, wanted)?))
+    let needs = needs_of_move(control, bucket, placement, wanted)?;
+    if let Needs::Topology(next) = &needs {
+        declaring.proposed_move = next.change().map(|change| change.id);
+    }
+    Ok((Some(placement), needs))
 }
 
 fn needs_of_short_way(

@@ -99,6 +99,22 @@ fn a_bucket_that_was_never_declared_goes_through_all_shapes() {
 }
 
 #[test]
+fn the_answer_names_a_move_that_keeps_all_owners() {
+    let mut world = with_keys(World::formed(3));
+    let anywhere = BucketSpec {
+        gives_up_regions: true,
+        ..copies(3)
+    };
+    for spec in [regions(&[("default", 3)], None), anywhere] {
+        let declared = declare(&mut world, "carts", spec.clone()).unwrap();
+        let change = world.node(id("n1")).topology().unwrap().change().unwrap().id;
+        assert_eq!(declared.change, Some(change));
+        settle(&mut world);
+        assert_eq!(declare(&mut world, "carts", spec).unwrap().change, None);
+    }
+}
+
+#[test]
 fn a_change_of_the_ring_gives_buckets_another_n_with_one_split() {
     let mut world = with_keys(two_regions());
     let change = |n| annulus_api::RingChange {
