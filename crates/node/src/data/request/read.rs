@@ -192,7 +192,7 @@ impl InformedWrite {
 
 impl ReadWork {
     /// Whether `node` was asked only because it was an owner in another ring.
-    fn asked_other_ring(&self, cluster: &Cluster, node: NodeId) -> bool {
+    fn is_only_in_other_ring(&self, cluster: &Cluster, node: NodeId) -> bool {
         let is_owner = |topology: &Topology| topology.preference_list(self.address.partition).is_owner(node);
         self.options.reads_both_rings && !cluster.topology().is_some_and(is_owner)
     }
@@ -285,8 +285,11 @@ impl Requests {
         result: Result<Known, Refusal>,
     ) {
         self.latency.observe(from, task.started, cx.cluster.now());
-        if matches!(result, Err(Refusal::NotOwner)) && !task.replied && task.work.asked_other_ring(cx.cluster, from) {
-            // The change has ended, so the present owners have all that this peer had. They may have answered before they got it, so ask again.
+        if matches!(result, Err(Refusal::NotOwner))
+            && !task.replied
+            && task.work.is_only_in_other_ring(cx.cluster, from)
+        {
+            // For this peer the change has ended, or not begun. So the present owners have all that it had, but may have answered too early.
             let read = task.work.again_in_one_ring(cx.cluster);
             return self.start_read(cx, task.requester, read);
         }
