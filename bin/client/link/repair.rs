@@ -85,6 +85,9 @@ impl Repair {
                 "this bucket keeps what it has; repeat the command when the cause is gone, or {otherwise}"
             ))
         })?;
+        if !self.target.json {
+            let _ = output::line("the source has got the writes and deletes of this bucket");
+        }
         until_interrupted(finish(
             client,
             LinkTask::Verify,
