@@ -193,14 +193,14 @@ async fn remove(name: &str, target: &Target) -> Result<(), Failure> {
     } else {
         Ok(unreached)
     };
-    let silent = match silent {
-        Ok(silent) if silent.is_empty() => None,
-        Ok(silent) => Some(absent::subject(&silent, "does not answer", "do not answer")),
+    let doubt = match silent {
+        Ok(nodes) if nodes.is_empty() => None,
+        Ok(nodes) => Some(absent::subject(&nodes, "does not answer", "do not answer")),
         Err(error) => Some(format!("cannot tell whether all nodes answer: {error}")),
     };
-    if let Some(silent) = silent {
+    if let Some(doubt) = doubt {
         eprintln!(
-            "annulus: {silent}; a node that is cut off may still run the link, so do not empty the source until all are back or declared lost"
+            "annulus: {doubt}; a node that is cut off may still run the link; before you empty the source, repeat this command until it names no node"
         );
     }
     if target.json {

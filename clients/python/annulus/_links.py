@@ -177,13 +177,13 @@ class Links(BaseClient):
     def delete_link(self, name: str) -> Plan[list[str]]:
         """Removes a link. The data stays. If there is none, the error has the status 404.
 
-        Returns the nodes that have not confirmed this, and warns of them. They may still run the link, so do not empty
-        its source until they are back or declared lost.
+        Returns the nodes that have not confirmed this, and warns of them. They may still run the link. Before you empty
+        its source, repeat the call until its error names no node.
         """
         request = Request(f"delete link {name}", "DELETE", path_of(name), True)
         nodes = unreached((yield from self._cluster.send(request, self._cluster.end())))
         if nodes:
-            warn(f"{', '.join(nodes)} may still run link {name}. Do not empty its source while a node is cut off")
+            warn(f"{', '.join(nodes)} may still run link {name}, so do not empty its source yet")
         return nodes
 
     def _link(self, request: Request) -> Plan[Link]:

@@ -222,13 +222,13 @@ export class Links {
   /**
    * Removes a link. The data stays.
    *
-   * A warning names the nodes that have not confirmed this. They may still run the link, so do not empty its source until
-   * they are back or declared lost.
+   * A warning names the nodes that have not confirmed this. They may still run the link. Before you empty its source,
+   * repeat the call until its error names no node.
    */
   async delete(name: string, options: CallOptions = {}): Promise<void> {
     const answer = await this.#cluster.send(about(name, "delete", "DELETE"), this.#cluster.begin(options));
     const nodes = unreached(answer).join(", ");
-    if (nodes) warn(`${nodes} may still run link ${name}. Do not empty its source while a node is cut off`);
+    if (nodes) warn(`${nodes} may still run link ${name}, so do not empty its source yet`);
   }
 
   async #json(request: Request, options: CallOptions) {

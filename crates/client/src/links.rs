@@ -107,7 +107,7 @@ impl Client {
 
     /// Ends a link. The bucket keeps its keys.
     ///
-    /// Returns the nodes that have not confirmed it. They may still run the link, so do not empty its source until they are back or declared lost.
+    /// Returns the nodes that have not confirmed it. They may still run the link. Before you empty its source, repeat the call until its error names no node.
     ///
     /// # Errors
     /// The status is 404 if there is no link with this name.

@@ -207,14 +207,10 @@ pub(crate) fn served(served: Option<&Served>, headers: &mut HeaderMap) {
     }
 }
 
-/// Names the nodes that have not confirmed a change, if there are any.
-pub(crate) fn with_unreached(mut response: Response, nodes: &[String]) -> Response {
-    if let Ok(names) = HeaderValue::try_from(nodes.join(", "))
-        && !names.is_empty()
-    {
-        response.headers_mut().insert(UNREACHED, names);
-    }
-    response
+/// The header that names the nodes that have not confirmed a change. `None` if all have.
+pub(crate) fn unreached(nodes: &[String]) -> Option<(HeaderName, HeaderValue)> {
+    let names = HeaderValue::try_from(nodes.join(", ")).ok()?;
+    (!names.is_empty()).then_some((UNREACHED, names))
 }
 
 /// Names of regions may have any characters. `None` if a header cannot contain them.

@@ -225,8 +225,8 @@ resources! {
             .refuses(&[NOT_FOUND, DEADLINE_PASSED]),
         delete("removeLink", "End a link. The bucket keeps its keys")
             .details(
-                "The nodes in `Annulus-Unreached` may still run it. Do not empty its source until they are back or \
-                 declared lost",
+                "The nodes in `Annulus-Unreached` may still run it. Before you empty its source, repeat the request \
+                 until its `404` names no node",
             )
             .answers(&[status(204, "The link is removed", &[]).with(&[UNREACHED])])
             .refuses(&[NOT_FOUND, DEADLINE_PASSED]),

@@ -91,11 +91,12 @@ pub(super) async fn ask<S: Service>(
 
 /// The response to a change. It has `offered` if that has become the account's token.
 pub(super) fn changed(change: &AccessChanged, offered: Option<&Token>) -> Response {
-    let response = match &change.account {
+    let mut response = match &change.account {
         Some((view, hash)) => show(view, offered.filter(|token| token.hash() == *hash)),
         None => response::new(StatusCode::NO_CONTENT, Body::empty()),
     };
-    response::with_unreached(response, &change.unreached)
+    response.headers_mut().extend(response::unreached(&change.unreached));
+    response
 }
 
 fn show(view: &AccountView, token: Option<&Token>) -> Response {

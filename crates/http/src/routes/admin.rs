@@ -92,9 +92,6 @@ async fn history<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Han
 pub(super) fn respond(status: StatusCode, answer: Answer) -> Handled {
     Ok(match answer {
         Answer::Dropped => response::new(StatusCode::NO_CONTENT, Body::empty()),
-        Answer::Unlinked { unreached } => {
-            response::with_unreached(response::new(StatusCode::NO_CONTENT, Body::empty()), &unreached)
-        }
         Answer::Cluster(document) => json(status, &document),
         Answer::Ring(document) => json(status, &document),
         Answer::Located(document) => json(status, &document),

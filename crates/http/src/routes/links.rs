@@ -5,8 +5,8 @@ use std::rc::Rc;
 use annulus_api::{self as api, routes::Verb};
 use annulus_causality::Keep;
 use annulus_coordinator::{
-    Covers, LinkName, LinkRequest, LinkSpec, LinkState, LinkTask, LinkView, MAX_SOURCE_ADDRESSES, Request,
-    SourceCredentials, Verified,
+    Answer, Covers, Failure, LinkName, LinkRequest, LinkSpec, LinkState, LinkTask, LinkView, MAX_SOURCE_ADDRESSES,
+    Request, SourceCredentials, Verified,
 };
 use annulus_ring::Bucket;
 use http::{StatusCode, Uri, request::Parts};
@@ -17,8 +17,7 @@ use crate::{
     body::RequestBody,
     parameters::{self, invalid},
     problem::{Handled, INVALID_BUCKET, INVALID_JSON, Problem},
-    response,
-    response::seconds,
+    response::{self, Body, seconds},
     state::{Connection, Service},
     target::refuse_dots,
 };
@@ -67,7 +66,7 @@ pub(crate) async fn one<S: Service>(
             connection.note_parameters(&serde_json::json!({ "op": op, "keep": keep }));
             request
         }
-        Verb::Delete => LinkRequest::Remove(name),
+        Verb::Delete => return remove(connection, name).await,
         _ => LinkRequest::Get(name),
     };
     let status = match request {
@@ -75,6 +74,30 @@ pub(crate) async fn one<S: Service>(
         _ => StatusCode::OK,
     };
     respond(status, connection.ask(Request::Links(Box::new(request))).await?)
+}
+
+/// Both the `204` and the `404` of a repeated request name the nodes that may still run the link.
+async fn remove<S: Service>(connection: &Rc<Connection<S>>, name: LinkName) -> Handled {
+    let request = Request::Links(Box::new(LinkRequest::Remove(name.clone())));
+    let (was_gone, unreached) = match connection.ask(request).await? {
+        Answer::Unlinked { was_gone, unreached } => (was_gone, unreached),
+        other => return respond(StatusCode::OK, other),
+    };
+    let header = response::unreached(&unreached);
+    if !was_gone {
+        let mut response = response::new(StatusCode::NO_CONTENT, Body::empty());
+        response.headers_mut().extend(header);
+        return Ok(response);
+    }
+    let problem = Problem::from(Failure::NoSuchLink { name: name.to_string() });
+    let Some((header, names)) = header else {
+        return Err(problem);
+    };
+    let advice = format!(
+        "{} may still run it, so do not empty its source yet",
+        unreached.join(", ")
+    );
+    Err(problem.advise(&advice).header(header, names))
 }
 
 /// What a POST asks for.

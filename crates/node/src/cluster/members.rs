@@ -133,7 +133,7 @@ impl Cluster {
         Err(self.too_few_members(required, reachable, Outcome::None))
     }
 
-    /// The sorted names of all nodes but these, whether they are in the ring or only run.
+    /// The sorted names of the ring's members and of other running nodes, except for `nodes`.
     pub(crate) fn names_outside(&self, nodes: &BTreeSet<NodeId>) -> Vec<String> {
         let in_ring = self.topology().map(Topology::members).unwrap_or_default();
         let running = self.shown_members().map(|(state, _)| state.record.id());

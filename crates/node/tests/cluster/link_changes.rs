@@ -105,16 +105,18 @@ fn an_order_at_the_same_time_does_not_bring_back_a_removed_link() {
 #[test]
 fn a_removal_names_the_nodes_that_may_still_run_the_link() {
     let remove = |world: &mut World| match world.ask(id(HERE[0]), ask(LinkRequest::Remove)) {
-        Ok(Answer::Unlinked { unreached }) => unreached,
+        Ok(Answer::Unlinked { was_gone, unreached }) => (was_gone, unreached.join(" ")),
         other => panic!("{other:?}"),
     };
     let add = || put(Covers::Cluster, "http://a", Some(true));
     let mut world = two_regions();
     world.ask(id(HERE[0]), add()).unwrap();
-    assert!(remove(&mut world).is_empty());
+    assert_eq!(remove(&mut world), (false, String::new()));
+    assert_eq!(remove(&mut world), (true, String::new()));
     world.ask(id(HERE[0]), add()).unwrap();
     cut_off(&mut world, &HERE, &THERE);
-    assert_eq!(remove(&mut world), THERE);
+    assert_eq!(remove(&mut world), (false, THERE.join(" ")));
+    assert_eq!(remove(&mut world), (true, THERE.join(" ")));
 }
 
 #[test]

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use annulus_causality::Instant;
-use annulus_coordinator::{Answer, Failure, Link, LinkName, Outcome};
+use annulus_coordinator::{Answer, Failure, Link, LinkName, Outcome, Reply};
 use annulus_protocol::LinkRecord;
 use annulus_ring::NodeId;
 
@@ -124,8 +124,18 @@ fn apply(control: &mut Control<'_>, requester: Requester, changing: Changing, he
             };
             replicate_change(control, requester, changing);
         }
+        // The client may have missed the first answer, or wants to know whether all nodes have heard by now.
+        Err(Failure::NoSuchLink { .. }) if matches!(changing.change, LinkChange::Remove) => {
+            let reply = unlinked(control, true, heard);
+            control.reply(requester, reply);
+        }
         Err(failure) => control.reply(requester, Err(changing.with_outcome(failure))),
     }
+}
+
+fn unlinked(control: &Control<'_>, was_gone: bool, heard: &BTreeSet<NodeId>) -> Reply {
+    let unreached = control.cluster.names_outside(heard);
+    Ok(Answer::Unlinked { was_gone, unreached })
 }
 
 /// Works out the next record. A removal also tells the source.
@@ -169,9 +179,7 @@ pub(crate) fn on_link_stored(
         // It includes the change, but may be overtaken itself.
         Some(record) => return replicate_change(control, requester, Changing { record, ..changing }),
         None if is_undone => Err(timed_out(1, 0, Outcome::Unknown)),
-        None if edit.after.link.is_none() => Ok(Answer::Unlinked {
-            unreached: control.cluster.names_outside(heard),
-        }),
+        None if edit.after.link.is_none() => unlinked(control, false, heard),
         None => read_link(control, &changing.record.name),
     };
     control.reply(requester, reply);
