@@ -303,7 +303,7 @@ impl Replica {
         if self.raw.raft.state == StateRole::PreCandidate {
             self.step_down();
         }
-        // Its campaign waits for the disk. If this message came first, the leader would take the election for a failed one.
+        // A campaign leaves only when its term is durable. If this message overtook it, the leader would take the election for a failed one.
         if self.durable_term < self.term() {
             return;
         }

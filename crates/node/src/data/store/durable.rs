@@ -219,7 +219,7 @@ impl Store {
         durable.on_synced(batch);
     }
 
-    /// How long a sync takes at present. A single slow one does not count.
+    /// How long a sync takes at present, up to [`STUCK`]. A single slow one does not count.
     pub(crate) fn sync_time(&self) -> Duration {
         self.durable.sync_times.into_iter().fold(STUCK, Duration::min)
     }

@@ -25,6 +25,8 @@ pub(super) const TEND_AFTER: Duration = Duration::from_millis(50);
 /// How long a voter has for its campaign before the next one begins, beyond the round trips and syncs. It grows if there is no winner.
 const TURN: Duration = Duration::from_millis(200);
 const LONGEST_TURNS: u32 = 4;
+/// A vote takes up to two syncs of a disk that does not count as stuck.
+const LONGEST_VOTE: Duration = Duration::from_millis(4500);
 /// How long a leader waits for its successor, beyond the round trips. It takes no requests meanwhile.
 const HANDOVER: Duration = Duration::from_secs(1);
 /// How long busy peers may need to hear of a handover, beyond the round trips.
@@ -314,7 +316,7 @@ impl Held {
                 ..
             }) if planned < term => Election {
                 term,
-                at: again(place + 1, attempts),
+                at: again(place + 1, attempts).max(cluster.now() + wait_for_votes(attempts)),
                 attempts,
             },
             Some(Election { at, attempts, .. }) if at <= cluster.now() => {
@@ -329,6 +331,12 @@ impl Held {
             Some(planned) => planned,
         });
     }
+}
+
+/// The least time that an election gets after a voter has campaigned so often. It does not know how slow the disks of the others are.
+fn wait_for_votes(attempts: u32) -> Duration {
+    TURN.saturating_mul(2_u32.saturating_pow(attempts) - 1)
+        .min(LONGEST_VOTE)
 }
 
 /// The lower this is, the more the ring prefers a node as the leader: first its owners at `home`, then the others, each in their order.

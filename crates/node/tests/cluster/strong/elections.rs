@@ -51,6 +51,24 @@ fn elections_end_although_disks_are_slow() {
     assert_eq!(restless, []);
 }
 
+/// The fast node needs the vote of the slow one, and does not know how long that takes.
+#[test]
+fn elections_end_although_the_only_other_voter_is_slow() {
+    for (millis, slow) in [1000, 1500, 1900]
+        .into_iter()
+        .flat_map(|millis| [(millis, 0), (millis, 1)])
+    {
+        let mut world = World::strong(3);
+        let (leader, others) = world.roles();
+        let all: u64 = world.nodes().into_iter().map(|node| world.groups(node).led).sum();
+        world.slow_disk = Some((others[slow], Duration::from_millis(millis)));
+        world.kill(leader);
+        world.advance(20 * SECOND);
+        let led = world.groups(others[0]).led + world.groups(others[1]).led;
+        assert_eq!(led, all, "{millis} ms at {}", others[slow]);
+    }
+}
+
 #[test]
 fn node_hands_over_before_it_stops() {
     let mut world = World::strong(3);
