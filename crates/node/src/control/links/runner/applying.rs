@@ -7,7 +7,7 @@ use annulus_causality::{Caution, ConflictPolicy, Difference, Doubt, Export, Inst
 use annulus_coordinator::{
     Answer, Durability, Failure, Followed, FollowedPage, KeyRequest, Level, LinkTask, Mode, Operation, Options, Reply,
 };
-use annulus_protocol::{LinkPosition, SourceRole};
+use annulus_protocol::LinkPosition;
 use annulus_ring::Key;
 use bytes::Bytes;
 
@@ -301,10 +301,11 @@ impl Runner {
             if page.next_key.is_none() && check.end_copy() && was_copy && checks.is_copy_in_order {
                 checks.is_doubted = false;
             }
-            let caught_up_at = match self.progress.source.role {
-                // A source of the first version cannot name the ends of its logs.
-                SourceRole::Unknown => page.current_at_ms.map(|_| sent.monotonic),
-                _ => self.barrier.take_if(|_| page.drains).map(|(_, asked)| asked),
+            let caught_up_at = if page.is_partial {
+                self.barrier.take_if(|_| page.drains).map(|(_, asked)| asked)
+            } else {
+                // A backup has only one log, and a source of the first version cannot name the ends of its logs.
+                page.current_at_ms.map(|_| sent.monotonic)
             };
             caught_up_at.into_iter().for_each(|at| check.on_caught_up(at));
         }

@@ -115,8 +115,8 @@ pub(super) struct Check {
     standings: BTreeMap<u64, Standing>,
     /// The link has read all changes that any node of the source had at this time.
     caught_up_at: Instant,
-    /// A suspect waits until `caught_up_at` has reached this.
-    must_catch_up_to: Option<Instant>,
+    /// From this time on, a suspect needs the ends of the logs. Each review says so anew.
+    barrier_due: Option<Instant>,
     resumes_at: Instant,
 }
 
@@ -137,7 +137,7 @@ impl Check {
             suspects: VecDeque::new(),
             standings: BTreeMap::new(),
             caught_up_at: Instant::ZERO,
-            must_catch_up_to: None,
+            barrier_due: None,
             resumes_at: Instant::ZERO,
         }
     }
@@ -179,7 +179,7 @@ impl Check {
     }
 
     pub(super) fn postpone(&mut self, now: Instant) {
-        self.resumes_at = now + STOPPED;
+        (self.resumes_at, self.barrier_due) = (now + STOPPED, None);
     }
 
     pub(super) fn is_postponed(&self, now: Instant) -> bool {
@@ -187,12 +187,12 @@ impl Check {
     }
 
     pub(super) fn on_caught_up(&mut self, asked: Instant) {
-        (self.caught_up_at, self.must_catch_up_to) = (asked, None);
+        (self.caught_up_at, self.barrier_due) = (asked, None);
     }
 
     /// Whether a suspect waits until the link has read the logs of all owners. The one that serves the link may lag behind the others.
     pub(super) fn needs_barrier(&self, now: Instant) -> bool {
-        self.must_catch_up_to.is_some_and(|at| at <= now) && !self.is_postponed(now)
+        self.barrier_due.is_some_and(|at| at <= now)
     }
 
     /// The link has merged a change of this key.
@@ -279,7 +279,7 @@ impl Check {
                 Some(&why) if self.is_certain(now, asked.found, why, reviewed.evidence) => certain.push((key, why)),
                 Some(&why) => {
                     if (why, reviewed.evidence) == (Difference::Unproven, Evidence::WholeButAhead) {
-                        self.must_catch_up_to.get_or_insert(asked.found + STARTUP_WAIT);
+                        self.barrier_due.get_or_insert(asked.found + STARTUP_WAIT);
                     }
                     open.push(key);
                 }
@@ -336,6 +336,24 @@ impl Check {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_source_that_cannot_name_its_ends_is_asked_for_the_suspect_again() {
+        let key = Key::parse(b"k".to_vec()).expect("it is short");
+        let mut check = Check::new(Aim::Verify, CheckBasis::default(), Pass::Over);
+        check.suspect(Instant::ZERO, None, vec![key.clone()]);
+        let reviewed = Reviewed {
+            token: String::new(),
+            next_key: None,
+            refused: [(key, Difference::Unproven)].into(),
+            evidence: Evidence::WholeButAhead,
+        };
+        check.on_reviewed(Instant::ZERO, reviewed);
+        let now = Instant::ZERO + STARTUP_WAIT;
+        assert!(!check.needs_barrier(Instant::ZERO) && check.needs_barrier(now));
+        check.postpone(now);
+        assert!(!check.needs_barrier(now + STOPPED) && check.due_suspects(now + STOPPED, 1).is_some());
+    }
 
     #[test]
     fn a_verification_counts_no_key_whose_deletes_the_link_keeps_bringing() {
