@@ -240,8 +240,7 @@ impl Declare {
         let client = self.target.client()?;
         // If this fails, the declaration says why.
         let before = declaration_of(&client, &self.name).await.ok().flatten();
-        client.declare_bucket(&self.name, &bucket).await?;
-        let mut declared = client.bucket(&self.name).await?;
+        let mut declared = client.put_bucket(&self.name, &bucket).await?;
         declared.name = self.name;
         let reset = before
             .map(|before| resets(&before, &bucket, &declared))

@@ -8,7 +8,7 @@ use crate::{
     client::{Client, call},
     error::Error,
     path,
-    transport::{Call, Kind},
+    transport::{Call, Kind, Reply},
 };
 
 /// The buckets of a cluster.
@@ -30,6 +30,18 @@ impl Client {
     /// The status is 409 if the bucket contains keys and their type or `consistency` would change, or if `conflicts`, `n` or `regions` is left out and
     /// is not the default.
     pub async fn declare_bucket(&self, name: &str, bucket: &Bucket) -> Result<(), Error> {
+        self.send_declaration(name, bucket).await.map(drop)
+    }
+
+    /// The same as [`declare_bucket`](Self::declare_bucket), but returns the stored declaration. Its `change` names the move that it has begun.
+    ///
+    /// # Errors
+    /// As `declare_bucket`.
+    pub async fn put_bucket(&self, name: &str, bucket: &Bucket) -> Result<Bucket, Error> {
+        self.send_declaration(name, bucket).await?.expect_json()
+    }
+
+    async fn send_declaration(&self, name: &str, bucket: &Bucket) -> Result<Reply, Error> {
         let operation = format!("declare bucket {name}");
         path::writable(&operation, name)?;
         let body =
@@ -40,9 +52,9 @@ impl Client {
             body: body.into(),
             ..bucket_call(operation, Method::PUT, name)?
         };
-        self.transport.call(call).await?.expect_success()?;
+        let reply = self.transport.call(call).await?.expect_success()?;
         self.transport.kinds.learn_declaration(name, bucket);
-        Ok(())
+        Ok(reply)
     }
 
     /// Returns a bucket's declaration.

@@ -141,12 +141,14 @@ impl Declaring {
         }
     }
 
-    /// Answers the client. If the bucket has kept its owners, the ring shows only the new shape, and no longer which bucket has moved.
+    /// Answers the client. A move that keeps all owners takes effect at once, so [`bucket_view`] cannot name it.
     fn end(&self, control: &mut Control<'_>, mut reply: Reply) {
-        let change = control.cluster.topology().and_then(Topology::change);
-        if let (Ok(Answer::Bucket(view)), Some(change)) = (&mut reply, change)
+        let topology = control
+            .cluster
+            .topology()
+            .filter(|topology| topology.has_taken_effect());
+        if let (Ok(Answer::Bucket(view)), Some(change)) = (&mut reply, topology.and_then(Topology::change))
             && self.proposed_move == Some(change.id)
-            && control.cluster.topology().is_some_and(Topology::has_taken_effect)
         {
             view.change = self.proposed_move;
         }
