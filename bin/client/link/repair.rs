@@ -86,7 +86,7 @@ impl Repair {
             ))
         })?;
         if !self.target.json {
-            let _ = output::line("the source has got the writes and deletes of this bucket");
+            let _ = output::line("the source now has the writes and deletes of this bucket");
         }
         until_interrupted(finish(
             client,

@@ -289,7 +289,8 @@ impl Requests {
             && !task.replied
             && task.work.is_only_in_other_ring(cx.cluster, from)
         {
-            // For this peer the change has ended, or not begun. So the present owners have all that it had, but may have answered too early.
+            // For this peer the change has ended, or not begun, so the present owners have all that it had. They may have answered before
+            // they got it, so ask again.
             let read = task.work.again_in_one_ring(cx.cluster);
             return self.start_read(cx, task.requester, read);
         }
