@@ -579,5 +579,5 @@ fn commands_name_nodes_that_may_know_the_link_in_another_state() {
     let removed = standby.command("link remove dr");
     assert!(removed.contains("n2 does not answer"), "{removed}");
     let repeated = standby.command_ending(1, "link remove dr");
-    assert!(repeated.contains("n2 may still run it"), "{repeated}");
+    assert!(repeated.contains("n2 did not confirm that"), "{repeated}");
 }

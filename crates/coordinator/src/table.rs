@@ -289,7 +289,7 @@ pub enum Answer {
     Dropped,
     /// A link was removed.
     Unlinked {
-        /// Whether an earlier request had removed it. The client gets a `404` then.
+        /// Whether there was no such link before the request. The client gets a `404` then.
         was_gone: bool,
         /// The names of the nodes that have not confirmed it, and may still run the link.
         unreached: Vec<String>,

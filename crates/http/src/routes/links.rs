@@ -94,7 +94,7 @@ async fn remove<S: Service>(connection: &Rc<Connection<S>>, name: LinkName) -> H
         return Err(problem);
     };
     let advice = format!(
-        "{} may still run it, so do not empty its source yet",
+        "but {} did not confirm that and may still run it, so do not empty its source yet",
         unreached.join(", ")
     );
     Err(problem.advise(&advice).header(header, names))

@@ -117,6 +117,11 @@ fn a_removal_names_the_nodes_that_may_still_run_the_link() {
     cut_off(&mut world, &HERE, &THERE);
     assert_eq!(remove(&mut world), (false, THERE.join(" ")));
     assert_eq!(remove(&mut world), (true, THERE.join(" ")));
+
+    let mut world = two_regions();
+    cut_off(&mut world, &HERE, &THERE);
+    world.ask(id(THERE[0]), add()).unwrap();
+    assert_eq!(remove(&mut world), (true, THERE.join(" ")));
 }
 
 #[test]

@@ -93,6 +93,13 @@ pub(super) fn change_link(control: &mut Control<'_>, requester: Requester, name:
                 },
             );
         }
+        // This node has never heard of the link. Those that it cannot reach may have.
+        Err(Failure::NoSuchLink { .. }) if matches!(change, LinkChange::Remove) => {
+            let mut reachable = control.cluster.reachable_peers();
+            reachable.insert(control.cluster.me());
+            let reply = unlinked(control, true, &reachable);
+            control.reply(requester, reply);
+        }
         Err(failure) => control.reply(requester, Err(failure)),
     }
 }
