@@ -8,6 +8,7 @@ use annulus_coordinator::{
 };
 
 use crate::regions::{HERE, THERE, two_regions};
+use crate::ring_changes::join;
 use crate::testbed::{SECOND, World, bucket, id};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -122,6 +123,16 @@ fn a_removal_names_the_nodes_that_may_still_run_the_link() {
     cut_off(&mut world, &HERE, &THERE);
     world.ask(id(THERE[0]), add()).unwrap();
     assert_eq!(remove(&mut world), (true, THERE.join(" ")));
+}
+
+#[test]
+fn a_removal_without_a_record_does_not_name_running_nodes_outside_the_ring() {
+    let mut world = World::formed(3);
+    join(&mut world, &["n4"]);
+    match world.ask(id("n1"), ask(LinkRequest::Remove)) {
+        Ok(Answer::Unlinked { was_gone, unreached }) => assert!(was_gone && unreached.is_empty(), "{unreached:?}"),
+        other => panic!("{other:?}"),
+    }
 }
 
 #[test]
