@@ -253,7 +253,7 @@ impl Node {
             data.catch_up.next_deadline(),
             data.leftovers.next_deadline(),
             data.splitting.next_deadline(&self.store),
-            data.scrub.next_deadline(),
+            data.scrub.next_deadline(&self.store),
             data.index_check.next_deadline(&self.store),
             data.feeds.next_deadline(),
             data.forgetting.next_deadline(&self.store, &self.catalog),

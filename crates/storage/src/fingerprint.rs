@@ -119,6 +119,10 @@ impl Fingerprints {
         self.tally.borrow_mut().take_if(|tally| Some(tally.at) == at)
     }
 
+    pub(crate) fn forget_tally(&mut self) {
+        self.tally.take();
+    }
+
     pub(crate) fn keep_tally(&self, tally: Tally) {
         self.tally.replace(Some(tally));
     }

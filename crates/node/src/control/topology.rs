@@ -83,6 +83,7 @@ fn act_in_epoch(cluster: &mut Cluster, store: &mut Store) {
     store.forget_loss_outside_ring(cluster);
     store.doubt_data(cluster);
     store.note_last_writes(cluster);
+    store.note_last_copies(cluster);
     // Hints may have been waiting for this.
     store.check_hints_now(cluster);
 }
@@ -124,6 +125,7 @@ fn adopt(control: &mut Control<'_>, (id, key): (ClusterId, Secret), topology: To
         }
     }
     control.store.note_last_writes(control.cluster);
+    control.store.note_last_copies(control.cluster);
     if must_recover {
         control.store.recover_all(control.cluster, control.outbox);
     }

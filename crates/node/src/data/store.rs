@@ -13,6 +13,7 @@ mod giving_back;
 mod handing_over;
 pub(crate) mod heard;
 pub(crate) mod history;
+pub(crate) mod last_copies;
 pub(crate) mod late;
 mod layout;
 pub(crate) mod losses;
@@ -41,6 +42,7 @@ use self::frozen::Frozen;
 use self::giving_back::Doubt;
 use self::handing_over::LastWrites;
 use self::heard::HeardClocks;
+use self::last_copies::Unchecked;
 use self::losses::{KnownLosses, Loss};
 use self::objects::HANDOFF_INTERVAL;
 use self::old_ring::AssumedRing;
@@ -75,6 +77,7 @@ pub(crate) struct Store {
     pub(super) recovery: Recovery,
     doubt: Doubt,
     last_writes: LastWrites,
+    pub(super) unchecked: Unchecked,
     stragglers: Stragglers,
     pub(super) witness: Witness,
     assumed_ring: Option<AssumedRing>,
@@ -142,6 +145,7 @@ impl Store {
             recovery: Recovery::default(),
             doubt: Doubt::default(),
             last_writes: LastWrites::default(),
+            unchecked: Unchecked::default(),
             stragglers: Stragglers::Unknown,
             witness,
             assumed_ring,

@@ -11,7 +11,7 @@ fn copied_from_n1() -> World {
     copied_in(World::with(3, |settings| settings.replicas = 1))
 }
 
-fn copied_in(mut world: World) -> World {
+pub(crate) fn copied_in(mut world: World) -> World {
     write_all(&mut world, id("n1"), "v");
     copy_to_n4(&mut world);
     world
@@ -30,7 +30,7 @@ fn copy_to_n4(world: &mut World) {
 }
 
 /// The nodes that the cancellation still waits for when it is answered.
-fn cancel(world: &mut World) -> Result<Vec<String>, Failure> {
+pub(crate) fn cancel(world: &mut World) -> Result<Vec<String>, Failure> {
     let change = latest(world).id;
     match world.ask(id("n2"), Request::CancelRingChange(change))? {
         Answer::RingChange(view) => Ok(view.waiting_for.into_iter().map(|waiting| waiting.node).collect()),

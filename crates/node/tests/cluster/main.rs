@@ -21,6 +21,7 @@ mod handoff;
 mod history;
 mod identity;
 mod interleavings;
+mod last_copies;
 mod link_changes;
 mod lost_nodes;
 mod machines;

@@ -7,10 +7,31 @@
 
 use std::collections::BTreeSet;
 
-use super::Topology;
+use super::{RingChange, Stage, Topology};
 use crate::member::NodeId;
+use crate::position::PartitionId;
 
 impl Topology {
+    /// Whether the change ends after this stage, and owners may then delete copies.
+    pub fn deletes_copies_next(&self) -> bool {
+        let is_last = |change: &RingChange| {
+            change.stage == Stage::ReadingNew || (change.is_cancelled && change.stage >= Stage::Copying)
+        };
+        self.change.as_ref().is_some_and(is_last)
+    }
+
+    /// Whether a node may be the only one that keeps some writes of a partition when other owners delete theirs.
+    ///
+    /// Usually a change ends only when all owners that stay have everything. A change that [gives back](Topology::gives_back) does not wait for that.
+    pub fn may_keep_last_copies(&self, node: NodeId, partition: PartitionId) -> bool {
+        let lasting = self.lasting_owners(partition);
+        let (staying, leaving): (Vec<_>, Vec<_>) = self
+            .holders(partition)
+            .into_iter()
+            .partition(|holder| lasting.contains(holder));
+        staying.contains(&node) && !leaving.is_empty() && (staying.len() == 1 || self.gives_back())
+    }
+
     /// The owners that `next` must wait for, if the members in `done` have finished their work. Empty unless `next` ends the change.
     pub fn awaited_to_end(&self, next: &Topology, done: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let mut awaited = BTreeSet::new();

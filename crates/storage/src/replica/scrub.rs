@@ -75,6 +75,11 @@ impl<E: Engine> Replica<E> {
         Ok(scrubbed)
     }
 
+    /// If the last step has ended inside a sub-range, the next one reads that from its start again.
+    pub fn forget_scrubbed_part(&mut self) {
+        self.fingerprints.forget_tally();
+    }
+
     /// Says what [`Replica::scrub`] will read.
     pub fn fetch_scrub(&self, from: Option<(PartitionId, u8)>, max_bytes: usize) -> Vec<Fetch> {
         // Twice as much, because engines also count the headers of records.

@@ -334,14 +334,9 @@ impl CatchUp {
     }
 
     /// `answer` asks the peer to answer with its own clocks where they differ.
-    fn send_clocks(
-        &mut self,
-        store: &Store,
-        outbox: &mut Outbox,
-        to: NodeId,
-        answer: bool,
-        partitions: Vec<PartitionId>,
-    ) {
+    fn send_clocks(&mut self, cx: &mut Context<'_>, to: NodeId, answer: bool, mut partitions: Vec<PartitionId>) {
+        let (store, outbox) = (&*cx.store, &mut *cx.outbox);
+        partitions.retain(|partition| !store.unchecked.is_withheld(cx.cluster, to, *partition));
         if partitions.is_empty() {
             return;
         }
@@ -373,7 +368,7 @@ impl CatchUp {
     pub(crate) fn on_clocks_wanted(&mut self, cx: &mut Context<'_>, from: NodeId, mut partitions: Vec<PartitionId>) {
         self.refresh_shared(cx.cluster, cx.store);
         partitions.retain(|partition| self.shared.contains(from, *partition));
-        self.send_clocks(cx.store, cx.outbox, from, false, partitions);
+        self.send_clocks(cx, from, false, partitions);
     }
 
     fn on_equal_range(&mut self, cluster: &Cluster, store: &mut Store, peer: NodeId, first: PartitionId, count: u32) {
@@ -435,7 +430,7 @@ impl CatchUp {
             self.on_clock(cx, from, theirs);
         }
         if answer {
-            self.send_clocks(cx.store, cx.outbox, from, false, differ);
+            self.send_clocks(cx, from, false, differ);
         }
         self.send_due_requests(cx, from);
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_ring::PartitionId;
+use annulus_storage::Scrubbed;
 
 use crate::data::Context;
 use crate::data::replication::pace::Pace;
@@ -21,6 +22,16 @@ pub(crate) struct Scrub {
     stored_bytes: u64,
     /// When `stored_bytes` must be looked up again. With sled, that reads a directory.
     size_due: Instant,
+    pace: Pace,
+    readahead: Readahead,
+    last_copies: LastCopies,
+}
+
+/// Progress of the check that [a change of the ring waits for](crate::data::store::last_copies). The scrub's rate does not apply to it.
+#[derive(Debug)]
+struct LastCopies {
+    /// The epoch of the last step, and where the next one continues.
+    at: Option<(u64, (PartitionId, u8))>,
     pace: Pace,
     readahead: Readahead,
 }
@@ -58,16 +69,28 @@ impl Scrub {
             size_due: at,
             pace: Pace::starting(at),
             readahead: Readahead::default(),
+            last_copies: LastCopies {
+                at: None,
+                pace: Pace::starting(at),
+                readahead: Readahead::default(),
+            },
         }
     }
 
-    /// When a pass that has begun continues.
-    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+    /// When a pass that has begun continues, or the check of last copies.
+    pub(crate) fn next_deadline(&self, store: &Store) -> Option<Instant> {
+        if store.unchecked.count() > 0 {
+            return self.last_copies.pace.next_deadline(store.failed.is_none());
+        }
         self.pace.next_deadline(self.at.is_some() || self.readahead.has_begun())
     }
 
     /// Checks some of the stored data against its fingerprints.
     pub(crate) fn scrub(&mut self, cx: &mut Context<'_>) {
+        // The pass waits, because the replica remembers only one place within a sub-range.
+        if cx.store.unchecked.count() > 0 {
+            return self.last_copies.check_some(cx);
+        }
         let cluster = cx.cluster;
         let now = cluster.now();
         let begins = self.at.is_none();
@@ -78,44 +101,19 @@ impl Scrub {
         {
             return;
         }
-        let at = self.at;
-        let needed = |store: &Store, stage| match stage {
-            Stage::Names => Vec::new(),
-            Stage::Objects => store.replica.fetch_scrub(at, SCRUB_BYTES),
+        let scrubbed = match step(cx, &mut self.readahead, self.at) {
+            Ok(scrubbed) => scrubbed,
+            Err(pause) => return self.pace.rest(now, pause),
         };
-        if !self.readahead.is_done(cluster, cx.store, cx.outbox, needed) {
-            return self.pace.rest(now, LOOK_FOR_FETCHES);
-        }
         if begins {
             self.next_pass = now + cluster.settings().scrub_interval;
         }
-        match cx.store.replica.scrub(self.at, SCRUB_BYTES) {
-            Ok(scrubbed) => {
-                let rate = self.rate_after(cx, scrubbed.bytes);
-                self.at = scrubbed.next;
-                self.is_urgent &= scrubbed.next.is_some();
-                self.pace
-                    .rest(now, Duration::from_secs_f64(scrubbed.bytes as f64 / rate));
-                cx.outbox.counters.scrubbed_bytes += scrubbed.bytes as u64;
-                cx.outbox.counters.scrubs += u64::from(scrubbed.next.is_none());
-                rewrite_endangered(cx);
-                for partition in scrubbed.damaged {
-                    // A node that was declared lost still has data of partitions that now belong to others. These cannot recover.
-                    if cluster.holds(partition) {
-                        cx.store.on_damaged_record(
-                            cluster,
-                            cx.outbox,
-                            partition,
-                            &"the stored data does not match its fingerprints",
-                        );
-                    }
-                }
-            }
-            Err(error) => {
-                self.pace.rest(now, Duration::from_secs(1));
-                cx.store.on_unreadable(cx.outbox, "scrub", &error);
-            }
-        }
+        let rate = self.rate_after(cx, scrubbed.bytes);
+        self.at = scrubbed.next;
+        self.is_urgent &= scrubbed.next.is_some();
+        self.pace
+            .rest(now, Duration::from_secs_f64(scrubbed.bytes as f64 / rate));
+        cx.outbox.counters.scrubs += u64::from(scrubbed.next.is_none());
     }
 
     /// The bytes per second after a step that has read `bytes`. Each record is a random read, and clients need the processor and the disk too.
@@ -136,6 +134,53 @@ impl Scrub {
         }
         daily_rate(self.stored_bytes, least, limit)
     }
+}
+
+impl LastCopies {
+    fn check_some(&mut self, cx: &mut Context<'_>) {
+        let (now, epoch) = (cx.cluster.now(), cx.cluster.epoch());
+        if !self.pace.is_due(now, cx.store.is_busy(cx.cluster)) || cx.store.failed.is_some() {
+            return;
+        }
+        let Some(partition) = cx.store.next_unchecked(cx.cluster) else {
+            return;
+        };
+        let begun = self.at.filter(|(of, (at, _))| (*of, *at) == (epoch, partition));
+        let from = begun.map_or((partition, 0), |(_, at)| at);
+        let pause = match step(cx, &mut self.readahead, Some(from)) {
+            Ok(Scrubbed { next, .. }) => {
+                self.at = next.map(|at| (epoch, at));
+                cx.store.unchecked.note_checked(partition, next.map(|(until, _)| until));
+                Duration::from_millis(1)
+            }
+            Err(pause) => pause,
+        };
+        self.pace.rest(now, pause);
+    }
+}
+
+/// Checks some records. Their partitions recover if they are damaged. The error says when to try again.
+fn step(cx: &mut Context<'_>, readahead: &mut Readahead, at: Option<(PartitionId, u8)>) -> Result<Scrubbed, Duration> {
+    let cluster = cx.cluster;
+    let needed = |store: &Store, stage| match stage {
+        Stage::Names => Vec::new(),
+        Stage::Objects => store.replica.fetch_scrub(at, SCRUB_BYTES),
+    };
+    if !readahead.is_done(cluster, cx.store, cx.outbox, needed) {
+        return Err(LOOK_FOR_FETCHES);
+    }
+    let scrubbed = cx.store.replica.scrub(at, SCRUB_BYTES).map_err(|error| {
+        cx.store.on_unreadable(cx.outbox, "scrub", &error);
+        Duration::from_secs(1)
+    })?;
+    cx.outbox.counters.scrubbed_bytes += scrubbed.bytes as u64;
+    rewrite_endangered(cx);
+    // A node that was declared lost still has data of partitions that now belong to others. These cannot recover.
+    for partition in scrubbed.damaged.iter().filter(|partition| cluster.holds(**partition)) {
+        let error = "the stored data does not match its fingerprints";
+        cx.store.on_damaged_record(cluster, cx.outbox, *partition, &error);
+    }
+    Ok(scrubbed)
 }
 
 /// Repairs the records that are damaged on the disk, but whole in the engine's cache.

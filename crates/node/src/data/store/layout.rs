@@ -150,13 +150,13 @@ impl Store {
         }
     }
 
-    /// How many partitions this node must still read or copy, and how many hints it must deliver, before the change can enter its next stage.
+    /// How many partitions this node must still read, check or copy, and how many hints it must deliver, before the change can enter its next stage.
     pub(crate) fn unfinished(&self, cluster: &Cluster) -> u64 {
         let Some(topology) = cluster.topology().filter(|topology| topology.change().is_some()) else {
             return 0;
         };
         if topology.gives_back() {
-            return self.not_given_back(cluster, topology);
+            return self.not_given_back(cluster, topology) + self.unchecked.count();
         }
         let is_open = |partition| {
             let is_open = self.is_recovering(partition) || !self.confirmation.is_confirmed(partition);
@@ -164,7 +164,7 @@ impl Store {
         };
         let mut unfinished = cluster.partitions_where(is_open).len() as u64 + self.unmoved_groups(cluster);
         unfinished += self.replica.unprepared_partitions() as u64 + self.not_handed_over(cluster);
-        unfinished += self.left_by_stragglers(cluster, topology);
+        unfinished += self.left_by_stragglers(cluster, topology) + self.unchecked.count();
         // The hints for a lost node go to the new owners. Before the stage `ReadingNew`, there may be none to take them.
         let has_taker = |owner| {
             !topology.is_lost(owner)

@@ -131,6 +131,9 @@ impl CatchUp {
             } else if gives_back && cluster.gains(partition) {
                 // The change was cancelled. Copying more would only delay its end.
                 self.reschedule(peer, partition, now + RETRY);
+            } else if store.unchecked.is_withheld(cluster, peer, partition) {
+                // A request shows this node's clock.
+                self.reschedule(peer, partition, now + RETRY);
             } else if self.is_busy(partition, peer) {
                 self.reschedule(peer, partition, now + PAUSE);
             } else if wanted.is_some_and(|wanted| self.awaits_near_owner(cluster, partition, peer, wanted.since)) {

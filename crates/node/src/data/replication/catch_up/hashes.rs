@@ -109,15 +109,20 @@ impl CatchUp {
         let shared = self.shared.with.get(&peer).filter(|_| cx.cluster.is_epoch_confirmed());
         let first = |placement: &Placement| self.shared.partitions.id(*placement, indexes.start);
         let firsts = shared.into_iter().flat_map(BTreeMap::keys).map(first);
-        let roots = firsts.map(|first| self.clock_range(cx.store, peer, first, indexes.len() as u32));
+        let roots = firsts.map(|first| self.clock_range(cx, peer, first, indexes.len() as u32));
         // Even without a common partition, the peer must know how much this node has on disk.
         let ranges: Vec<ClockRange> = roots.collect();
         send_clock_hashes(cx, peer, ranges);
     }
 
-    fn clock_range(&self, store: &Store, peer: NodeId, first: PartitionId, count: u32) -> ClockRange {
+    fn clock_range(&self, cx: &Context<'_>, peer: NodeId, first: PartitionId, count: u32) -> ClockRange {
+        // An equal hash would tell the peer the clock.
+        let shown = |partition| {
+            let is_withheld = cx.store.unchecked.is_withheld(cx.cluster, peer, partition);
+            state_of(cx.store, partition) ^ u64::from(is_withheld)
+        };
         let shared = self.shared.range(peer, first, count).iter();
-        let hashes = shared.map(|partition| hash_in_range(partition.index, state_of(store, *partition)));
+        let hashes = shared.map(|partition| hash_in_range(partition.index, shown(*partition)));
         ClockRange {
             first,
             count,
@@ -147,7 +152,7 @@ impl CatchUp {
         let partitions = self.shared.partitions;
         for range in ranges.into_iter().filter(|range| range.first.is_one_of(partitions)) {
             let ClockRange { first, count, .. } = range;
-            if self.clock_range(cx.store, from, first, count) == range {
+            if self.clock_range(cx, from, first, count) == range {
                 self.on_equal_range(cluster, cx.store, from, first, count);
             } else if count > 1 {
                 let width = count.div_ceil(FAN_OUT);
@@ -155,7 +160,7 @@ impl CatchUp {
                 let starts = (first.index..end).step_by(width as usize).take(FAN_OUT as usize);
                 parts.extend(starts.map(|start| {
                     let first = partitions.id(first.placement, start);
-                    self.clock_range(cx.store, from, first, width.min(end - start))
+                    self.clock_range(cx, from, first, width.min(end - start))
                 }));
             } else if self.shared.contains(from, first) {
                 match self.exchanged_clock(cx.store, from, first, range.hash) {
@@ -170,7 +175,7 @@ impl CatchUp {
         if !parts.is_empty() {
             send_clock_hashes(cx, from, parts);
         }
-        self.send_clocks(cx.store, cx.outbox, from, true, clocks);
+        self.send_clocks(cx, from, true, clocks);
         self.send_due_requests(cx, from);
     }
 

@@ -1,0 +1,88 @@
+//! Keeps a change from deleting other copies while this node's own are the only ones that stay, and may be damaged.
+//!
+//! **The rule.** In the last stage of a change, an owner that stays first checks its records of each partition in which no other owner that stays has
+//! its writes. If it finds damage, the owners that leave still have the data.
+
+use std::collections::BTreeMap;
+
+use annulus_causality::CausalContext;
+use annulus_mutants::{Mutant, planted};
+use annulus_ring::{NodeId, PartitionId, Topology};
+
+use crate::cluster::Cluster;
+use crate::data::store::Store;
+
+/// The partitions that may still need the check, with their clocks from the start of the stage.
+#[derive(Debug, Default)]
+pub(crate) struct Unchecked(BTreeMap<PartitionId, CausalContext>);
+
+impl Unchecked {
+    pub(crate) fn count(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    /// Whether a peer must not learn this node's clock of a partition yet. It would say that its own copy can go.
+    pub(crate) fn is_withheld(&self, cluster: &Cluster, peer: NodeId, partition: PartitionId) -> bool {
+        let gives_back = |topology: &Topology| topology.gives_back() && topology.gains(peer, partition);
+        self.0.contains_key(&partition) && cluster.topology().is_some_and(gives_back)
+    }
+
+    /// The scrub has read all partitions from `first` on. It has not finished `until`.
+    pub(crate) fn note_checked(&mut self, first: PartitionId, until: Option<PartitionId>) {
+        let is_checked = |partition: PartitionId| first <= partition && until.is_none_or(|until| partition < until);
+        self.0.retain(|partition, _| !is_checked(*partition));
+    }
+}
+
+impl Store {
+    /// Call this whenever this node begins to act in an epoch.
+    pub(crate) fn note_last_copies(&mut self, cluster: &Cluster) {
+        self.unchecked = Unchecked::default();
+        let is_last_stage = |topology: &&Topology| topology.deletes_copies_next() && !planted(Mutant::LastCopyTrusted);
+        let Some(topology) = cluster.topology().filter(is_last_stage) else {
+            return;
+        };
+        // A strong bucket's writes are on a majority.
+        let may_be_last = |partition: PartitionId| {
+            !partition.placement.is_strong() && topology.may_keep_last_copies(cluster.me(), partition)
+        };
+        let partitions = cluster.partitions_where(may_be_last).into_iter();
+        let clocks = partitions.map(|partition| (partition, self.replica.clock(partition).clone()));
+        self.unchecked = Unchecked(clocks.filter(|(_, clock)| !clock.is_empty()).collect());
+        if !self.unchecked.0.is_empty() {
+            self.replica.forget_scrubbed_part();
+        }
+    }
+
+    /// The partition to check next. Those before it have turned out not to need the check.
+    pub(crate) fn next_unchecked(&mut self, cluster: &Cluster) -> Option<PartitionId> {
+        loop {
+            let (partition, clock) = self.unchecked.0.first_key_value()?;
+            if self.keeps_last_copies(cluster, *partition, clock) {
+                return Some(*partition);
+            }
+            self.unchecked.0.pop_first();
+        }
+    }
+
+    /// Whether an owner that leaves may have some of these writes, while no other one that stays is known to.
+    fn keeps_last_copies(&self, cluster: &Cluster, partition: PartitionId, clock: &CausalContext) -> bool {
+        let Some(topology) = cluster.topology() else {
+            return false;
+        };
+        // An earlier clock may be from before a loss of data.
+        let fresh = |peer: NodeId| {
+            let heard = self.heard.get(peer, partition);
+            heard.filter(|_| self.heard.is_fresh(cluster, peer, partition))
+        };
+        let staying = topology.lasting_owners(partition);
+        let others = staying.iter().filter_map(|owner| fresh(*owner));
+        let alone = others.fold(clock.clone(), |ours, theirs| ours.difference(theirs));
+        let may_have_some = |leaving: NodeId| fresh(leaving).is_none_or(|theirs| alone.difference(theirs) != alone);
+        let mut leaving = topology
+            .holders(partition)
+            .into_iter()
+            .filter(|holder| !staying.contains(holder));
+        !alone.is_empty() && leaving.any(may_have_some)
+    }
+}

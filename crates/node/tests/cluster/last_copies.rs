@@ -1,0 +1,87 @@
+//! A record is damaged, and nobody has noticed. A change of the ring must not end by deleting the only good copies.
+
+use annulus_coordinator::{Level, Options, Request};
+use annulus_ring::NodeId;
+
+use crate::giving_back::{cancel, copied_in};
+use crate::ring_changes::{KEYS, add, await_state, begin, join, latest, read_all, write_all};
+use crate::testbed::{MINUTE, SECOND, World, id, strict, values};
+
+/// The regular scrub would find the damage by luck.
+fn unscrubbed(nodes: usize, replicas: u8) -> World {
+    World::on_slow_disks(nodes, move |settings| {
+        settings.replicas = replicas;
+        settings.scrub_bytes_per_second = 0;
+    })
+}
+
+fn key_of(world: &mut World, owner: NodeId) -> String {
+    let mut keys = (0..KEYS).map(|number| format!("k{number}"));
+    keys.find(|key| world.preference(key).0.contains(&owner)).unwrap()
+}
+
+#[test]
+fn the_only_old_owner_checks_its_records_before_a_cancellation_ends() {
+    let mut world = copied_in(unscrubbed(3, 1));
+    let key = key_of(&mut world, id("n1"));
+    world.damage(id("n1"), &key);
+    cancel(&mut world).unwrap();
+    world.advance(MINUTE);
+    assert_eq!(world.node(id("n2")).topology().unwrap().change(), None);
+    world.kill(id("n4"));
+    read_all(&mut world, "v");
+}
+
+/// `n2` has missed a write of `n1`, and says that it has lost nothing. `n1` cannot read its disk for a while.
+#[test]
+fn new_owners_do_not_rely_on_an_old_one_that_has_not_checked() {
+    let mut world = unscrubbed(3, 2);
+    let mut keys = (0..KEYS).map(|number| format!("k{number}"));
+    let key = keys.find(|key| !world.preference(key).0.contains(&id("n3"))).unwrap();
+    let mut world = copied_in(world);
+    world.watch.deaf = ["Write", "CaughtUp"].map(|kind| (id("n2"), kind)).into();
+    let one = Options {
+        w: Some(Level::One),
+        ..strict()
+    };
+    world.put(id("n1"), &key, "alone", None, one).unwrap();
+    world.advance(20 * SECOND);
+    world.watch.deaf.push((id("n1"), "CatchUp"));
+    world.damage(id("n1"), &key);
+    world.evict(id("n1"));
+    world.stuck_reads.insert(id("n1"));
+    world.start(id("n5"));
+    let change = latest(&mut world).id;
+    world.send(id("n1"), Request::CancelRingChange(change));
+    world.advance(8 * SECOND);
+    assert!(world.node(id("n1")).topology().unwrap().gives_back());
+    world.stuck_reads.clear();
+    world.watch.deaf.clear();
+    world.advance(MINUTE);
+    assert_eq!(world.node(id("n1")).topology().unwrap().change(), None);
+    world.kill(id("n4"));
+    assert_eq!(values(&world.get(id("n1"), &key, strict()).unwrap()), ["alone"]);
+}
+
+#[test]
+fn the_only_new_owner_checks_its_records_before_the_old_one_deletes_them() {
+    let mut world = copied_in(unscrubbed(3, 1));
+    let key = key_of(&mut world, id("n1"));
+    world.damage(id("n4"), &key);
+    world.start(id("n5"));
+    await_state(&mut world, "settled");
+    world.advance(MINUTE);
+    read_all(&mut world, "v");
+}
+
+#[test]
+fn owners_that_share_their_writes_check_nothing_at_the_end() {
+    let mut world = unscrubbed(3, 3);
+    write_all(&mut world, id("n1"), "v");
+    join(&mut world, &["n4"]);
+    begin(&mut world, &add(&["n4"])).unwrap();
+    await_state(&mut world, "settled");
+    for node in ["n1", "n2", "n3", "n4"] {
+        assert_eq!(world.metric(id(node), "scrubbed_bytes_total"), 0);
+    }
+}
