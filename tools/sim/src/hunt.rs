@@ -193,6 +193,7 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::NothingTakenBack => (&["undone"], &["registers", "own-keys"], Some(7)),
         Mutant::CopiesNotGivenBack => (&["last-copies"], &["registers", "own-keys"], Some(5)),
         Mutant::EndedWithoutOwner => (&["late-end"], &["registers", "own-keys"], Some(3)),
+        Mutant::LastCopyTrusted => (&["damaged-move"], &["own-keys"], Some(3)),
         Mutant::StayingTrusted => (&["fewer-copies"], &["own-keys", "registers"], Some(6)),
         Mutant::GainedTrusted => (
             &["ring-change", "isolate", "no-catch-up"],

@@ -48,17 +48,7 @@ impl Fault for LateEnd {
     fn begin(&self, world: &mut World, mut dice: Dice) {
         let (_, asked) = dice.pair(world);
         world.delayed_ends += 1;
-        let patch = BucketPatch {
-            n: Patch::Set(1),
-            regions: Patch::Reset,
-            home: Patch::Reset,
-            ..BucketPatch::default()
-        };
-        if let Some(bucket) = any_movable(world, &mut dice) {
-            let request = Request::PatchBucket(bucket, Box::new(patch));
-            world.watch.moves.note_move(&request);
-            world.operate(asked, request);
-        }
+        move_to_one_copy(world, asked, &mut dice);
     }
 
     fn step(&self, world: &mut World, mut dice: Dice, step: u32) {
@@ -79,6 +69,21 @@ impl Fault for LateEnd {
         if !world.processes[owner].is_declared_lost {
             put_up(world, owner);
         }
+    }
+}
+
+/// An operator asks this node to give some bucket one copy.
+pub(super) fn move_to_one_copy(world: &mut World, asked: usize, dice: &mut Dice) {
+    let patch = BucketPatch {
+        n: Patch::Set(1),
+        regions: Patch::Reset,
+        home: Patch::Reset,
+        ..BucketPatch::default()
+    };
+    if let Some(bucket) = any_movable(world, dice) {
+        let request = Request::PatchBucket(bucket, Box::new(patch));
+        world.watch.moves.note_move(&request);
+        world.operate(asked, request);
     }
 }
 

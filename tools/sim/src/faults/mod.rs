@@ -14,6 +14,7 @@ mod corrupt;
 mod crash;
 mod crash_in_recovery;
 mod crossed;
+pub(crate) mod damaged_move;
 mod declared_lost;
 mod disk_full;
 mod group_rot;
@@ -131,7 +132,7 @@ pub(crate) trait Fault: Sync {
     fn end(&self, _world: &mut World, _dice: Dice) {}
 }
 
-pub(crate) const ALL: [&dyn Fault; 58] = [
+pub(crate) const ALL: [&dyn Fault; 59] = [
     &administrators::Administrators,
     &astray::Astray,
     &bit_rot::BitRot,
@@ -145,6 +146,7 @@ pub(crate) const ALL: [&dyn Fault; 58] = [
     &crash::Crash,
     &crash_in_recovery::CrashInRecovery,
     &crossed::Crossed,
+    &damaged_move::DamagedMove,
     &declared_lost::DeclaredLost,
     &disk_full::DiskFull,
     &reshaped::FEWER_COPIES,

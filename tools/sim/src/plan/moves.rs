@@ -5,13 +5,15 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::{Plan, PlannedFault, Scope, loses};
-use crate::faults::{self, MOVED_BUCKET, late_end};
+use crate::faults::{self, MOVED_BUCKET, damaged_move, late_end};
 use crate::workloads;
 
 /// The share of plans that move buckets, unless the scope names its faults.
 const SHARE: f64 = 0.25;
 /// The share of those in which an owner loses its disk at the end of a move.
 const SHARE_OF_LATE_ENDS: f64 = 0.2;
+/// The share of the others in which a bucket moves to an owner whose records are damaged.
+const SHARE_OF_DAMAGED_MOVES: f64 = 0.1;
 
 impl Plan {
     pub(super) fn draw_moves(&mut self, scope: &Scope) {
@@ -29,6 +31,8 @@ impl Plan {
         let may_lose_disk = losses + 1 < self.nodes && self.linked.is_none() && !self.has_fault("upgrade");
         if may_lose_disk && rng.random_bool(SHARE_OF_LATE_ENDS) {
             self.add_move(&mut rng, late_end::NAME);
+        } else if may_lose_disk && rng.random_bool(SHARE_OF_DAMAGED_MOVES) {
+            self.add_move(&mut rng, damaged_move::NAME);
         }
     }
 
@@ -63,7 +67,8 @@ impl Plan {
                 .map(|workload| workloads::ALL[workload].name())
                 .collect(),
         };
-        names.retain(|_| self.has_fault(MOVED_BUCKET) || self.has_fault(late_end::NAME));
+        let moving = [MOVED_BUCKET, late_end::NAME, damaged_move::NAME];
+        names.retain(|_| moving.iter().any(|name| self.has_fault(name)));
         let parse = |name| Bucket::parse(name).expect("a workload's name is a bucket's");
         names.into_iter().map(parse).collect()
     }

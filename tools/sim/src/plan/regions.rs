@@ -225,6 +225,7 @@ impl Plan {
                 name,
                 "moved-bucket"
                     | "late-end"
+                    | "damaged-move"
                     | "moved-copies"
                     | "moved-voters"
                     | "fewer-copies"
