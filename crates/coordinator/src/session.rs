@@ -9,8 +9,8 @@
 //!
 //! **Proof.** Let a partition have `n` owners, and let `s` of them be known to have a write that the session has forgotten. A read needs
 //! `n - s + 1` owners. Together these are more than `n`, so one owner that answers is one that has the write. A write that an owner has
-//! stays there, or a write that replaced it. The exceptions are a lost disk and an old copy of one, and a restarted owner counts in a read
-//! only once it has caught up with as many others (`crates/node/src/data/store/confirmation.rs`).
+//! stays there, or a write that replaced it. The exceptions are a lost disk, an old copy of one, and a crash before the write was synced. So a
+//! restarted owner counts in a read only once it has caught up with as many others (`crates/node/src/data/store/confirmation.rs`).
 //!
 //! **While writes go to two rings**, reads at different nodes may use either. So a write is on a majority only if each ring has one. The
 //! only owner that has a write may be in just one ring, so a read that needs all owners asks those of both. A change ends only when the

@@ -32,13 +32,25 @@ impl World {
             return;
         }
         let others = disks_in_use(&self.processes, disk.owner());
-        let topologies = self
-            .processes
-            .iter()
-            .filter_map(|process| process.node.as_ref()?.topology());
-        let topology = topologies.max_by_key(|topology| topology.epoch());
+        let topology = latest_topology(&self.processes);
         self.losses.change(&disk, others, (&self.layout, topology), change);
         self.harm.nodes.insert(disk.owner());
+    }
+
+    /// Call this before a node commits its turn, while its disk still has the clocks of the partitions whose damage it has just noticed.
+    pub(crate) fn note_noticed_damage(&mut self, node: usize) {
+        let process = &self.processes[node];
+        let Some(replica) = process.node.as_ref().map(Node::replica) else {
+            return;
+        };
+        let is_recovering = |part| replica.is_recovering(self.layout.whole_in(replica.layout().partitions(), part));
+        let noticed = self.losses.take_noticed(process.id, is_recovering);
+        if !noticed.is_empty() {
+            let others = disks_in_use(&self.processes, process.id);
+            let topology = latest_topology(&self.processes);
+            self.losses
+                .notice(&process.disk, others, (&self.layout, topology), &noticed);
+        }
     }
 
     /// The latest topology that any disk has.
@@ -83,6 +95,14 @@ impl World {
     pub(crate) fn stored_epoch(&self) -> Option<u64> {
         let disks = self.processes.iter().map(|process| &process.disk);
         disks.filter_map(|disk| ring_epoch(disk, self.partitions)).max()
+    }
+
+    /// All disks are old copies. The ring has gone back with them, so its later epochs are free again.
+    pub(crate) fn note_restored_ring(&mut self) {
+        self.watch.epochs = Default::default();
+        if self.stored_epoch() < Some(self.epoch.0) {
+            self.epoch.0 = 0;
+        }
     }
 
     /// If a node uses a new topology, notes which nodes it declares lost. The promises no longer cover writes that only they have.
@@ -134,6 +154,12 @@ impl World {
         self.note_groups(&topology);
         moves::check(self, &topology);
     }
+}
+
+/// The latest topology that a running node uses.
+fn latest_topology(processes: &[Process]) -> Option<&Topology> {
+    let topologies = processes.iter().filter_map(|process| process.node.as_ref()?.topology());
+    topologies.max_by_key(|topology| topology.epoch())
 }
 
 fn token_key(disk: &Disk, partitions: Partitions) -> Option<TokenKey> {

@@ -2,6 +2,8 @@
 //!
 //! Whenever a fault empties, replaces or damages a disk, all disks are read. A write is lost if only that disk held it durably. The disk of
 //! a node that is declared lost counts as emptied at that moment, although the node keeps its data.
+//!
+//! A node gives up the clock of a damaged partition when it notices the damage. So the writes that it has stored there until then count too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,6 +47,8 @@ pub(crate) struct Losses {
     abandoned: Dots,
     /// The dots of forwarded writes, by their numbers.
     forwarded: BTreeMap<u64, Dot>,
+    /// The partitions whose damage a node has not noticed yet, with the dots that they had when they were damaged.
+    unnoticed: BTreeMap<NodeId, Dots>,
 }
 
 /// The dots that one disk holds durably.
@@ -81,6 +85,56 @@ impl Losses {
     ) {
         let before = Held::on(disk.copy(), layout, Damage::Ignored);
         change(disk);
+        let mut left = self.held_by(others, disk.owner(), (layout, topology));
+        left.push(Held::on(disk.copy(), layout, Damage::Excluded));
+        self.count += 1;
+        self.record(&before, &left);
+    }
+
+    /// Call this after a fault has changed single records.
+    pub(crate) fn note_damage(&mut self, disk: &Disk, layout: &Layout) {
+        let intact = Held::on(disk.copy(), layout, Damage::Excluded).owned;
+        let unnoticed = self.unnoticed.entry(disk.owner()).or_default();
+        for (part, dots) in Held::on(disk.copy(), layout, Damage::Ignored).owned {
+            if !intact.contains_key(&part) {
+                unnoticed.entry(part).or_insert(dots);
+            }
+        }
+    }
+
+    /// Takes the damaged partitions that a node has begun to recover.
+    pub(crate) fn take_noticed(&mut self, node: NodeId, is_recovering: impl Fn(PartitionId) -> bool) -> Dots {
+        let Some(unnoticed) = self.unnoticed.get_mut(&node) else {
+            return Dots::new();
+        };
+        unnoticed.extract_if(.., |part, _| is_recovering(*part)).collect()
+    }
+
+    /// Records the writes that only this disk holds, and that it has stored in these partitions since they were damaged.
+    pub(crate) fn notice<'a>(
+        &mut self,
+        disk: &Disk,
+        others: impl Iterator<Item = &'a Disk>,
+        (layout, topology): (&Layout, Option<&Topology>),
+        noticed: &Dots,
+    ) {
+        let held = Held::on(disk.copy(), layout, Damage::Ignored).owned.into_iter();
+        let since = held.filter_map(|(part, dots)| Some((part, dots.difference(noticed.get(&part)?))));
+        let before = Held {
+            owned: since.collect(),
+            ..Held::default()
+        };
+        let left = self.held_by(others, disk.owner(), (layout, topology));
+        self.record(&before, &left);
+    }
+
+    /// What the other disks hold when that of `lost` loses data.
+    fn held_by<'a>(
+        &self,
+        others: impl Iterator<Item = &'a Disk>,
+        lost: NodeId,
+        (layout, topology): (&Layout, Option<&Topology>),
+    ) -> Vec<Held> {
         let of_other = |other: &Disk| {
             let mut held = match topology.filter(|_| self.restored.contains(&other.owner())) {
                 // A backup can have partitions that its node has handed over since. Nobody may use these: they would undo deletes.
@@ -88,14 +142,11 @@ impl Losses {
                 _ => Held::on(other.after_power_loss(), layout, Damage::Excluded),
             };
             if let Some(topology) = topology {
-                held.stand_in((layout, topology), other.owner(), disk.owner());
+                held.stand_in((layout, topology), other.owner(), lost);
             }
             held
         };
-        let mut left: Vec<Held> = others.map(of_other).collect();
-        left.push(Held::on(disk.copy(), layout, Damage::Excluded));
-        self.count += 1;
-        self.record(&before, &left);
+        others.map(of_other).collect()
     }
 
     /// Records the writes that only this disk holds. Its node was declared lost, so nobody asks it for them any more.

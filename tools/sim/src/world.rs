@@ -172,6 +172,8 @@ pub(crate) struct World {
     pub(crate) fewest_in_region: u8,
     /// When a node last used two rings with different numbers of copies.
     pub(crate) resized_at: Option<Nanos>,
+    /// The times at which processes have ended.
+    pub(crate) deaths: Vec<Nanos>,
     /// No messages are lost or duplicated at random.
     pub(crate) is_calm: bool,
 }
@@ -210,6 +212,7 @@ impl World {
             fewest_copies: u8::MAX,
             fewest_in_region: u8::MAX,
             resized_at: None,
+            deaths: Vec::new(),
             is_calm: true,
         };
         for index in 0..count {
@@ -430,6 +433,7 @@ impl World {
             return;
         }
         process.held.clear();
+        self.deaths.push(now);
         let (answers, waiting) = (&mut self.answers, &mut self.waiting);
         waiting.retain(|&(client, asked)| {
             if asked == node {
@@ -513,6 +517,10 @@ impl World {
             state.step(now, Input::FreeSpace { bytes });
         }
         act(state, now);
+        self.note_noticed_damage(node);
+        let Some(state) = &mut self.processes[node].node else {
+            return;
+        };
         state.finish(now);
         let effects = state.take_effects();
         self.interpret(node, effects);

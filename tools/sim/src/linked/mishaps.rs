@@ -104,8 +104,7 @@ impl Run<'_> {
                 for (process, backup) in world.processes.iter().zip(&backups) {
                     process.disk.become_copy_of(backup);
                 }
-                // The ring goes back too, so its later epochs are free again.
-                world.watch.epochs = Default::default();
+                world.note_restored_ring();
                 (0..world.count()).for_each(|node| world.start(node));
             }
         }
