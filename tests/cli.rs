@@ -54,6 +54,20 @@ fn buckets_are_declared_shown_and_deleted() {
 }
 
 #[test]
+fn more_copies_than_machines_get_a_warning() {
+    let cluster = Cluster::start(1);
+    let urls = cluster.urls();
+    let warning = |arguments: &[&str]| {
+        let output = run(&[&["bucket"], arguments, &["--wait", "--url", &urls]].concat());
+        assert!(output.status.success(), "{}", text(&output.stderr));
+        text(&output.stderr).contains("the cluster has only one machine for 3 copies")
+    };
+    assert!(!warning(&["declare", "a", "--n", "1"]));
+    assert!(warning(&["declare", "b", "--n", "3"]));
+    assert!(warning(&["set", "a", "--n", "3"]));
+}
+
+#[test]
 fn counters_sets_and_maps_are_changed() {
     let cluster = Cluster::start(1);
     let urls = cluster.urls();

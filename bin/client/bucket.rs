@@ -1,5 +1,7 @@
 //! `annulus bucket`: the settings that all keys of a bucket share.
 
+mod warnings;
+
 use std::collections::BTreeMap;
 
 use annulus_client::{
@@ -7,6 +9,7 @@ use annulus_client::{
     RingChange, Survives,
 };
 
+use self::warnings::warn_of_settings;
 use super::{failure::Failure, output, ring_change, table::Table, target::Target};
 
 // Not a doc comment: clap would show it instead of the command's description.
@@ -251,6 +254,7 @@ impl Declare {
                 reset.join(", ")
             );
         }
+        warn_of_settings(&client, &bucket).await;
         show_declared(&client, declared, self.wait, &self.target).await
     }
 }
@@ -306,7 +310,7 @@ impl Set {
         if self.plan {
             return show_plan(given, &self.target).await;
         }
-        let reset = &self.reset;
+        let (reset, named) = (&self.reset, given.clone());
         let patch = BucketPatch {
             consistency: patch("consistency", given.consistency, reset)?,
             n: patch("n", given.n, reset)?,
@@ -327,6 +331,7 @@ impl Set {
         }
         let client = self.target.client()?;
         let declared = client.set_bucket(&self.name, &patch).await?;
+        warn_of_settings(&client, &named).await;
         show_declared(&client, declared, self.wait, &self.target).await
     }
 }

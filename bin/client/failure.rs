@@ -107,7 +107,9 @@ impl From<io::Error> for Failure {
 
 fn advice(error: &Error) -> Option<&'static str> {
     if error.outcome() == Some(Outcome::Unknown) {
-        return Some("Read the key to see whether the write happened. A repeated increment would count twice.");
+        return Some(
+            "It may have taken effect. Check that before you repeat the command: an increment, for example, would count twice.",
+        );
     }
     let is = |kind| error.problem().is_some_and(|problem| problem.kind.ends_with(kind));
     if is("idempotency-key-reused") {
