@@ -174,6 +174,8 @@ pub(super) const NOT_FOUND: Refusal = refusal(
     "There is no such thing. The headers come only for a key",
 )
 .with(&[CONTEXT, ETAG, SESSION, REPLICAS, SIBLING_COUNT, IS_STALE]);
+pub(super) const NO_LINK_TO_REMOVE: Refusal =
+    refusal(404, "NoLinkToRemove", "The node knows no such link").with(&[UNREACHED]);
 pub(super) const CONFLICT: Refusal = refusal(
     409,
     "Conflict",
