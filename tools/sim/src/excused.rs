@@ -1,4 +1,4 @@
-//! What the checker no longer expects of a history after disks were lost or damaged, or writes were lost from memory.
+//! What the checker no longer expects of a history after disks were lost or damaged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,31 +37,23 @@ pub(crate) fn forget_sessions(operations: &mut [Operation], left: &BTreeMap<u64,
     }
 }
 
-/// A session that has forgotten a write relies on the owners to have it. They may not, if the write `is_at_risk`. So the session checks skip a
-/// request for the key of such a write if `may_miss(request, write)`.
+/// A session that has forgotten a write relies on the owners to have it. After a lost disk, only other nodes may have it for a while. So
+/// the session checks skip a request for the key of such a write if `has_forgotten(request, write)`.
 pub(crate) fn forget_shortened_sessions(
     operations: &mut [Operation],
-    is_at_risk: impl Fn(&Operation) -> bool,
-    may_miss: impl Fn(&Operation, &Operation) -> bool,
+    left: &BTreeMap<u64, Left>,
+    has_forgotten: impl Fn(&Operation, &Operation) -> bool,
 ) {
-    let at_risk: Vec<Operation> = operations.iter().filter(|write| is_at_risk(write)).cloned().collect();
-    for operation in operations.iter_mut().filter(|operation| operation.session.is_some()) {
-        let mut earlier = at_risk
+    let is_away = |operation: &&Operation| left.get(&operation.number) == Some(&Left::AsHints);
+    let away: Vec<Operation> = operations.iter().filter(is_away).cloned().collect();
+    for operation in operations {
+        let mut earlier = away
             .iter()
             .filter(|write| write.key == operation.key && write.number < operation.number);
-        if earlier.any(|write| may_miss(operation, write)) {
+        if earlier.any(|write| has_forgotten(operation, write)) {
             operation.session = None;
         }
     }
-}
-
-/// Whether a session has asked for this write with `durability=memory`.
-pub(crate) fn is_in_memory_of_session(operation: &Operation) -> bool {
-    let is_in_memory = matches!(
-        operation.action,
-        Action::Put { durable: false, .. } | Action::Delete { durable: false, .. }
-    );
-    is_in_memory && operation.session.is_some()
 }
 
 /// The checks no longer require reads that count regions to see any write.

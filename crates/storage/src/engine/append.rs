@@ -122,7 +122,7 @@ pub struct AppendEngine {
     shares: CacheShares,
     /// The keys of cached records that a scan has found damaged on the disk.
     endangered: RefCell<BTreeSet<Bytes>>,
-    /// One of them is in the part of the log that a restart reads. Without a new snapshot, the engine would not open again.
+    /// A damaged record is in the part of the log that a restart reads. Without a new snapshot, the engine would not open again.
     needs_snapshot: Cell<bool>,
     /// How long reads from the log take: of single keys, and in scans.
     times: ReadTimes,
@@ -335,8 +335,12 @@ impl AppendEngine {
     fn compare(&self, at: Location, cached: &Record, on_disk: Option<&Record>) {
         if on_disk != Some(cached) {
             self.endangered.borrow_mut().insert(cached.key.clone());
-            self.needs_snapshot.update(|needed| needed || self.log.replays(at));
+            self.note_damage(at);
         }
+    }
+
+    fn note_damage(&self, at: Location) {
+        self.needs_snapshot.update(|needed| needed || self.log.replays(at));
     }
 
     fn scans_wait(&self) -> bool {
@@ -347,11 +351,16 @@ impl AppendEngine {
         if let Some(record) = self.recent.fetched(at) {
             return Ok(Some(record));
         }
-        if times.are_slow() {
+        let record = if times.are_slow() {
             // A fetch may have brought it into the system's cache, so its time says nothing.
-            return self.log.read(at);
+            self.log.read(at)?
+        } else {
+            times.measure(at.length(), || self.log.read(at))?
+        };
+        if record.is_none() {
+            self.note_damage(at);
         }
-        times.measure(at.length(), || self.log.read(at))
+        Ok(record)
     }
 
     /// `None` if the record was fetched already.

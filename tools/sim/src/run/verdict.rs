@@ -8,9 +8,7 @@ use annulus_coordinator::Session;
 use annulus_ring::{Bucket, Regions, Ring};
 
 use super::Run;
-use crate::excused::{
-    forget, forget_contexts, forget_regional_reads, forget_sessions, forget_shortened_sessions, is_in_memory_of_session,
-};
+use crate::excused::{forget, forget_contexts, forget_regional_reads, forget_sessions, forget_shortened_sessions};
 use crate::faults::{CHANGING, Weakens};
 use crate::losses::Left;
 use crate::oracles::typed;
@@ -40,7 +38,6 @@ impl Run<'_> {
         self.report.count_operations(&history.operations);
         history.finals = std::mem::take(&mut self.finals);
         let promises = self.promises();
-        self.excuse_forgotten_memory(&mut history.operations);
         let mut violations = Vec::new();
         if self.world.losses.count() > 0 {
             // All hints are delivered by the end. So a write that survived only as a hint must be there at the end, but earlier reads
@@ -49,8 +46,7 @@ impl Run<'_> {
             forget(&mut history.operations, &left, &[Left::Nowhere]);
             forget_sessions(&mut history.operations, &left);
             if let Some(key) = self.world.token_key() {
-                let is_away = |write: &Operation| left.get(&write.number) == Some(&Left::AsHints);
-                forget_shortened_sessions(&mut history.operations, is_away, |request, write| {
+                forget_shortened_sessions(&mut history.operations, &left, |request, write| {
                     self.has_forgotten(&key, request, write) == Some(true)
                 });
             }
@@ -122,17 +118,6 @@ impl Run<'_> {
             ))
         });
         left.collect()
-    }
-
-    /// A process that ends can take a write from memory with it. A session gets an error for that only as long as its token covers the write.
-    fn excuse_forgotten_memory(&self, operations: &mut [Operation]) {
-        let Some(key) = self.world.token_key() else { return };
-        forget_shortened_sessions(operations, is_in_memory_of_session, |request, write| {
-            let between = write.start_us..=request.end_us.unwrap_or(u64::MAX);
-            let mut deaths = self.world.deaths.iter();
-            deaths.any(|at| between.contains(&(at / MICROSECOND)))
-                && self.has_forgotten(&key, request, write) == Some(true)
-        });
     }
 
     /// Whether the session token of a request was shortened, and does not cover a write. `None` if either has no token.

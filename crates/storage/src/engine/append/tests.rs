@@ -485,6 +485,21 @@ fn the_engine_opens_after_a_recent_record_was_written_again_from_the_cache() {
 }
 
 #[test]
+fn the_engine_opens_after_a_recent_record_was_found_damaged_and_replaced() {
+    let (place, key) = (Directory::empty(), b"the damaged key");
+    let mut engine = with_endangered(&place, key, IN_VALUE);
+    put(&mut engine, b"a later key", b"value");
+    engine.syncer().sync().unwrap();
+    engine.recent.remove(key);
+    engine.get(Space::Object, key).unwrap_err();
+    put(&mut engine, key, b"recovered");
+    drop(engine);
+    let engine = place.open();
+    assert_eq!(value(&engine, key).as_deref(), Some(&b"recovered"[..]));
+    assert_eq!(keys(&engine).len(), 2);
+}
+
+#[test]
 fn a_value_from_the_disk_is_checked_until_it_has_passed() {
     let (place, key) = (Directory::empty(), b"the first key");
     let mut engine = place.open();
