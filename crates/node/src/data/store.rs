@@ -42,7 +42,7 @@ use self::frozen::Frozen;
 use self::giving_back::Doubt;
 use self::handing_over::LastWrites;
 use self::heard::HeardClocks;
-use self::last_copies::Unchecked;
+use self::last_copies::UncheckedCopies;
 use self::losses::{KnownLosses, Loss};
 use self::objects::HANDOFF_INTERVAL;
 use self::old_ring::AssumedRing;
@@ -77,7 +77,7 @@ pub(crate) struct Store {
     pub(super) recovery: Recovery,
     doubt: Doubt,
     last_writes: LastWrites,
-    pub(super) unchecked: Unchecked,
+    pub(super) unchecked_copies: UncheckedCopies,
     stragglers: Stragglers,
     pub(super) witness: Witness,
     assumed_ring: Option<AssumedRing>,
@@ -145,7 +145,7 @@ impl Store {
             recovery: Recovery::default(),
             doubt: Doubt::default(),
             last_writes: LastWrites::default(),
-            unchecked: Unchecked::default(),
+            unchecked_copies: UncheckedCopies::default(),
             stragglers: Stragglers::Unknown,
             witness,
             assumed_ring,

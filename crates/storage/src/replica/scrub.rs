@@ -26,19 +26,21 @@ pub struct Scrubbed {
 
 impl<E: Engine> Replica<E> {
     /// Stages the objects again that are damaged on the disk, but whole in the engine's cache. Returns their number.
-    pub fn rewrite_endangered(&mut self) -> usize {
+    ///
+    /// # Errors
+    /// If the disk has no room for them. The next scrub finds them again.
+    pub fn rewrite_endangered(&mut self) -> Result<usize, EngineError> {
         let endangered = self.engine.take_endangered();
         let count = endangered.len();
-        if count == 0 || self.room().is_err() {
-            // The next pass finds them again.
-            return 0;
+        if count > 0 {
+            self.room()?;
         }
         for (key, frame) in endangered {
             if !self.staged.changes(Space::Object, &key) {
                 self.stage_record(key, Some(frame));
             }
         }
-        count
+        Ok(count)
     }
 
     /// Checks objects until about `max_bytes` were read. `from` is [`Scrubbed::next`] of the last step, or `None` for the first one.
@@ -76,7 +78,7 @@ impl<E: Engine> Replica<E> {
     }
 
     /// If the last step has ended inside a sub-range, the next one reads that from its start again.
-    pub fn forget_scrubbed_part(&mut self) {
+    pub fn restart_sub_range(&mut self) {
         self.fingerprints.forget_tally();
     }
 

@@ -140,10 +140,10 @@ fn a_cached_record_that_is_damaged_on_the_disk_is_written_again() {
         if is_overwritten {
             put(&mut replica, "a later one");
         }
-        assert_eq!(replica.rewrite_endangered(), 1, "{damaged}");
+        assert_eq!(replica.rewrite_endangered().unwrap(), 1, "{damaged}");
         replica.commit().unwrap();
         assert!(replica.scrub(None, usize::MAX).unwrap().damaged.is_empty());
-        assert_eq!(replica.rewrite_endangered(), 0);
+        assert_eq!(replica.rewrite_endangered().unwrap(), 0);
         let expected = if is_overwritten { "a later one" } else { "the value" };
         assert_eq!(replica.read(&address).unwrap().versions()[0].1.value, expected);
     }

@@ -102,15 +102,16 @@ fn why_waiting(cluster: &Cluster, store: &Store, outdated: &BTreeSet<NodeId>, me
     if outdated.contains(&member) {
         return "it runs an earlier version, which can lose the last writes of owners that leave; upgrade it, or cancel the change".to_owned();
     }
+    let change = cluster.topology().and_then(Topology::change);
     match unfinished_at(cluster, store, member) {
         None => "it has not stored the current stage yet".to_owned(),
         Some(_) if cluster.topology().is_some_and(Topology::gives_back) => {
-            "new owners may have the last copies of some writes, because an old owner is down, has restarted, has lost data or still checks its records".to_owned()
+            "new owners may have the last copies of some writes, because an old owner is down, has restarted, has lost data or is still checking its records".to_owned()
         }
-        Some(left) if cluster.topology().and_then(Topology::change).is_some_and(is_splitting) => {
+        Some(left) if change.is_some_and(is_splitting) => {
             format!("it must still read its data before a bucket can leave its placement ({left} partitions left)")
         }
-        Some(left) if cluster.topology().is_some_and(Topology::deletes_copies_next) => format!(
+        Some(left) if change.is_some_and(|change| change.stage > Stage::Copying) => format!(
             "it must still copy data, check its records or deliver hints ({left} left); if this number does not fall, look at its log"
         ),
         Some(left) => format!(

@@ -336,7 +336,7 @@ impl CatchUp {
     /// `answer` asks the peer to answer with its own clocks where they differ.
     fn send_clocks(&mut self, cx: &mut Context<'_>, to: NodeId, answer: bool, mut partitions: Vec<PartitionId>) {
         let (store, outbox) = (&*cx.store, &mut *cx.outbox);
-        partitions.retain(|partition| !store.unchecked.is_withheld(cx.cluster, to, *partition));
+        partitions.retain(|partition| !store.unchecked_copies.is_withheld(cx.cluster, to, *partition));
         if partitions.is_empty() {
             return;
         }

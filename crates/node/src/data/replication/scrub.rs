@@ -24,12 +24,12 @@ pub(crate) struct Scrub {
     size_due: Instant,
     pace: Pace,
     readahead: Readahead,
-    last_copies: LastCopies,
+    last_copies: LastCopyCheck,
 }
 
 /// Progress of the check that [a change of the ring waits for](crate::data::store::last_copies). The scrub's rate does not apply to it.
 #[derive(Debug)]
-struct LastCopies {
+struct LastCopyCheck {
     /// The epoch of the last step, and where the next one continues.
     at: Option<(u64, (PartitionId, u8))>,
     pace: Pace,
@@ -69,7 +69,7 @@ impl Scrub {
             size_due: at,
             pace: Pace::starting(at),
             readahead: Readahead::default(),
-            last_copies: LastCopies {
+            last_copies: LastCopyCheck {
                 at: None,
                 pace: Pace::starting(at),
                 readahead: Readahead::default(),
@@ -79,7 +79,7 @@ impl Scrub {
 
     /// When a pass that has begun continues, or the check of last copies.
     pub(crate) fn next_deadline(&self, store: &Store) -> Option<Instant> {
-        if store.unchecked.count() > 0 {
+        if store.unchecked_copies.count() > 0 {
             return self.last_copies.pace.next_deadline(store.failed.is_none());
         }
         self.pace.next_deadline(self.at.is_some() || self.readahead.has_begun())
@@ -88,7 +88,7 @@ impl Scrub {
     /// Checks some of the stored data against its fingerprints.
     pub(crate) fn scrub(&mut self, cx: &mut Context<'_>) {
         // The pass waits, because the replica remembers only one place within a sub-range.
-        if cx.store.unchecked.count() > 0 {
+        if cx.store.unchecked_copies.count() > 0 {
             return self.last_copies.check_some(cx);
         }
         let cluster = cx.cluster;
@@ -102,7 +102,7 @@ impl Scrub {
             return;
         }
         let scrubbed = match step(cx, &mut self.readahead, self.at) {
-            Ok(scrubbed) => scrubbed,
+            Ok(step) => step.scrubbed,
             Err(pause) => return self.pace.rest(now, pause),
         };
         if begins {
@@ -136,7 +136,7 @@ impl Scrub {
     }
 }
 
-impl LastCopies {
+impl LastCopyCheck {
     fn check_some(&mut self, cx: &mut Context<'_>) {
         let (now, epoch) = (cx.cluster.now(), cx.cluster.epoch());
         if !self.pace.is_due(now, cx.store.is_busy(cx.cluster)) || cx.store.failed.is_some() {
@@ -148,9 +148,16 @@ impl LastCopies {
         let begun = self.at.filter(|(of, (at, _))| (*of, *at) == (epoch, partition));
         let from = begun.map_or((partition, 0), |(_, at)| at);
         let pause = match step(cx, &mut self.readahead, Some(from)) {
-            Ok(Scrubbed { next, .. }) => {
+            Ok(step) if !step.is_mended => {
+                cx.store.replica.restart_sub_range();
+                Duration::from_secs(1)
+            }
+            Ok(step) => {
+                let next = step.scrubbed.next;
                 self.at = next.map(|at| (epoch, at));
-                cx.store.unchecked.note_checked(partition, next.map(|(until, _)| until));
+                cx.store
+                    .unchecked_copies
+                    .note_checked(partition, next.map(|(until, _)| until));
                 Duration::from_millis(1)
             }
             Err(pause) => pause,
@@ -159,8 +166,15 @@ impl LastCopies {
     }
 }
 
+/// The result of [`step`].
+struct Step {
+    scrubbed: Scrubbed,
+    /// Whether all damage that it has found is being repaired. A full or failing disk can prevent that.
+    is_mended: bool,
+}
+
 /// Checks some records. Their partitions recover if they are damaged. The error says when to try again.
-fn step(cx: &mut Context<'_>, readahead: &mut Readahead, at: Option<(PartitionId, u8)>) -> Result<Scrubbed, Duration> {
+fn step(cx: &mut Context<'_>, readahead: &mut Readahead, at: Option<(PartitionId, u8)>) -> Result<Step, Duration> {
     let cluster = cx.cluster;
     let needed = |store: &Store, stage| match stage {
         Stage::Names => Vec::new(),
@@ -174,23 +188,27 @@ fn step(cx: &mut Context<'_>, readahead: &mut Readahead, at: Option<(PartitionId
         Duration::from_secs(1)
     })?;
     cx.outbox.counters.scrubbed_bytes += scrubbed.bytes as u64;
-    rewrite_endangered(cx);
+    let mut is_mended = rewrite_endangered(cx);
     // A node that was declared lost still has data of partitions that now belong to others. These cannot recover.
     for partition in scrubbed.damaged.iter().filter(|partition| cluster.holds(**partition)) {
         let error = "the stored data does not match its fingerprints";
         cx.store.on_damaged_record(cluster, cx.outbox, *partition, &error);
+        is_mended &= cx.store.replica.is_recovering(*partition);
     }
-    Ok(scrubbed)
+    Ok(Step { scrubbed, is_mended })
 }
 
-/// Repairs the records that are damaged on the disk, but whole in the engine's cache.
-fn rewrite_endangered(cx: &mut Context<'_>) {
-    let count = cx.store.replica.rewrite_endangered();
+/// Repairs the records that are damaged on the disk, but whole in the engine's cache. Returns whether the disk had room for that.
+fn rewrite_endangered(cx: &mut Context<'_>) -> bool {
+    let Ok(count) = cx.store.replica.rewrite_endangered() else {
+        return false;
+    };
     if count > 0 {
         cx.outbox.counters.damaged += count as u64;
         let text = "A record is damaged on the disk. The cache still had it, so it is written again. If this repeats, replace the disk.";
         cx.outbox.warn_once("endangered", text.to_owned());
     }
+    true
 }
 
 impl IndexCheck {

@@ -1,7 +1,7 @@
-//! Keeps a change from deleting other copies while this node's own are the only ones that stay, and may be damaged.
+//! Checks this node's records before other owners delete their copies.
 //!
-//! **The rule.** In the last stage of a change, an owner that stays first checks its records of each partition in which no other owner that stays has
-//! its writes. If it finds damage, the owners that leave still have the data.
+//! **The rule.** Before a change ends, an owner that stays reads each partition with writes that no other staying owner has. If it finds damage, the
+//! owners that leave still have the data.
 
 use std::collections::BTreeMap;
 
@@ -14,20 +14,20 @@ use crate::data::store::Store;
 
 /// The partitions that may still need the check, with their clocks from the start of the stage.
 #[derive(Debug, Default)]
-pub(crate) struct Unchecked(BTreeMap<PartitionId, CausalContext>);
+pub(crate) struct UncheckedCopies(BTreeMap<PartitionId, CausalContext>);
 
-impl Unchecked {
+impl UncheckedCopies {
     pub(crate) fn count(&self) -> u64 {
         self.0.len() as u64
     }
 
-    /// Whether a peer must not learn this node's clock of a partition yet. It would say that its own copy can go.
+    /// Whether to hide a partition's clock from a peer. If the peer saw it, the peer would report that its own copy can be deleted.
     pub(crate) fn is_withheld(&self, cluster: &Cluster, peer: NodeId, partition: PartitionId) -> bool {
         let gives_back = |topology: &Topology| topology.gives_back() && topology.gains(peer, partition);
         self.0.contains_key(&partition) && cluster.topology().is_some_and(gives_back)
     }
 
-    /// The scrub has read all partitions from `first` on. It has not finished `until`.
+    /// The scrub has checked the partitions from `first` up to, but not including, `until`.
     pub(crate) fn note_checked(&mut self, first: PartitionId, until: Option<PartitionId>) {
         let is_checked = |partition: PartitionId| first <= partition && until.is_none_or(|until| partition < until);
         self.0.retain(|partition, _| !is_checked(*partition));
@@ -37,31 +37,27 @@ impl Unchecked {
 impl Store {
     /// Call this whenever this node begins to act in an epoch.
     pub(crate) fn note_last_copies(&mut self, cluster: &Cluster) {
-        self.unchecked = Unchecked::default();
-        let is_last_stage = |topology: &&Topology| topology.deletes_copies_next() && !planted(Mutant::LastCopyTrusted);
-        let Some(topology) = cluster.topology().filter(is_last_stage) else {
+        self.unchecked_copies = UncheckedCopies::default();
+        let Some(topology) = cluster.topology().filter(|_| !planted(Mutant::LastCopyTrusted)) else {
             return;
         };
-        // A strong bucket's writes are on a majority.
-        let may_be_last = |partition: PartitionId| {
-            !partition.placement.is_strong() && topology.may_keep_last_copies(cluster.me(), partition)
-        };
+        let may_be_last = |partition| topology.may_keep_last_copies(cluster.me(), partition);
         let partitions = cluster.partitions_where(may_be_last).into_iter();
         let clocks = partitions.map(|partition| (partition, self.replica.clock(partition).clone()));
-        self.unchecked = Unchecked(clocks.filter(|(_, clock)| !clock.is_empty()).collect());
-        if !self.unchecked.0.is_empty() {
-            self.replica.forget_scrubbed_part();
+        self.unchecked_copies = UncheckedCopies(clocks.filter(|(_, clock)| !clock.is_empty()).collect());
+        if !self.unchecked_copies.0.is_empty() {
+            self.replica.restart_sub_range();
         }
     }
 
     /// The partition to check next. Those before it have turned out not to need the check.
     pub(crate) fn next_unchecked(&mut self, cluster: &Cluster) -> Option<PartitionId> {
         loop {
-            let (partition, clock) = self.unchecked.0.first_key_value()?;
+            let (partition, clock) = self.unchecked_copies.0.first_key_value()?;
             if self.keeps_last_copies(cluster, *partition, clock) {
                 return Some(*partition);
             }
-            self.unchecked.0.pop_first();
+            self.unchecked_copies.0.pop_first();
         }
     }
 

@@ -156,7 +156,7 @@ impl Store {
             return 0;
         };
         if topology.gives_back() {
-            return self.not_given_back(cluster, topology) + self.unchecked.count();
+            return self.not_given_back(cluster, topology) + self.unchecked_copies.count();
         }
         let is_open = |partition| {
             let is_open = self.is_recovering(partition) || !self.confirmation.is_confirmed(partition);
@@ -164,7 +164,7 @@ impl Store {
         };
         let mut unfinished = cluster.partitions_where(is_open).len() as u64 + self.unmoved_groups(cluster);
         unfinished += self.replica.unprepared_partitions() as u64 + self.not_handed_over(cluster);
-        unfinished += self.left_by_stragglers(cluster, topology) + self.unchecked.count();
+        unfinished += self.left_by_stragglers(cluster, topology) + self.unchecked_copies.count();
         // The hints for a lost node go to the new owners. Before the stage `ReadingNew`, there may be none to take them.
         let has_taker = |owner| {
             !topology.is_lost(owner)

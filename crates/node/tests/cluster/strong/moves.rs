@@ -1,5 +1,6 @@
 //! Groups follow the ring while they serve.
 
+use annulus_coordinator::{BucketPatch, Patch};
 use annulus_ring::{Regions, Stage};
 
 use super::*;
@@ -155,6 +156,63 @@ fn home_leads_and_may_go_dark() {
     world.assert_all(id("n1"), "1");
     world.write_all(id("n5"), "2");
     assert!(world.now() - since < 5 * SECOND);
+}
+
+/// A bucket with a key in each group. Nothing scrubs it.
+fn unscrubbed(copies: u8) -> World {
+    let mut world = World::with(3, |settings| {
+        settings.strong_groups = GROUPS;
+        settings.scrub_bytes_per_second = 0;
+    });
+    let spec = BucketSpec {
+        n: Some(copies),
+        ..spec()
+    };
+    world.ask(id("n1"), Request::DeclareBucket(bucket(), spec)).unwrap();
+    world.advance(4 * SECOND);
+    world.write_all(id("n1"), "1");
+    world.advance(SECOND);
+    world
+}
+
+fn set_copies(world: &mut World, copies: u8) {
+    let patch = BucketPatch {
+        n: Patch::Set(copies),
+        ..BucketPatch::default()
+    };
+    world
+        .ask(id("n1"), Request::PatchBucket(bucket(), Box::new(patch)))
+        .unwrap();
+}
+
+#[test]
+fn the_only_voter_that_stays_checks_its_records_first() {
+    for node in ["n1", "n2", "n3"] {
+        let mut world = unscrubbed(3);
+        tags().iter().for_each(|tag| world.damage(id(node), tag));
+        set_copies(&mut world, 1);
+        world.advance(60 * SECOND);
+        assert_eq!(latest(&mut world).state, "settled");
+        world.assert_all(id("n1"), "1");
+    }
+}
+
+#[test]
+fn the_only_voter_checks_its_records_before_a_cancellation_ends() {
+    let mut world = unscrubbed(1);
+    let tag = tags()
+        .into_iter()
+        .find(|tag| world.location(id("n1"), tag).owners == ["n1"]);
+    world.watch.deaf = vec![(id("n3"), "CaughtUp")];
+    set_copies(&mut world, 3);
+    world.advance(20 * SECOND);
+    assert_eq!(latest(&mut world).state, "copying");
+    world.damage(id("n1"), &tag.unwrap());
+    let change = latest(&mut world).id;
+    world.ask(id("n1"), Request::CancelRingChange(change)).unwrap();
+    world.advance(60 * SECOND);
+    assert_eq!(world.node(id("n1")).topology().unwrap().change(), None);
+    world.assert_all(id("n1"), "1");
 }
 
 #[test]

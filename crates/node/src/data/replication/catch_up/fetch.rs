@@ -131,7 +131,7 @@ impl CatchUp {
             } else if gives_back && cluster.gains(partition) {
                 // The change was cancelled. Copying more would only delay its end.
                 self.reschedule(peer, partition, now + RETRY);
-            } else if store.unchecked.is_withheld(cluster, peer, partition) {
+            } else if store.unchecked_copies.is_withheld(cluster, peer, partition) {
                 // A request shows this node's clock.
                 self.reschedule(peer, partition, now + RETRY);
             } else if self.is_busy(partition, peer) {

@@ -118,7 +118,7 @@ impl CatchUp {
     fn clock_range(&self, cx: &Context<'_>, peer: NodeId, first: PartitionId, count: u32) -> ClockRange {
         // An equal hash would tell the peer the clock.
         let shown = |partition| {
-            let is_withheld = cx.store.unchecked.is_withheld(cx.cluster, peer, partition);
+            let is_withheld = cx.store.unchecked_copies.is_withheld(cx.cluster, peer, partition);
             state_of(cx.store, partition) ^ u64::from(is_withheld)
         };
         let shared = self.shared.range(peer, first, count).iter();
