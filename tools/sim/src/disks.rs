@@ -49,7 +49,7 @@ impl World {
             let others = disks_in_use(&self.processes, process.id);
             let topology = latest_topology(&self.processes);
             self.losses
-                .notice(&process.disk, others, (&self.layout, topology), &noticed);
+                .record_writes_since_damage(&process.disk, others, (&self.layout, topology), &noticed);
         }
     }
 

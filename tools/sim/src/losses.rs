@@ -3,7 +3,7 @@
 //! Whenever a fault empties, replaces or damages a disk, all disks are read. A write is lost if only that disk held it durably. The disk of
 //! a node that is declared lost counts as emptied at that moment, although the node keeps its data.
 //!
-//! A node gives up the clock of a damaged partition when it notices the damage. So the writes that it has stored there until then count too.
+//! When a node notices damage, it reduces the partition's clock. The values that it has stored since the damage stay, but may forget what they have replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +24,8 @@ type Dots = BTreeMap<PartitionId, CausalContext>;
 pub(crate) enum Left {
     /// At least one owner has always had it.
     AtAnOwner,
+    /// Only a disk with unnoticed damage had it. The write must survive, but what it has replaced or deleted may return.
+    WithoutContext,
     /// Only owners in other regions have it. Reads that count regions miss it until it is passed on.
     InOtherRegions,
     /// Only nodes that reads do not ask have it: fallbacks, or new owners that still copy. Reads miss it until it is passed on.
@@ -49,6 +51,8 @@ pub(crate) struct Losses {
     forwarded: BTreeMap<u64, Dot>,
     /// The partitions whose damage a node has not noticed yet, with the dots that they had when they were damaged.
     unnoticed: BTreeMap<NodeId, Dots>,
+    /// Dots that a disk got after it was damaged, and that no other disk had when that was noticed.
+    without_context: Dots,
 }
 
 /// The dots that one disk holds durably.
@@ -85,6 +89,7 @@ impl Losses {
     ) {
         let before = Held::on(disk.copy(), layout, Damage::Ignored);
         change(disk);
+        self.unnoticed.remove(&disk.owner());
         let mut left = self.held_by(others, disk.owner(), (layout, topology));
         left.push(Held::on(disk.copy(), layout, Damage::Excluded));
         self.count += 1;
@@ -94,12 +99,9 @@ impl Losses {
     /// Call this after a fault has changed single records.
     pub(crate) fn note_damage(&mut self, disk: &Disk, layout: &Layout) {
         let intact = Held::on(disk.copy(), layout, Damage::Excluded).owned;
-        let unnoticed = self.unnoticed.entry(disk.owner()).or_default();
-        for (part, dots) in Held::on(disk.copy(), layout, Damage::Ignored).owned {
-            if !intact.contains_key(&part) {
-                unnoticed.entry(part).or_insert(dots);
-            }
-        }
+        let mut damaged = Held::on(disk.copy(), layout, Damage::Ignored).owned;
+        damaged.retain(|part, _| !intact.contains_key(part));
+        self.unnoticed.insert(disk.owner(), damaged);
     }
 
     /// Takes the damaged partitions that a node has begun to recover.
@@ -111,21 +113,20 @@ impl Losses {
     }
 
     /// Records the writes that only this disk holds, and that it has stored in these partitions since they were damaged.
-    pub(crate) fn notice<'a>(
+    pub(crate) fn record_writes_since_damage<'a>(
         &mut self,
         disk: &Disk,
         others: impl Iterator<Item = &'a Disk>,
         (layout, topology): (&Layout, Option<&Topology>),
         noticed: &Dots,
     ) {
-        let held = Held::on(disk.copy(), layout, Damage::Ignored).owned.into_iter();
-        let since = held.filter_map(|(part, dots)| Some((part, dots.difference(noticed.get(&part)?))));
-        let before = Held {
-            owned: since.collect(),
-            ..Held::default()
-        };
         let left = self.held_by(others, disk.owner(), (layout, topology));
-        self.record(&before, &left);
+        for (part, dots) in Held::on(disk.copy(), layout, Damage::Ignored).owned {
+            let Some(earlier) = noticed.get(&part) else { continue };
+            let elsewhere = left.iter().flat_map(|held| [&held.owned, &held.far, &held.hinted]);
+            let alone = elsewhere.fold(dots.difference(earlier), |dots, held| without(&dots, held.get(&part)));
+            self.without_context.entry(part).or_default().union(&alone);
+        }
     }
 
     /// What the other disks hold when that of `lost` loses data.
@@ -238,6 +239,7 @@ impl Losses {
             (_, true) => Left::Nowhere,
             (true, false) => Left::AsHints,
             (false, false) if has(&self.near) => Left::InOtherRegions,
+            (false, false) if has(&self.without_context) => Left::WithoutContext,
             (false, false) => Left::AtAnOwner,
         }
     }

@@ -8,7 +8,10 @@ use annulus_coordinator::Session;
 use annulus_ring::{Bucket, Regions, Ring};
 
 use super::Run;
-use crate::excused::{forget, forget_contexts, forget_regional_reads, forget_sessions, forget_shortened_sessions};
+use crate::excused::{
+    forget, forget_contexts, forget_regional_reads, forget_sessions, forget_shortened_sessions,
+    forget_writes_lost_from_memory,
+};
 use crate::faults::{CHANGING, Weakens};
 use crate::losses::Left;
 use crate::oracles::typed;
@@ -38,6 +41,15 @@ impl Run<'_> {
         self.report.count_operations(&history.operations);
         history.finals = std::mem::take(&mut self.finals);
         let promises = self.promises();
+        let token_key = self.world.token_key();
+        let has_forgotten = |request: &Operation, write: &Operation| {
+            token_key
+                .as_ref()
+                .and_then(|key| self.has_forgotten(key, request, write))
+                == Some(true)
+        };
+        let crashes_us = Vec::from_iter(self.world.deaths.iter().map(|at| at / MICROSECOND));
+        forget_writes_lost_from_memory(&mut history.operations, &crashes_us, has_forgotten);
         let mut violations = Vec::new();
         if self.world.losses.count() > 0 {
             // All hints are delivered by the end. So a write that survived only as a hint must be there at the end, but earlier reads
@@ -45,13 +57,13 @@ impl Run<'_> {
             let left = self.left(&history.operations);
             forget(&mut history.operations, &left, &[Left::Nowhere]);
             forget_sessions(&mut history.operations, &left);
-            if let Some(key) = self.world.token_key() {
-                forget_shortened_sessions(&mut history.operations, &left, |request, write| {
-                    self.has_forgotten(&key, request, write) == Some(true)
-                });
-            }
+            forget_shortened_sessions(&mut history.operations, &left, has_forgotten);
             violations = annulus_checker::check_with(&history, &promises.only(Promise::Lost));
-            forget(&mut history.operations, &left, &[Left::Nowhere, Left::AsHints]);
+            forget(
+                &mut history.operations,
+                &left,
+                &[Left::Nowhere, Left::AsHints, Left::WithoutContext],
+            );
             let others = promises.without(Promise::Lost).without(Promise::Together);
             let across_regions = check_across_regions(&history, &left, &others);
             forget(&mut history.operations, &left, &[Left::InOtherRegions]);
