@@ -64,7 +64,7 @@ fn more_copies_than_machines_get_a_warning() {
     };
     assert!(!warning(&["declare", "a", "--n", "1"]));
     assert!(warning(&["declare", "b", "--n", "3"]));
-    assert!(warning(&["set", "a", "--n", "3"]));
+    assert!(warning(&["set", "a", "--reset", "n"]));
 }
 
 #[test]

@@ -245,7 +245,7 @@ impl Declare {
         let before = declaration_of(&client, &self.name).await.ok().flatten();
         let mut declared = client.put_bucket(&self.name, &bucket).await?;
         declared.name = self.name;
-        let reset = before
+        let (mut changed, reset) = before
             .map(|before| resets(&before, &bucket, &declared))
             .unwrap_or_default();
         if !reset.is_empty() {
@@ -254,7 +254,8 @@ impl Declare {
                 reset.join(", ")
             );
         }
-        warn_of_settings(&client, &bucket).await;
+        changed.extend(named_in(&bucket));
+        warn_of_settings(&client, &declared, &changed).await;
         show_declared(&client, declared, self.wait, &self.target).await
     }
 }
@@ -272,24 +273,32 @@ pub(super) async fn show_declared(
     show(&[declared], target)
 }
 
-/// The settings that have changed although the declaration `asked` has left them out, each with its old and new value.
-fn resets(before: &Declaration, asked: &Declaration, after: &Declaration) -> Vec<String> {
-    let settings = |bucket: &Declaration| {
-        [
-            ("consistency", text(bucket.consistency)),
-            // With regions, it is only their sum.
-            ("n", text(bucket.n.filter(|_| asked.regions.is_none()))),
-            ("regions", bucket.regions.as_ref().map(shown).unwrap_or_default()),
-            ("home", text(bucket.home.as_ref())),
-            ("r", text(bucket.r)),
-            ("w", text(bucket.w)),
-            ("sloppy", text(bucket.sloppy)),
-            ("durability", text(bucket.durability)),
-            ("conflicts", text(bucket.conflicts)),
-            ("ttl", text(bucket.ttl.as_ref())),
-            ("max-siblings", text(bucket.max_siblings)),
-        ]
-    };
+/// The name and the value of each setting. The value is empty if the declaration leaves it out.
+fn settings(bucket: &Declaration) -> [(&'static str, String); 11] {
+    [
+        ("consistency", text(bucket.consistency)),
+        ("n", text(bucket.n)),
+        ("regions", bucket.regions.as_ref().map(shown).unwrap_or_default()),
+        ("home", text(bucket.home.as_ref())),
+        ("r", text(bucket.r)),
+        ("w", text(bucket.w)),
+        ("sloppy", text(bucket.sloppy)),
+        ("durability", text(bucket.durability)),
+        ("conflicts", text(bucket.conflicts)),
+        ("ttl", text(bucket.ttl.as_ref())),
+        ("max-siblings", text(bucket.max_siblings)),
+    ]
+}
+
+fn named_in(asked: &Declaration) -> impl Iterator<Item = &'static str> + use<> {
+    let named = settings(asked).into_iter().filter(|(_, value)| !value.is_empty());
+    named.map(|(name, _)| name)
+}
+
+/// The settings that have changed although the declaration `asked` has left them out: their names, and their old and new values in words.
+fn resets(before: &Declaration, asked: &Declaration, after: &Declaration) -> (Vec<&'static str>, Vec<String>) {
+    // With regions, `n` is only their sum.
+    let is_chosen = |name: &str| name != "n" || asked.regions.is_none();
     // Settings that only one kind of bucket has are not reset when the kind changes.
     let is_lost = |name: &str| is_strong(Some(before)) == is_strong(Some(after)) || !EVENTUAL_SETTINGS.contains(&name);
     let or_none = |name, value: String| match name {
@@ -298,9 +307,15 @@ fn resets(before: &Declaration, asked: &Declaration, after: &Declaration) -> Vec
         _ => "none".to_owned(),
     };
     let all = settings(before).into_iter().zip(settings(asked)).zip(settings(after));
-    let reset = all.filter(|(((name, old), (_, asked)), (_, new))| asked.is_empty() && old != new && is_lost(name));
-    let reset = reset
-        .map(|(((name, old), _), (_, new))| format!("{name} from {} to {}", or_none(name, old), or_none(name, new)));
+    let reset = all.filter(|(((name, old), (_, asked)), (_, new))| {
+        asked.is_empty() && old != new && is_chosen(name) && is_lost(name)
+    });
+    let reset = reset.map(|(((name, old), _), (_, new))| {
+        (
+            name,
+            format!("{name} from {} to {}", or_none(name, old), or_none(name, new)),
+        )
+    });
     reset.collect()
 }
 
@@ -310,7 +325,9 @@ impl Set {
         if self.plan {
             return show_plan(given, &self.target).await;
         }
-        let (reset, named) = (&self.reset, given.clone());
+        let reset = &self.reset;
+        let mut changed: Vec<&str> = named_in(&given).collect();
+        changed.extend(reset.iter().map(String::as_str));
         let patch = BucketPatch {
             consistency: patch("consistency", given.consistency, reset)?,
             n: patch("n", given.n, reset)?,
@@ -331,7 +348,7 @@ impl Set {
         }
         let client = self.target.client()?;
         let declared = client.set_bucket(&self.name, &patch).await?;
-        warn_of_settings(&client, &named).await;
+        warn_of_settings(&client, &declared, &changed).await;
         show_declared(&client, declared, self.wait, &self.target).await
     }
 }

@@ -108,7 +108,7 @@ impl From<io::Error> for Failure {
 fn advice(error: &Error) -> Option<&'static str> {
     if error.outcome() == Some(Outcome::Unknown) {
         return Some(
-            "It may have taken effect. Check that before you repeat the command: an increment, for example, would count twice.",
+            "The command may have taken effect. Check before you repeat it: a repeated increment, for example, counts twice.",
         );
     }
     let is = |kind| error.problem().is_some_and(|problem| problem.kind.ends_with(kind));

@@ -55,7 +55,7 @@ fn a_standby_gets_present_and_later_buckets_and_is_switched_to() {
     standby.await_value("undeclared/k", None);
     eventually("the new ttl", || standby.declaration("carts")["ttl"] == "48h");
     let warned = standby.command("bucket set carts --ttl 48h");
-    assert!(warned.contains("link dr copies ttl from its source"), "{warned}");
+    assert!(warned.contains("link dr will undo a change of ttl"), "{warned}");
 
     source.write("last/k", "v");
     assert!(standby.command("link switch dr").contains("this cluster takes writes"));

@@ -2,60 +2,68 @@
 
 use std::collections::BTreeSet;
 
-use annulus_client::{ALL_BUCKETS, Bucket as Declaration, Client, Error, Member};
+use annulus_client::{ALL_BUCKETS, Bucket as Declaration, Client, Member};
 
-/// `given` has only the settings that the command has named.
-pub(super) async fn warn_of_settings(client: &Client, given: &Declaration) {
-    let copies = missing_machines(client, given).await.unwrap_or_default();
-    let copied = copied_settings(client, given).await.unwrap_or_default();
-    for warning in copies.into_iter().chain(copied) {
+use crate::client::absent::PATIENCE;
+
+/// The settings that a link for all buckets does not copy.
+const OWN_SETTINGS: [&str; 5] = ["n", "regions", "home", "r", "w"];
+
+/// `changed` names the settings that the command has set or reset.
+pub(super) async fn warn_of_settings(client: &Client, declared: &Declaration, changed: &[&str]) {
+    let both = async {
+        tokio::join!(
+            machine_warnings(client, declared, changed),
+            standby_warning(client, changed)
+        )
+    };
+    let (machines, standby) = tokio::time::timeout(PATIENCE, both).await.unwrap_or_default();
+    for warning in machines.into_iter().flatten().chain(standby) {
         eprintln!("warning: {warning}");
     }
 }
 
-async fn missing_machines(client: &Client, given: &Declaration) -> Result<Vec<String>, Error> {
-    let wanted: Vec<(Option<&String>, u8)> = match (&given.regions, given.n) {
-        (Some(regions), _) => regions.iter().map(|(region, copies)| (Some(region), *copies)).collect(),
-        (None, Some(n)) => vec![(None, n)],
-        (None, None) => return Ok(Vec::new()),
-    };
-    let (nodes, ring) = (client.cluster().await?.nodes, client.ring().await?);
-    let warning = |(region, copies): (Option<&String>, u8)| {
-        let is_there = |node: &&Member| ring.has(&node.name) && region.is_none_or(|region| node.region == *region);
-        let machines = nodes.iter().filter(is_there);
-        let machines: BTreeSet<&String> = machines
-            .map(|node| node.machine.as_ref().unwrap_or(&node.name))
-            .collect();
-        let place = region.map_or("the cluster".to_owned(), |region| format!("region {region}"));
-        let have = match machines.len() {
+async fn machine_warnings(client: &Client, declared: &Declaration, changed: &[&str]) -> Option<Vec<String>> {
+    changed.iter().find(|name| ["n", "regions"].contains(name))?;
+    let (cluster, ring) = tokio::try_join!(client.cluster(), client.ring()).ok()?;
+    let warning = |place: String, regions: &[String], copies: u8| {
+        let is_there = |node: &&Member| ring.has(&node.name) && (regions.is_empty() || regions.contains(&node.region));
+        let nodes = cluster.nodes.iter().filter(is_there);
+        let machines: BTreeSet<&String> = nodes.map(|node| node.machine.as_ref().unwrap_or(&node.name)).collect();
+        let machines = match machines.len() {
             count if count >= usize::from(copies) => return None,
             1 => "one machine".to_owned(),
             count => format!("{count} machines"),
         };
         Some(format!(
-            "{place} has only {have} for {copies} copies; each copy needs its own machine to protect the data"
+            "{place} has only {machines} for {copies} copies; add machines, so that each copy is on another one"
         ))
     };
-    Ok(wanted.into_iter().filter_map(warning).collect())
+    let in_region =
+        |(region, copies): (&String, &u8)| warning(format!("region {region}"), std::slice::from_ref(region), *copies);
+    let place = if ring.pin.is_empty() {
+        "the cluster"
+    } else {
+        "the pinned ring"
+    };
+    Some(match declared.regions.as_ref().filter(|regions| !regions.is_empty()) {
+        Some(regions) => regions.iter().filter_map(in_region).collect(),
+        None => Vec::from_iter(warning(place.to_owned(), &ring.pin, declared.n?)),
+    })
 }
 
-async fn copied_settings(client: &Client, given: &Declaration) -> Result<Option<String>, Error> {
-    let copied = [
-        ("consistency", given.consistency.is_some()),
-        ("sloppy", given.sloppy.is_some()),
-        ("durability", given.durability.is_some()),
-        ("conflicts", given.conflicts.is_some()),
-        ("ttl", given.ttl.is_some()),
-        ("max-siblings", given.max_siblings.is_some()),
-    ];
-    let named: Vec<&str> = copied.into_iter().filter_map(|(name, is)| is.then_some(name)).collect();
-    if named.is_empty() {
-        return Ok(None);
-    }
-    let mut links = client.links().await?.into_iter();
-    let link = links.find(|link| link.standby && link.bucket == ALL_BUCKETS);
-    Ok(link.map(|link| {
-        let (link, named) = (link.name, named.join(", "));
-        format!("this cluster is a standby, and link {link} copies {named} from its source; make the change there")
-    }))
+async fn standby_warning(client: &Client, changed: &[&str]) -> Option<String> {
+    let copied: Vec<&str> = changed
+        .iter()
+        .copied()
+        .filter(|name| !OWN_SETTINGS.contains(name))
+        .collect();
+    copied.first()?;
+    let mut links = client.links().await.ok()?.into_iter();
+    let link = links.find(|link| link.standby && link.bucket == ALL_BUCKETS)?;
+    Some(format!(
+        "this cluster is a standby: link {} will undo a change of {}, or fail until its source has it too; make the change at the source",
+        link.name,
+        copied.join(", ")
+    ))
 }
