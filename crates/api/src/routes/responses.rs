@@ -171,11 +171,9 @@ pub(super) const CROSS_SITE: Refusal = refusal(
 pub(super) const NOT_FOUND: Refusal = refusal(
     404,
     "NotFound",
-    "There is no such thing. The headers come only for a key",
+    "There is no such thing. `Annulus-Unreached` comes only for the removal of a link, and the other headers only for a key",
 )
-.with(&[CONTEXT, ETAG, SESSION, REPLICAS, SIBLING_COUNT, IS_STALE]);
-pub(super) const NO_LINK_TO_REMOVE: Refusal =
-    refusal(404, "NoLinkToRemove", "The node knows no such link").with(&[UNREACHED]);
+.with(&[CONTEXT, ETAG, SESSION, REPLICAS, SIBLING_COUNT, IS_STALE, UNREACHED]);
 pub(super) const CONFLICT: Refusal = refusal(
     409,
     "Conflict",

@@ -229,7 +229,7 @@ resources! {
                  until its `404` names no node",
             )
             .answers(&[status(204, "The link is removed", &[]).with(&[UNREACHED])])
-            .refuses(&[NO_LINK_TO_REMOVE, DEADLINE_PASSED]),
+            .refuses(&[NOT_FOUND, DEADLINE_PASSED]),
     }
     Accounts Admin "/v1/accounts" {
         get("accounts", "List the accounts")
