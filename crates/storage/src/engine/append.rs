@@ -335,11 +335,11 @@ impl AppendEngine {
     fn compare(&self, at: Location, cached: &Record, on_disk: Option<&Record>) {
         if on_disk != Some(cached) {
             self.endangered.borrow_mut().insert(cached.key.clone());
-            self.note_damage(at);
+            self.note_damage_at(at);
         }
     }
 
-    fn note_damage(&self, at: Location) {
+    fn note_damage_at(&self, at: Location) {
         self.needs_snapshot.update(|needed| needed || self.log.replays(at));
     }
 
@@ -358,7 +358,7 @@ impl AppendEngine {
             times.measure(at.length(), || self.log.read(at))?
         };
         if record.is_none() {
-            self.note_damage(at);
+            self.note_damage_at(at);
         }
         Ok(record)
     }
@@ -590,6 +590,12 @@ impl Engine for AppendEngine {
     fn take_endangered(&mut self) -> Vec<(Bytes, Bytes)> {
         let cached = |key: Bytes| self.recent.get(&key).map(|value| (key, value));
         self.endangered.take().into_iter().filter_map(cached).collect()
+    }
+
+    fn note_damaged(&self, key: &[u8]) {
+        if let Some(at) = self.index.find(key).location() {
+            self.note_damage_at(at);
+        }
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), EngineError> {

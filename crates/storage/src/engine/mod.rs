@@ -262,6 +262,9 @@ pub trait Engine: Send {
         Vec::new()
     }
 
+    /// The value of this object is damaged, and the next batch removes it. An engine that would read it again when it opens must prevent that.
+    fn note_damaged(&self, _key: &[u8]) {}
+
     /// Applies a batch atomically. Reads see it at once; it is durable after a sync that begins later.
     ///
     /// After an error, [`EngineError::usable`] says whether the engine can continue or must be reopened.
@@ -336,6 +339,10 @@ impl Engine for Box<dyn Engine> {
 
     fn take_endangered(&mut self) -> Vec<(Bytes, Bytes)> {
         (**self).take_endangered()
+    }
+
+    fn note_damaged(&self, key: &[u8]) {
+        (**self).note_damaged(key);
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), EngineError> {

@@ -282,6 +282,7 @@ impl<E: Engine> Replica<E> {
     /// Reduces a partition's state to what was proved, and drops its log.
     fn reset_to(&mut self, partition: PartitionId, scan: Scan) {
         for key in scan.damaged {
+            self.engine.note_damaged(&key);
             self.staged.delete(Space::Index, index::scope_of(&key));
             self.stage_record(key, None);
         }

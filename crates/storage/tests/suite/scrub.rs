@@ -1,6 +1,7 @@
 //! A scrub in small steps finds what a scrub in one step finds, whatever is written in between.
 
 use std::ops::ControlFlow;
+use std::path::Path;
 
 use annulus_causality::{Actor, ConflictPolicy, Timestamp, Version};
 use annulus_ring::{Address, Bucket, Key, Partitions, Placement};
@@ -95,50 +96,63 @@ proptest! {
     }
 }
 
+fn on_append(path: &Path) -> Replica<AppendEngine> {
+    let options = AppendOptions {
+        segment_bytes: 1 << 20,
+        reserve_bytes: 0,
+        ..AppendOptions::default()
+    };
+    Replica::open(AppendEngine::open(path, options).unwrap(), partitions()).unwrap()
+}
+
+fn put_text(replica: &mut Replica<AppendEngine>, address: &Address, value: &'static str) {
+    let actor = Actor {
+        node: 1,
+        incarnation: 1,
+    };
+    let dot = replica.next_dot(address.partition, actor);
+    let version = Version::new(value.into(), None, Vec::new(), Timestamp::default(), None);
+    let delta = replica
+        .read(address)
+        .unwrap()
+        .write(dot, Some(version), None, ConflictPolicy::Siblings);
+    replica.apply(address, delta, &[dot].into_iter().collect()).unwrap();
+}
+
+fn with_one_key(path: &Path) -> (Replica<AppendEngine>, Address) {
+    let Address { bucket, partition, .. } = address(0);
+    let address = Address::new(
+        bucket,
+        Key::parse("the key").unwrap(),
+        partition.placement,
+        partitions(),
+    );
+    let mut replica = on_append(path);
+    put_text(&mut replica, &address, "the value");
+    replica.commit().unwrap();
+    (replica, address)
+}
+
+/// Flips a bit where the log has this text first.
+fn damage(path: &Path, text: &str) {
+    let segment = path.join("0.segment");
+    let mut bytes = std::fs::read(&segment).unwrap();
+    let at = bytes.windows(text.len()).position(|part| part == text.as_bytes());
+    bytes[at.unwrap()] ^= 1;
+    std::fs::write(&segment, bytes).unwrap();
+}
+
 #[test]
 fn a_cached_record_that_is_damaged_on_the_disk_is_written_again() {
     for (damaged, is_overwritten) in [("the key", false), ("the value", false), ("the value", true)] {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("engine");
-        let options = AppendOptions {
-            segment_bytes: 1 << 20,
-            reserve_bytes: 0,
-            ..AppendOptions::default()
-        };
-        let mut replica = Replica::open(AppendEngine::open(&path, options).unwrap(), partitions()).unwrap();
-        let mut address = address(0);
-        address = Address::new(
-            address.bucket,
-            Key::parse("the key").unwrap(),
-            address.partition.placement,
-            partitions(),
-        );
-        let put = |replica: &mut Replica<AppendEngine>, value: &'static str| {
-            let dot = replica.next_dot(
-                address.partition,
-                Actor {
-                    node: 1,
-                    incarnation: 1,
-                },
-            );
-            let version = Version::new(value.into(), None, Vec::new(), Timestamp::default(), None);
-            let delta = replica
-                .read(&address)
-                .unwrap()
-                .write(dot, Some(version), None, ConflictPolicy::Siblings);
-            replica.apply(&address, delta, &[dot].into_iter().collect()).unwrap();
-        };
-        put(&mut replica, "the value");
-        replica.commit().unwrap();
-        let segment = path.join("0.segment");
-        let mut bytes = std::fs::read(&segment).unwrap();
-        let at = bytes.windows(damaged.len()).position(|part| part == damaged.as_bytes());
-        bytes[at.unwrap()] ^= 1;
-        std::fs::write(&segment, bytes).unwrap();
+        let (mut replica, address) = with_one_key(&path);
+        damage(&path, damaged);
 
         assert!(replica.scrub(None, usize::MAX).unwrap().damaged.is_empty());
         if is_overwritten {
-            put(&mut replica, "a later one");
+            put_text(&mut replica, &address, "a later one");
         }
         assert_eq!(replica.rewrite_endangered().unwrap(), 1, "{damaged}");
         replica.commit().unwrap();
@@ -176,4 +190,31 @@ fn each_pass_reads_all_of_the_only_sub_range_that_takes_two_steps() {
         steps.filter(|step| step.bytes > 0).count()
     };
     assert_eq!([pass(), pass()], [3, 3]);
+}
+
+#[test]
+fn append_opens_again_after_a_damaged_value_in_its_recent_log_was_removed() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("engine");
+    let (mut replica, damaged) = with_one_key(&path);
+    put_text(&mut replica, &address(1), "a later one");
+    replica.commit().unwrap();
+    // So the cache has neither.
+    drop(replica);
+    let mut replica = on_append(&path);
+    damage(&path, "the value");
+    assert!(
+        replica
+            .scrub(None, usize::MAX)
+            .unwrap()
+            .damaged
+            .contains(&damaged.partition)
+    );
+    replica.recover(damaged.partition).unwrap();
+    replica.commit().unwrap();
+    drop(replica);
+    assert_eq!(
+        on_append(&path).read(&address(1)).unwrap().versions()[0].1.value,
+        "a later one"
+    );
 }

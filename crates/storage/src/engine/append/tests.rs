@@ -485,9 +485,9 @@ fn the_engine_opens_after_a_recent_record_was_written_again_from_the_cache() {
 }
 
 #[test]
-fn the_engine_opens_after_a_recent_record_was_found_damaged_and_replaced() {
+fn the_engine_opens_after_a_recent_record_with_a_damaged_key_was_replaced() {
     let (place, key) = (Directory::empty(), b"the damaged key");
-    let mut engine = with_endangered(&place, key, IN_VALUE);
+    let mut engine = with_endangered(&place, key, IN_KEY);
     put(&mut engine, b"a later key", b"value");
     engine.syncer().sync().unwrap();
     engine.recent.remove(key);
