@@ -35,7 +35,7 @@ mod transaction;
 
 pub use clocks::clock_hash;
 pub use directory::DataDirectory;
-pub use engine::{Engine, EngineError, Fetch, Fetched, Syncer};
+pub use engine::{Engine, EngineError, Fetch, Fetched, FileCheck, Finding, Syncer};
 pub use fingerprint::SUB_RANGES;
 pub use hints::{DEFAULT_HINT_LIMIT_BYTES, Hint, HintCount, HintError, OverdueHint};
 pub use history::DEFAULT_HISTORY_BYTES;

@@ -10,6 +10,7 @@
 
 mod cache_shares;
 mod cleaning;
+mod files;
 mod index;
 mod log;
 mod place;
@@ -20,9 +21,11 @@ mod small;
 mod snapshot;
 mod snapshotting;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 
@@ -39,8 +42,8 @@ use super::create::create_atomically;
 use super::fetch::{BLOCK_BYTES, Fetch, Fetched, ReadTimes, SLOW_READ};
 use super::fjall::{FjallEngine, FjallOptions};
 use super::{
-    Batch, Check, Engine, EngineError, EngineSize, Operation, Space, Stored, Syncer, Visit, check_free, checked,
-    wait_for_release,
+    Batch, Check, Engine, EngineError, EngineSize, FileCheck, Operation, Space, Stored, Syncer, Visit, check_free,
+    checked, wait_for_release,
 };
 
 /// The directory of the database for small records.
@@ -122,8 +125,8 @@ pub struct AppendEngine {
     shares: CacheShares,
     /// The keys of cached records that a scan has found damaged on the disk.
     endangered: RefCell<BTreeSet<Bytes>>,
-    /// A damaged record is in the part of the log that a restart reads. Without a new snapshot, the engine would not open again.
-    needs_snapshot: Cell<bool>,
+    /// The snapshot is damaged, or the log since then. Without a new snapshot, the engine would not open again.
+    needs_snapshot: Arc<AtomicBool>,
     /// How long reads from the log take: of single keys, and in scans.
     times: ReadTimes,
     scan_times: ReadTimes,
@@ -217,7 +220,7 @@ impl AppendEngine {
             counted_in: 0,
             since_step: 0,
             endangered: RefCell::default(),
-            needs_snapshot: Cell::new(false),
+            needs_snapshot: Arc::default(),
             times: ReadTimes::of_keys(SLOW_READ),
             scan_times: ReadTimes::of_scans(SLOW_READ),
         })
@@ -244,8 +247,8 @@ impl AppendEngine {
         }
         self.clean(step * MOVED_PER_BYTE)?;
         self.log.commit()?;
-        if self.needs_snapshot.get() && self.has_space_for_snapshot() {
-            self.needs_snapshot.set(false);
+        if self.needs_snapshot.load(Ordering::Relaxed) && self.has_space_for_snapshot() {
+            self.needs_snapshot.store(false, Ordering::Relaxed);
             self.write_whole_snapshot()?;
         }
         match step {
@@ -340,7 +343,7 @@ impl AppendEngine {
     }
 
     fn note_damage_at(&self, at: Location) {
-        self.needs_snapshot.update(|needed| needed || self.log.replays(at));
+        self.needs_snapshot.fetch_or(self.log.replays(at), Ordering::Relaxed);
     }
 
     fn scans_wait(&self) -> bool {
@@ -596,6 +599,10 @@ impl Engine for AppendEngine {
         if let Some(at) = self.index.find(key).location() {
             self.note_damage_at(at);
         }
+    }
+
+    fn check_files(&self) -> FileCheck {
+        self.begin_file_check()
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), EngineError> {

@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::{Batch, Engine, EngineError, MAX_ENGINE_KEY_BYTES, Space};
+use super::{Batch, Engine, EngineError, Finding, MAX_ENGINE_KEY_BYTES, Space};
 
 /// A place where an engine's records survive while it is closed, so that tests can reopen it.
 pub(crate) trait Place {
@@ -287,6 +287,7 @@ enum Step {
     Scan(Space, Vec<u8>, Option<Vec<u8>>, usize),
     Sync,
     Reopen,
+    CheckFiles,
 }
 
 fn any_space() -> impl Strategy<Value = Space> {
@@ -312,6 +313,7 @@ fn any_step() -> impl Strategy<Value = Step> {
             .prop_map(|(space, from, until, limit)| Step::Scan(space, from, until, limit)),
         2 => Just(Step::Sync),
         1 => Just(Step::Reopen),
+        1 => Just(Step::CheckFiles),
     ]
 }
 
@@ -331,6 +333,10 @@ pub(crate) fn any_history_matches_plain_maps<P: Place>() {
             match step {
                 Step::Apply(changes) => apply_to_both(&mut engine, &mut twin, changes),
                 Step::Sync => engine.syncer().sync().unwrap(),
+                Step::CheckFiles => {
+                    let finding = engine.check_files().wait();
+                    assert!(!matches!(finding, Finding::Failed(_)), "{finding:?}");
+                }
                 Step::Reopen => {
                     engine.syncer().sync().unwrap();
                     drop(engine);

@@ -12,7 +12,7 @@
 //! - Journal recovery can drop synced batches, and fails on some torn ones. So `fjall/journal.rs` checks and repairs the journals
 //!   first.
 //! - Opening deletes a keyspace whose manifest is missing, and creates a new database if the version file is missing.
-//!   `check_files` returns an error instead. A database that a crash left incomplete cannot be opened, so it is created
+//!   `fjall/files.rs` returns an error instead. A database that a crash left incomplete cannot be opened, so it is created
 //!   atomically.
 //! - A commit waits for a slow worker in steps of 100 ms, and forever for a dead one. So [`FjallEngine::apply`] waits first, in
 //!   short steps, and checks that the worker is alive. There is one worker, because a second one would spin while the first
@@ -26,11 +26,12 @@
 //! - Keys must not be empty. Keys that consist of zeros are stored with one more zero, which keeps their order.
 //! - A keyspace's options are stored when it is created. Later changes have no effect on it.
 
+mod files;
 mod journal;
 mod memtables;
 
 use std::borrow::Cow;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::ops::{Bound, ControlFlow};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -51,15 +52,10 @@ use super::create::create_atomically;
 use super::fetch::{BLOCK_BYTES, Fetch, Fetched, ReadTimes, SLOW_LOOKUP, SLOW_SEEK};
 use super::release::wait_for_release;
 use super::{
-    Batch, Engine, EngineError, EngineSize, MAX_ENGINE_KEY_BYTES, Operation, Space, Stored, Syncer, USUAL_BATCH_BYTES,
-    Visit, check_free,
+    Batch, Engine, EngineError, EngineSize, FileCheck, Finding, MAX_ENGINE_KEY_BYTES, Operation, Space, Stored, Syncer,
+    USUAL_BATCH_BYTES, Visit, check_free,
 };
 use crate::directory::sync_directory;
-
-/// The keyspace that fjall creates for itself, and one per space.
-const KEYSPACES: usize = 1 + Space::ALL.len();
-
-const FORMAT: u8 = 3;
 
 /// fjall writes sealed journals to tables when their total size exceeds this. Recovery reads at most this much and the active
 /// journal.
@@ -133,6 +129,7 @@ pub struct FjallEngine {
     shared: Arc<Shared>,
     options: FjallOptions,
     room_checked_at: u64,
+    own_keyspace: Vec<files::Sealed>,
     memtables: Memtables,
     times: ReadTimes,
     scan_times: ReadTimes,
@@ -159,7 +156,7 @@ impl FjallEngine {
             drop(open_database(unfinished, options)?);
             sync_directory(&unfinished.join("keyspaces")).map_err(io)
         })?;
-        check_files(path)?;
+        files::check_required(path)?;
         File::open(path.join("lock"))
             .and_then(|lock| wait_for_release(&lock))
             .map_err(io)?;
@@ -182,6 +179,7 @@ impl FjallEngine {
             failed: AtomicBool::new(false),
         };
         Ok(FjallEngine {
+            own_keyspace: files::of_own_keyspace(path)?,
             database,
             keyspaces,
             shared: Arc::new(shared),
@@ -352,6 +350,13 @@ impl Engine for FjallEngine {
 
     fn scan(&self, space: Space, from: &[u8], until: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), EngineError> {
         scan(self.keyspace(space), &self.scan_times, from, until, visit)
+    }
+
+    fn check_files(&self) -> FileCheck {
+        match self.files() {
+            Ok(files) => FileCheck::spawn(|abandoned| files.check(abandoned)),
+            Err(error) => FileCheck::with(Finding::Failed(error)),
+        }
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), EngineError> {
@@ -566,34 +571,6 @@ fn open_database(path: &Path, options: FjallOptions) -> Result<(Database, [Keysp
     catch_unwind(AssertUnwindSafe(open))
         .map_err(|_| EngineError::from_panic("fjall"))?
         .map_err(|error| classify("opening the engine", &error))
-}
-
-/// Returns an error if a file is missing that fjall would silently replace by an empty one.
-fn check_files(path: &Path) -> Result<(), EngineError> {
-    let keyspaces = (0..KEYSPACES).map(|number| path.join("keyspaces").join(number.to_string()).join("current"));
-    for needed in keyspaces.chain([path.join("version"), path.join("lock")]) {
-        match fs::metadata(&needed) {
-            Ok(_) => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(EngineError::Corrupt {
-                    detail: format!("{} is missing", needed.display()),
-                });
-            }
-            Err(error) => return Err(EngineError::from_io("looking for the engine's files", &error)),
-        }
-    }
-    check_version(&path.join("version"))
-}
-
-/// Checks the format version, because fjall reports an unknown one like a damaged file.
-fn check_version(path: &Path) -> Result<(), EngineError> {
-    let version = fs::read(path).map_err(|error| EngineError::from_io("reading the engine's version", &error))?;
-    match version.strip_prefix(b"FJL") {
-        Some([number, ..]) if *number != FORMAT => Err(EngineError::OtherFormat {
-            detail: format!("they have fjall's format {number}, and this version reads format {FORMAT}"),
-        }),
-        _ => Ok(()),
-    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::{Batch, Engine, EngineError, EngineSize, Operation, Space, Stored, Syncer, Visit};
+use super::{Batch, Engine, EngineError, EngineSize, FileCheck, Finding, Operation, Space, Stored, Syncer, Visit};
 
 /// Records in one map per space. The engine in memory and the simulated disk are built on it.
 #[derive(Clone, Debug, Default)]
@@ -96,6 +96,7 @@ struct State {
     undo: Vec<Operation>,
     capacity_bytes: Option<u64>,
     next_failure: Option<EngineError>,
+    finding: Option<Finding>,
     syncs: u64,
 }
 
@@ -113,6 +114,11 @@ impl MemoryEngine {
     /// Makes the next `apply` or `sync` fail with this error and do nothing.
     pub fn fail_next(&self, error: EngineError) {
         self.state().next_failure = Some(error);
+    }
+
+    /// Makes later checks of its files find this.
+    pub fn set_finding(&self, finding: Finding) {
+        self.state().finding = Some(finding);
     }
 
     /// Simulates a power loss: undoes everything that was not synced.
@@ -152,6 +158,10 @@ impl Engine for MemoryEngine {
     fn scan(&self, space: Space, from: &[u8], until: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), EngineError> {
         self.state().records.scan(space, from, until, visit);
         Ok(())
+    }
+
+    fn check_files(&self) -> FileCheck {
+        FileCheck::with(self.state().finding.clone().unwrap_or(Finding::Whole))
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), EngineError> {

@@ -10,6 +10,7 @@ pub mod copy;
 mod create;
 mod error;
 pub(crate) mod fetch;
+mod file_check;
 pub mod fjall;
 pub mod memory;
 mod release;
@@ -24,6 +25,7 @@ use bytes::Bytes;
 
 pub use error::EngineError;
 pub use fetch::{Fetch, Fetched};
+pub use file_check::{FileCheck, Finding};
 pub(crate) use release::wait_for_release;
 
 use crate::directory::FreeSpace;
@@ -265,6 +267,11 @@ pub trait Engine: Send {
     /// The value of this object is damaged, and the next batch removes it. An engine that would read it again when it opens must prevent that.
     fn note_damaged(&self, _key: &[u8]) {}
 
+    /// Begins to check that the engine would open again with all batches so far. The default is for engines without files.
+    fn check_files(&self) -> FileCheck {
+        FileCheck::with(Finding::Whole)
+    }
+
     /// Applies a batch atomically. Reads see it at once; it is durable after a sync that begins later.
     ///
     /// After an error, [`EngineError::usable`] says whether the engine can continue or must be reopened.
@@ -343,6 +350,10 @@ impl Engine for Box<dyn Engine> {
 
     fn note_damaged(&self, key: &[u8]) {
         (**self).note_damaged(key);
+    }
+
+    fn check_files(&self) -> FileCheck {
+        (**self).check_files()
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), EngineError> {

@@ -17,6 +17,7 @@
 //! - If a batch fails halfway because a page cannot be read, dropping the engine would flush half of the batch. So the engine is
 //!   leaked, and the process must be restarted.
 //! - A batch waits for all reads in progress, because these hold a lock while they wait for the disk. So a fetch delays the next write.
+//! - Its cache hides damage to the file, and it has no call that checks the file. Only opening it again shows what a restart would find.
 //! - `Mode` has no effect in this version.
 
 use std::collections::HashSet;
@@ -34,8 +35,8 @@ use super::create::create_atomically;
 use super::fetch::{BLOCK_BYTES, Fetch, Fetched, ReadTimes, SLOW_LOOKUP};
 use super::release::wait_for_release;
 use super::{
-    Batch, Engine, EngineError, EngineSize, MAX_ENGINE_KEY_BYTES, Operation, Space, Stored, Syncer, USUAL_BATCH_BYTES,
-    Visit, check_free,
+    Batch, Engine, EngineError, EngineSize, FileCheck, Finding, MAX_ENGINE_KEY_BYTES, Operation, Space, Stored, Syncer,
+    USUAL_BATCH_BYTES, Visit, check_free,
 };
 use crate::directory::sync_directory;
 
@@ -303,6 +304,10 @@ impl Engine for SledEngine {
             }
         }
         Ok(())
+    }
+
+    fn check_files(&self) -> FileCheck {
+        FileCheck::with(Finding::NeedsReopening)
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), EngineError> {

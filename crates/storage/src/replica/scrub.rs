@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::catch_up::read_object;
 use super::{Replica, SCOPE_OFFSET};
-use crate::engine::{Engine, EngineError, Fetch, Space};
+use crate::engine::{Engine, EngineError, Fetch, FileCheck, Space};
 use crate::fingerprint::{self, SubRange, Tally, sub_ranges};
 
 /// One guess of what to fetch looks at this many sub-ranges at most.
@@ -41,6 +41,16 @@ impl<E: Engine> Replica<E> {
             }
         }
         Ok(count)
+    }
+
+    /// See [`Engine::check_files`].
+    pub fn check_files(&self) -> FileCheck {
+        self.engine.check_files()
+    }
+
+    /// Commits a batch soon, even without changes, if the disk has room. An engine replaces damaged files only as part of a batch.
+    pub fn let_engine_mend(&mut self) {
+        self.checkpoint_wanted |= self.room().is_ok();
     }
 
     /// Checks objects until about `max_bytes` were read. `from` is [`Scrubbed::next`] of the last step, or `None` for the first one.

@@ -17,11 +17,12 @@ use bytes::Bytes;
 
 use super::AppendOptions;
 use super::cleaning::Cleaning;
+use super::files::LogFiles;
 use super::place::{Location, MOST_SEGMENTS, Position};
 use super::record::{self, Record};
 use super::segment::{
-    BATCH_HEADER, BatchHeader, Header, Rest, SEGMENT_HEADER, Segment, Window, aligned, create_segment, open_segments,
-    path_of, read_into, read_up_to, search, seed_of,
+    BATCH_HEADER, BatchHeader, Header, Rest, SEGMENT_HEADER, Segment, Window, create_segment, open_segments, path_of,
+    read_into, read_up_to, search, seed_of,
 };
 use crate::directory::FreeSpace;
 use crate::engine::{EngineError, Syncer};
@@ -224,7 +225,7 @@ impl Log {
                     visit(Replayed::Record(record, location))?;
                 }
                 last = end.offset;
-                (end.offset, end.chain) = (aligned(begin as usize + length) as u32, chain);
+                end = end.after_batch(length, chain);
                 read += u64::from(end.offset - last);
             }
             self.end = end;
@@ -239,14 +240,11 @@ impl Log {
                 };
             };
             let header = self.segments[slot].as_ref().map(|segment| Header::read(&segment.file));
-            let begin = Position { segment: next, ..end };
-            let expected = Header::new(begin, end.offset, self.salt);
-            if header.transpose().map_err(reading)?.flatten() != Some(expected) {
+            if header.transpose().map_err(reading)?.flatten() != Some(Header::after(end, self.salt)) {
                 return Err(corrupt(end, "a batch is unreadable"));
             }
             visit(Replayed::Synced(end))?;
-            (self.current, last) = (slot, SEGMENT_HEADER);
-            (self.end.segment, self.end.offset) = (next, SEGMENT_HEADER);
+            (self.current, self.end, last) = (slot, end.next_segment(), SEGMENT_HEADER);
         }
     }
 
@@ -276,6 +274,15 @@ impl Log {
     /// Segments before this position are no longer needed for a restart.
     pub(super) fn pin(&mut self, position: Position) {
         self.pinned = position;
+    }
+
+    pub(super) fn files(&self) -> LogFiles {
+        LogFiles {
+            segments: self.segments.clone(),
+            salt: self.salt,
+            since: self.pinned,
+            end: self.end,
+        }
     }
 
     /// Whether a restart would read the batch that has this place.
@@ -356,12 +363,8 @@ impl Log {
         let Some(segment) = &mut self.segments[slot] else {
             return Err(io::ErrorKind::NotFound.into());
         };
-        let next = Position {
-            segment: self.end.segment + 1,
-            offset: SEGMENT_HEADER,
-            chain: self.end.chain,
-        };
-        Header::new(next, self.end.offset, self.salt).write(&segment.file)?;
+        let next = self.end.next_segment();
+        Header::after(self.end, self.salt).write(&segment.file)?;
         segment.number = next.segment;
         segment.is_spoiled = false;
         self.shared.lock().file = Some(segment.file.clone());
@@ -497,8 +500,7 @@ impl Log {
         let segment = self.segment(self.current)?;
         let written = segment.file.write_all_at(&self.pending, self.end.offset.into());
         written.map_err(|error| EngineError::from_io("writing the log", &error))?;
-        self.end.offset = aligned(begin as usize + self.pending.len()) as u32;
-        self.end.chain = chain;
+        self.end = self.end.after_batch(self.pending.len() - BATCH_HEADER, chain);
         self.shared.lock().written += u64::from(self.end.offset - begin);
         self.pending.truncate(BATCH_HEADER);
         // A large batch needs its memory only once.
@@ -653,7 +655,7 @@ fn random() -> u64 {
     RandomState::new().hash_one(0)
 }
 
-fn reading(error: io::Error) -> EngineError {
+pub(super) fn reading(error: io::Error) -> EngineError {
     match error.kind() {
         io::ErrorKind::InvalidData => EngineError::Corrupt {
             detail: error.to_string(),
@@ -662,7 +664,7 @@ fn reading(error: io::Error) -> EngineError {
     }
 }
 
-fn corrupt(at: Position, why: &str) -> EngineError {
+pub(super) fn corrupt(at: Position, why: &str) -> EngineError {
     EngineError::Corrupt {
         detail: format!(
             "the log is damaged at byte {} of segment {}: {why}",

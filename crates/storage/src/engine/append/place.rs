@@ -1,6 +1,6 @@
 //! Places in the log: of a record, and between two batches.
 
-use super::segment::SEGMENT_HEADER;
+use super::segment::{BATCH_HEADER, SEGMENT_HEADER, aligned};
 
 /// Where a record is: the segment's slot (20 bits), the offset in it (32 bits), and the record's length in units of 64 bytes, rounded up
 /// (12 bits: 4 for an exponent, 8 for a factor). For large records, rounding adds less than 1 %.
@@ -61,6 +61,21 @@ impl Position {
 
     pub(super) fn is_before(&self, other: &Position) -> bool {
         (self.segment, self.offset) < (other.segment, other.offset)
+    }
+
+    /// The position after the batch that begins here, given the length of its records and its checksum.
+    pub(super) fn after_batch(self, length: usize, chain: u64) -> Position {
+        let offset = aligned(self.offset as usize + BATCH_HEADER + length) as u32;
+        Position { offset, chain, ..self }
+    }
+
+    /// Where the log continues if its segment ends here.
+    pub(super) fn next_segment(self) -> Position {
+        Position {
+            segment: self.segment + 1,
+            offset: SEGMENT_HEADER,
+            ..self
+        }
     }
 
     pub(super) fn encode(self) -> Vec<u8> {

@@ -41,7 +41,7 @@ pub(super) struct Header {
     pub(super) salt: u64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Segment {
     pub(super) file: Arc<File>,
     /// 0 if it was never used.
@@ -312,6 +312,11 @@ impl Header {
             previous_end,
             salt,
         }
+    }
+
+    /// The header of the segment that follows one that ends at this position.
+    pub(super) fn after(end: Position, salt: u64) -> Header {
+        Header::new(end.next_segment(), end.offset, salt)
     }
 
     pub(super) fn write(&self, file: &File) -> io::Result<()> {

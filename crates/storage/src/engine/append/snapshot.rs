@@ -6,7 +6,7 @@
 //! The file consists of blocks. Each has its kind, its length and a checksum.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::{self, BufReader, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -21,6 +21,8 @@ const NAME: &str = "snapshot";
 const UNFINISHED: &str = "snapshot.new";
 
 const BLOCK_HEADER: usize = 16;
+
+const BUFFER_BYTES: usize = 256 << 10;
 
 /// The size of a usual entry: a head and a location.
 pub(super) const ENTRY_BYTES: usize = HEAD_BYTES + 8;
@@ -113,17 +115,11 @@ impl Writer {
 pub(super) fn load(directory: &Path) -> Result<(Index, (Position, Position)), EngineError> {
     // A crash may have left it.
     let _ = fs::remove_file(directory.join(UNFINISHED));
-    let corrupt = |why: &str| EngineError::Corrupt {
-        detail: format!("{}: {why}", directory.join(NAME).display()),
-    };
-    let file = fs::read(directory.join(NAME)).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => corrupt("it is missing"),
-        _ => EngineError::from_io("reading the index", &error),
-    })?;
-    let mut rest = Bytes::from(file);
+    let corrupt = |why: &str| corrupt(directory, why);
+    let mut blocks = Blocks::open(directory)?;
     let mut index = Index::default();
     let mut begin = None;
-    while let Some((kind, block)) = take_block(&mut rest) {
+    while let Some((kind, block)) = blocks.next()? {
         match (kind, begin) {
             (BEGIN, None) => begin = Position::decode(&block),
             (HEADS, Some(_)) => {
@@ -159,12 +155,57 @@ pub(super) fn load(directory: &Path) -> Result<(Index, (Position, Position)), En
     Err(corrupt("a part of it is unreadable"))
 }
 
-fn take_block(rest: &mut Bytes) -> Option<(u32, Bytes)> {
-    let header = (rest.len() >= BLOCK_HEADER).then(|| rest.split_to(BLOCK_HEADER))?;
-    let word = |at: usize| u64::from_le_bytes(std::array::from_fn(|byte| header[at + byte]));
-    let (kind, length, sum) = (word(0) as u32, (word(0) >> 32) as usize, word(8));
-    let block = (rest.len() >= length).then(|| rest.split_to(length))?;
-    (xxh3_64_with_seed(&block, kind.into()) == sum).then_some((kind, block))
+/// Checks that [`load`] would find all blocks whole.
+pub(super) fn check(directory: &Path) -> Result<(), EngineError> {
+    let mut blocks = Blocks::open(directory)?;
+    while let Some((kind, _)) = blocks.next()? {
+        if kind == END {
+            return Ok(());
+        }
+    }
+    Err(corrupt(directory, "a part of it is unreadable"))
+}
+
+/// Reads one block at a time, so the file is never in memory beside the index.
+struct Blocks(BufReader<File>);
+
+impl Blocks {
+    fn open(directory: &Path) -> Result<Blocks, EngineError> {
+        match File::open(directory.join(NAME)) {
+            Ok(file) => Ok(Blocks(BufReader::with_capacity(BUFFER_BYTES, file))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(corrupt(directory, "it is missing")),
+            Err(error) => Err(reading(error)),
+        }
+    }
+
+    /// The next block and its kind. `None` if it is damaged, or the file ends.
+    fn next(&mut self) -> Result<Option<(u32, Bytes)>, EngineError> {
+        let Some(header) = self.take(BLOCK_HEADER as u64)? else {
+            return Ok(None);
+        };
+        let word = |at: usize| u64::from_le_bytes(std::array::from_fn(|byte| header[at + byte]));
+        let (kind, length, sum) = (word(0) as u32, word(0) >> 32, word(8));
+        let block = self.take(length)?;
+        let block = block.filter(|block| xxh3_64_with_seed(block, kind.into()) == sum);
+        Ok(block.map(|block| (kind, block.into())))
+    }
+
+    /// Allocates only for bytes that exist, because the length may be damaged.
+    fn take(&mut self, length: u64) -> Result<Option<Vec<u8>>, EngineError> {
+        let mut bytes = Vec::new();
+        self.0.by_ref().take(length).read_to_end(&mut bytes).map_err(reading)?;
+        Ok((bytes.len() as u64 == length).then_some(bytes))
+    }
+}
+
+fn corrupt(directory: &Path, why: &str) -> EngineError {
+    EngineError::Corrupt {
+        detail: format!("{}: {why}", directory.join(NAME).display()),
+    }
+}
+
+fn reading(error: io::Error) -> EngineError {
+    EngineError::from_io("reading the index", &error)
 }
 
 fn location(bytes: &[u8]) -> Location {

@@ -1,4 +1,5 @@
 //! Checks fjall's journals before fjall opens them: cuts a torn tail to whole batches, and reports any other damage as an error.
+//! Also checks them while the database is open.
 //!
 //! fjall 3.1 itself truncates a journal at the first entry that it cannot decode, even in a sealed journal or before batches that
 //! were synced. And it fails to open if a batch decodes but has a wrong checksum, as a torn tail may.
@@ -97,6 +98,63 @@ pub(super) fn repair(directory: &Path) -> Result<(), EngineError> {
     }
 }
 
+/// Opens the journals, oldest first. They stay readable if fjall deletes them.
+pub(super) fn open_all(directory: &Path) -> io::Result<Vec<(PathBuf, File)>> {
+    let mut journals = Vec::new();
+    for (_, path) in all(directory)? {
+        match File::open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            opened => journals.push((path, opened?)),
+        }
+    }
+    Ok(journals)
+}
+
+/// The numbers of batches when a [`check`] begins.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Numbers {
+    /// The last batch that is not in tables yet.
+    pub(super) needed: Option<u64>,
+    /// Later batches have at least this number. They may be half written.
+    pub(super) next: u64,
+}
+
+/// Checks the journals of an open database.
+pub(super) fn check(journals: Vec<(PathBuf, File)>, numbers: Numbers) -> Result<(), EngineError> {
+    let reading = |error: io::Error| EngineError::from_io("reading the journals", &error);
+    // The upper bound keeps garbage from passing for a later batch.
+    let is_later = |number: u64| (numbers.next..numbers.next + u64::from(u32::MAX)).contains(&number);
+    let mut found = None;
+    for (path, file) in journals {
+        let (mut input, mut at) = (BufReader::with_capacity(BUFFER_BYTES, &file), 0);
+        while let Some(batch) = read_batch(&mut input).map_err(reading)?
+            && !is_later(batch.number)
+        {
+            (found, at) = (Some(batch.number), at + batch.length);
+        }
+        input.seek(SeekFrom::Start(at)).map_err(reading)?;
+        if !has_only_zeros(&mut input).map_err(reading)? && !number_at(&file, at).is_some_and(is_later) {
+            return Err(damaged(&path, at));
+        }
+    }
+    if found < numbers.needed {
+        let detail = "the journals lack the last batch".to_owned();
+        return Err(EngineError::Corrupt { detail });
+    }
+    Ok(())
+}
+
+/// The number of the batch that begins here, even if the rest of it is missing.
+fn number_at(file: &File, at: u64) -> Option<u64> {
+    let mut start = [0; START_BYTES];
+    file.read_exact_at(&mut start, at).ok()?;
+    (start[0] == START).then(|| number_in(&start))
+}
+
+fn number_in(start: &[u8; START_BYTES]) -> u64 {
+    u64::from_le_bytes(std::array::from_fn(|byte| start[5 + byte]))
+}
+
 fn damaged(path: &Path, at: u64) -> EngineError {
     EngineError::Corrupt {
         detail: format!("the journal {} is damaged at byte {at}", path.display()),
@@ -128,8 +186,8 @@ enum Tail {
 fn find_end(path: &Path) -> io::Result<(Range<u64>, Tail)> {
     let mut input = BufReader::with_capacity(BUFFER_BYTES, File::open(path)?);
     let (mut at, mut last) = (0, 0);
-    while let Some(length) = read_batch(&mut input)? {
-        (last, at) = (at, at + length);
+    while let Some(batch) = read_batch(&mut input)? {
+        (last, at) = (at, at + batch.length);
     }
     let unsynced = last.saturating_sub(UNSYNCED_BYTES)..at;
     input.seek(SeekFrom::Start(at))?;
@@ -164,15 +222,20 @@ fn has_batch(bytes: &[u8], from: usize) -> bool {
         .any(|(at, _)| matches!(read_batch(&mut &later[at + MAGIC.len()..]), Ok(Some(_))))
 }
 
-/// Reads a batch and returns its length. `None` if there is no whole batch.
-fn read_batch(input: &mut impl Read) -> io::Result<Option<u64>> {
+struct WholeBatch {
+    number: u64,
+    length: u64,
+}
+
+/// `None` if there is no whole batch.
+fn read_batch(input: &mut impl Read) -> io::Result<Option<WholeBatch>> {
     match try_batch(input) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
         read => read,
     }
 }
 
-fn try_batch(input: &mut impl Read) -> io::Result<Option<u64>> {
+fn try_batch(input: &mut impl Read) -> io::Result<Option<WholeBatch>> {
     let start = read::<START_BYTES>(input)?;
     if start[0] != START {
         return Ok(None);
@@ -193,7 +256,8 @@ fn try_batch(input: &mut impl Read) -> io::Result<Option<u64>> {
     }
     let end = read::<END_BYTES>(input)?;
     let whole = end[0] == END && end[1..9] == hash.digest().to_le_bytes() && end[9..] == MAGIC;
-    Ok(whole.then_some(length))
+    let number = number_in(&start);
+    Ok(whole.then_some(WholeBatch { number, length }))
 }
 
 fn read<const N: usize>(input: &mut impl Read) -> io::Result<[u8; N]> {

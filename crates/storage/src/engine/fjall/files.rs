@@ -1,0 +1,179 @@
+//! Checks that fjall's files exist, and that those of an open database are whole.
+//!
+//! Each keyspace has a directory. Its file `current` names a manifest, and has the manifest's checksum. The manifest lists tables and files of large values,
+//! which never change, with their checksums. fjall 3.1 writes all these checksums (xxh3, 128 bits), but does not compare them.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use fjall::{AbstractTree, Keyspace};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::FjallEngine;
+use super::journal::{self, Numbers};
+use crate::engine::file_check::Abandoned;
+use crate::engine::{EngineError, Space};
+
+/// The keyspace that fjall creates for itself, and one per space.
+const KEYSPACES: usize = 1 + Space::ALL.len();
+
+const FORMAT: u8 = 3;
+
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// A file that never changes, but may be deleted.
+#[derive(Clone, Debug)]
+pub(super) struct Sealed {
+    path: PathBuf,
+    checksum: u128,
+}
+
+/// The files that a database had at one moment.
+#[derive(Debug)]
+pub(in crate::engine) struct Files {
+    directory: PathBuf,
+    journals: Vec<(PathBuf, File)>,
+    numbers: Numbers,
+    sealed: Vec<Sealed>,
+}
+
+impl FjallEngine {
+    /// Lists the files. Fails if one is missing.
+    pub(in crate::engine) fn files(&self) -> Result<Files, EngineError> {
+        let directory = self.shared.path.clone();
+        check_required(&directory)?;
+        let journals = journal::open_all(&directory).map_err(reading)?;
+        // Ask this afterwards, because fjall may delete a journal at any time.
+        let in_memory = |keyspace: &Keyspace| keyspace.tree.get_highest_memtable_seqno();
+        let numbers = Numbers {
+            needed: self.keyspaces.iter().filter_map(in_memory).max(),
+            next: self.database.seqno(),
+        };
+        let mut sealed = self.own_keyspace.clone();
+        // fjall deletes no file of a version that is in use.
+        let versions = self
+            .keyspaces
+            .each_ref()
+            .map(|keyspace| keyspace.tree.current_version());
+        for version in &versions {
+            sealed.extend(version.iter_tables().map(|table| Sealed {
+                path: table.path.to_path_buf(),
+                checksum: table.checksum().into_u128(),
+            }));
+            sealed.extend(version.blob_files.iter().map(|values| Sealed {
+                path: values.path().to_owned(),
+                checksum: values.checksum().into_u128(),
+            }));
+        }
+        sealed.iter().try_for_each(|file| check_exists(&file.path))?;
+        Ok(Files {
+            directory,
+            journals,
+            numbers,
+            sealed,
+        })
+    }
+}
+
+impl Files {
+    /// Reads all files while the database goes on writing. It has copied what it needed from those that it has deleted since.
+    pub(in crate::engine) fn check(self, abandoned: &Abandoned) -> Result<(), EngineError> {
+        journal::check(self.journals, self.numbers)?;
+        for number in 0..KEYSPACES {
+            check_manifest(&keyspace_path(&self.directory, number), abandoned)?;
+        }
+        for Sealed { path, checksum } in self.sealed {
+            if checksum_of(&path, abandoned)?.is_some_and(|found| found != checksum) {
+                return Err(damaged(&path));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The files of fjall's own keyspace, whose tables it does not show. They change only while the database is opened, so call this afterwards.
+pub(super) fn of_own_keyspace(directory: &Path) -> Result<Vec<Sealed>, EngineError> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(keyspace_path(directory, 0).join("tables")).map_err(reading)? {
+        let path = entry.map_err(reading)?.path();
+        found.extend(checksum_of(&path, &Abandoned::default())?.map(|checksum| Sealed { path, checksum }));
+    }
+    Ok(found)
+}
+
+fn keyspace_path(directory: &Path, number: usize) -> PathBuf {
+    directory.join("keyspaces").join(number.to_string())
+}
+
+fn check_manifest(keyspace: &Path, abandoned: &Abandoned) -> Result<(), EngineError> {
+    let path = keyspace.join("current");
+    let current = fs::read(&path).map_err(reading)?;
+    let (number, rest) = current.split_first_chunk().ok_or_else(|| damaged(&path))?;
+    let checksum = rest.first_chunk().ok_or_else(|| damaged(&path))?;
+    let manifest = keyspace.join(format!("v{}", u64::from_le_bytes(*number)));
+    let is_whole = checksum_of(&manifest, abandoned)? == Some(u128::from_le_bytes(*checksum));
+    if is_whole || fs::read(&path).map_err(reading)? != current {
+        Ok(())
+    } else {
+        Err(damaged(&manifest))
+    }
+}
+
+/// `None` if there is no such file.
+fn checksum_of(path: &Path, abandoned: &Abandoned) -> Result<Option<u128>, EngineError> {
+    let mut file = match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        opened => opened.map_err(reading)?,
+    };
+    let (mut hash, mut buffer) = (Xxh3::new(), vec![0; BUFFER_BYTES]);
+    loop {
+        abandoned.check()?;
+        match file.read(&mut buffer) {
+            Ok(0) => return Ok(Some(hash.digest128())),
+            Ok(length) => hash.update(&buffer[..length]),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(reading(error)),
+        }
+    }
+}
+
+/// Returns an error if a file is missing that fjall would silently replace by an empty one.
+pub(super) fn check_required(directory: &Path) -> Result<(), EngineError> {
+    let keyspaces = (0..KEYSPACES).map(|number| keyspace_path(directory, number).join("current"));
+    let mut required = keyspaces.chain([directory.join("version"), directory.join("lock")]);
+    required.try_for_each(|path| check_exists(&path))?;
+    check_version(&directory.join("version"))
+}
+
+fn check_exists(path: &Path) -> Result<(), EngineError> {
+    match fs::metadata(path) {
+        Ok(_) => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(EngineError::Corrupt {
+            detail: format!("{} is missing", path.display()),
+        }),
+        Err(error) => Err(EngineError::from_io("looking for the engine's files", &error)),
+    }
+}
+
+/// Checks the format version, because fjall reports an unknown one like a damaged file.
+fn check_version(path: &Path) -> Result<(), EngineError> {
+    let version = fs::read(path).map_err(|error| EngineError::from_io("reading the engine's version", &error))?;
+    match version.strip_prefix(b"FJL") {
+        Some([FORMAT, ..]) => Ok(()),
+        Some([number, ..]) => Err(EngineError::OtherFormat {
+            detail: format!("they have fjall's format {number}, and this version reads format {FORMAT}"),
+        }),
+        _ => Err(damaged(path)),
+    }
+}
+
+fn damaged(path: &Path) -> EngineError {
+    EngineError::Corrupt {
+        detail: format!("{} is not what the engine wrote", path.display()),
+    }
+}
+
+fn reading(error: io::Error) -> EngineError {
+    EngineError::from_io("reading the engine's files", &error)
+}
