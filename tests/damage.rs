@@ -1,12 +1,14 @@
 //! A node with damaged engine files sets them aside, and recovers its data from the other owners. Also moves data to another engine.
 
 use std::fs::{self, File};
+use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use crate::support::{Cluster, Connection, Response, eventually, run};
 
 const KEYS: usize = 1000;
+const FEW_KEYS: usize = 60;
 /// Large enough that the engine writes tables, not only its journal.
 const VALUE_BYTES: usize = 20_000;
 
@@ -265,4 +267,65 @@ fn a_node_whose_data_directory_disappears_waits_for_it() {
     for key in keys {
         assert_eq!(cluster.get(0, &format!("/v1/kv/b/k{key}")).text(), "v");
     }
+}
+
+/// Damages a value in the files of a running node, and moves its bucket to one copy. The node's memory still has the value.
+fn move_to_one_copy_with_hidden_damage(engine: &str, file: &str) -> Cluster {
+    let cluster = Cluster::start_with(3, &["--engine", engine, "--scrub-rate", "0"]);
+    for key in 0..FEW_KEYS {
+        let written = cluster.put(0, &format!("/v1/kv/b/k{key}?w=all"), format!("value-{key}-").as_bytes());
+        assert_eq!(written.status, 204);
+    }
+    let path = Path::new(&cluster.flag(2, "--data-dir")).join(format!("engine-{engine}/{file}"));
+    let mut start = Vec::new();
+    File::open(&path)
+        .unwrap()
+        .take(1 << 20)
+        .read_to_end(&mut start)
+        .unwrap();
+    let at = start.windows(8).position(|bytes| bytes == b"value-5-").unwrap();
+    let file = File::options().write(true).open(path).unwrap();
+    file.write_all_at(b"damaged!", at as u64).unwrap();
+    let declared = cluster.put(0, "/v1/buckets/b", br#"{"n":1}"#);
+    assert!(declared.status < 300, "{}", declared.text());
+    cluster
+}
+
+fn has_settled(cluster: &Cluster) -> bool {
+    let changes = cluster.try_request(0, "GET", "/v1/cluster/changes", &[], b"");
+    changes.is_ok_and(|changes| changes.status == 200 && changes.json()["changes"][0]["state"] == "settled")
+}
+
+fn keeps_all_keys_after_the_move(mut cluster: Cluster) {
+    eventually("the end of the move", || has_settled(&cluster));
+    cluster.kill(2);
+    cluster.restart(2);
+    for key in 0..FEW_KEYS {
+        let read = || cluster.get(2, &format!("/v1/kv/b/k{key}"));
+        eventually("an answer", || read().status != 503);
+        assert_eq!(read().text(), format!("value-{key}-"));
+    }
+}
+
+#[test]
+fn append_skips_a_damaged_log_before_it_keeps_the_last_copies() {
+    let cluster = move_to_one_copy_with_hidden_damage("append", "0.segment");
+    keeps_all_keys_after_the_move(cluster);
+}
+
+#[test]
+fn a_damaged_journal_holds_up_a_move_to_one_copy_until_a_restart() {
+    let mut cluster = move_to_one_copy_with_hidden_damage("fjall", "0.jnl");
+    let is_held_up = |cluster: &Cluster| cluster.log(2).contains("The change of the ring waits");
+    eventually("a warning", || is_held_up(&cluster) || has_settled(&cluster));
+    assert!(!has_settled(&cluster));
+    cluster.kill(2);
+    cluster.restart(2);
+    keeps_all_keys_after_the_move(cluster);
+}
+
+#[test]
+fn sled_is_reopened_before_it_keeps_the_last_copies() {
+    let cluster = move_to_one_copy_with_hidden_damage("sled", "db");
+    keeps_all_keys_after_the_move(cluster);
 }

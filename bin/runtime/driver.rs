@@ -14,7 +14,7 @@ use annulus_coordinator::Access;
 use annulus_membership::{Contact, Hello, HelloError};
 use annulus_node::{Effect, Input, MetricsSnapshot, Node, Severity};
 use annulus_storage::directory::{DataDirectory, DirectoryError};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use super::NodeView;
 use super::clock::Clock;
@@ -73,6 +73,8 @@ impl NodeView for NodeCell {
 pub(crate) enum Ended {
     /// It was told to stop, and every applied write is durable.
     Stopped,
+    /// The same, but the node has asked for it, and must be opened again.
+    Reopening,
     /// The disk failed. The node has to open its data directory again.
     DiskFailed(String),
     /// The engine's files are damaged. Opening them again would not help.
@@ -94,6 +96,8 @@ pub(crate) struct Driver<'a> {
     pub(crate) directory: &'a RefCell<DataDirectory>,
     pub(crate) counters: &'a Counters,
     pub(crate) meter: Meter,
+    /// Notified while the node wants to be reopened.
+    pub(crate) reopening: &'a Notify,
     /// The accounts and revocations that connections are checked against.
     pub(crate) published: Arc<Access>,
     /// The newest batch for which a sync was requested.
@@ -103,10 +107,10 @@ pub(crate) struct Driver<'a> {
 }
 
 impl Driver<'_> {
-    /// Runs rounds until the disk fails, or until `stop` returns and every applied write is durable.
-    pub(crate) async fn run(mut self, stop: impl Future<Output = ()>) -> Ended {
+    /// Runs rounds until the disk fails, or until `stop` returns a reason and every applied write is durable.
+    pub(crate) async fn run(mut self, stop: impl Future<Output = Ended>) -> Ended {
         let mut stop = std::pin::pin!(stop);
-        let mut stopping = false;
+        let mut stopping = None;
         let (mut inputs, mut effects) = (Vec::new(), Vec::new());
         let mut disk_checked_at = None;
         let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
@@ -125,8 +129,8 @@ impl Driver<'_> {
                 Ok(ended_at) => ended_at,
                 Err(ended) => return ended,
             };
-            if stopping && self.requested == self.synced {
-                return Ended::Stopped;
+            if let Some(ended) = stopping.take_if(|_| self.requested == self.synced) {
+                return ended;
             }
             let is_overdue = self.set(timer.as_mut()) <= ended_at;
             // An earlier round may have taken the input that caused this wake-up. Then there is nothing to do.
@@ -136,8 +140,8 @@ impl Driver<'_> {
                     // rest need not be polled.
                     biased;
                     report = self.reports.recv() => inputs.push(self.on_report(report)),
-                    () = stop.as_mut(), if !stopping => {
-                        stopping = true;
+                    ended = stop.as_mut(), if stopping.is_none() => {
+                        stopping = Some(ended);
                         break;
                     }
                     () = self.clients.arrived() => {}
@@ -219,6 +223,9 @@ impl Driver<'_> {
                 Ended::DiskFailed(reason.to_owned())
             }
         });
+        if node.wants_reopening() {
+            self.reopening.notify_one();
+        }
         let duplicate = node.replaced_by().map(|duplicate| duplicate.peer.clone());
         drop(node);
         for effect in effects.drain(..) {

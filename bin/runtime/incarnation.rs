@@ -14,6 +14,7 @@ use annulus_storage::directory::{DataDirectory, DirectoryError};
 use annulus_storage::{Engine, EngineError, Replica};
 use rand::TryRng;
 use tokio::net::TcpListener;
+use tokio::sync::Notify;
 
 use super::acceptor::Acceptor;
 use super::clock::Clock;
@@ -91,7 +92,7 @@ pub(crate) struct Incarnation<'a> {
 }
 
 impl Incarnation<'_> {
-    /// Opens the node over `engine` and runs it until `stop`, or until the disk fails.
+    /// Opens the node over `engine` and runs it until `stop`, until it wants to be reopened, or until the disk fails.
     ///
     /// # Errors
     /// [`OpenFailure`] if the node could not be opened.
@@ -142,6 +143,7 @@ impl Incarnation<'_> {
 
         let leaving = (Rc::clone(&cell), Rc::clone(&inbox), Rc::clone(&connections));
         let mut readers = Readers::default();
+        let reopening = Notify::new();
         let driver = Driver {
             cell,
             sources: Sources::new(Rc::clone(&inbox)),
@@ -154,6 +156,7 @@ impl Incarnation<'_> {
             directory: self.directory,
             counters,
             meter: Meter::new(Arc::clone(&self.telemetry)),
+            reopening: &reopening,
             published: Arc::default(),
             requested: 0,
             synced: 0,
@@ -161,15 +164,21 @@ impl Incarnation<'_> {
         // Peers are disconnected first. Their messages would cause new writes, and the node might never finish syncing.
         let ended = driver
             .run(async {
-                stop.await;
+                let ended = tokio::select! {
+                    biased;
+                    () = stop => Ended::Stopped,
+                    () = reopening.notified() => Ended::Reopening,
+                };
                 let (cell, inbox, connections) = leaving;
                 // Whatever takes longer fails over to another node.
                 let _ = tokio::time::timeout(LEAVE_TIMEOUT, leave(&cell, &acceptor, &inbox, &connections)).await;
                 acceptor.close().await;
+                ended
             })
             .await;
         let reason = match &ended {
             Ended::Stopped => "the node is stopping",
+            Ended::Reopening => "it is reopening its engine to check the files",
             Ended::DiskFailed(reason) | Ended::Damaged(reason) | Ended::Refused(reason) => reason,
         };
         self.clients.close(reason);

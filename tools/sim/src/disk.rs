@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use annulus_ring::NodeId;
 use annulus_storage::engine::memory::Records;
 use annulus_storage::engine::{Batch, EngineSize, Operation, Space, Stored, Visit};
-use annulus_storage::{Engine, EngineError, Fetch, Fetched, Syncer};
+use annulus_storage::{Engine, EngineError, Fetch, Fetched, FileCheck, Finding, Syncer};
 use bytes::Bytes;
 
 /// A node with less free space than this refuses even deletes. Real engines have a reserve, too.
@@ -37,6 +37,7 @@ struct State {
     write_error: bool,
     sync_error: bool,
     read_error: bool,
+    needs_reopening: bool,
 }
 
 /// A position in the sequence of batches. A sync covers all batches up to the mark taken when it began.
@@ -127,6 +128,11 @@ impl Disk {
     /// Sets whether all reads fail.
     pub(crate) fn set_read_error(&self, fails: bool) {
         self.state().read_error = fails;
+    }
+
+    /// From now on, the engine can check its files only by being opened again.
+    pub(crate) fn check_only_by_reopening(&self) {
+        self.state().needs_reopening = true;
     }
 
     /// Ends all errors. Lost and damaged records stay as they are.
@@ -290,6 +296,15 @@ impl Engine for Disk {
 
     fn fetch_range(&self, _: Space, _: &[u8], _: Option<&[u8]>, _: usize) -> Vec<Fetch> {
         self.some_fetches(2).collect()
+    }
+
+    fn check_files(&self) -> FileCheck {
+        let state = self.state();
+        FileCheck::with(match state.check_read() {
+            Err(error) => Finding::Failed(error),
+            Ok(()) if state.needs_reopening => Finding::NeedsReopening,
+            Ok(()) => Finding::Whole,
+        })
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), EngineError> {

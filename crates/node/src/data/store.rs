@@ -7,6 +7,7 @@ pub(crate) mod confirmation;
 pub(crate) mod damage;
 pub(crate) mod durable;
 pub(crate) mod fetches;
+pub(crate) mod files;
 mod frontiers;
 mod frozen;
 mod giving_back;
@@ -72,6 +73,8 @@ pub(crate) struct Store {
     /// Why the disk failed; `None` while it works.
     pub(super) failed: Option<String>,
     engine_damaged: bool,
+    /// The epoch that this node knew when it opened its engine.
+    opened_in: u64,
 
     pub(super) confirmation: Confirmation,
     pub(super) recovery: Recovery,
@@ -141,6 +144,7 @@ impl Store {
             incarnation_batch: replica.last_batch() + 1,
             failed: None,
             engine_damaged: false,
+            opened_in: cluster.epoch(),
             confirmation: Confirmation::default(),
             recovery: Recovery::default(),
             doubt: Doubt::default(),

@@ -1,10 +1,11 @@
-//! A record is damaged, and nobody has noticed. A change of the ring must not end by deleting the only good copies.
+//! A record or a file is damaged, and nobody has noticed. A change of the ring must not end by deleting the only good copies.
 
 use annulus_coordinator::{Level, Options, Request};
 use annulus_ring::NodeId;
+use annulus_storage::{EngineError, Finding};
 
 use crate::giving_back::{cancel, copied_in};
-use crate::ring_changes::{KEYS, add, await_state, begin, join, latest, read_all, write_all};
+use crate::ring_changes::{KEYS, add, await_state, begin, join, latest, read_all, remove, write_all};
 use crate::testbed::{MINUTE, SECOND, World, id, strict, values};
 
 /// The regular scrub would find the damage by luck.
@@ -84,4 +85,89 @@ fn owners_that_share_their_writes_check_nothing_at_the_end() {
     for node in ["n1", "n2", "n3", "n4"] {
         assert_eq!(world.metric(id(node), "scrubbed_bytes_total"), 0);
     }
+}
+
+fn damaged_files() -> Finding {
+    let detail = "the journal is damaged".to_owned();
+    Finding::Failed(EngineError::Corrupt { detail })
+}
+
+#[test]
+fn a_change_waits_while_the_files_of_the_only_new_owner_are_damaged() {
+    let mut world = copied_in(unscrubbed(3, 1));
+    world.engine(id("n4")).set_finding(damaged_files());
+    world.start(id("n5"));
+    world.advance(MINUTE);
+    let waiting = latest(&mut world).waiting_for.into_iter().map(|waiting| waiting.node);
+    assert_eq!(waiting.collect::<Vec<_>>(), ["n4"]);
+    assert!(format!("{:?}", world.watch.log).contains("the journal is damaged"));
+    world.kill(id("n4"));
+    world.wipe(id("n4"));
+    world.engine(id("n4")).set_finding(Finding::Whole);
+    world.start(id("n4"));
+    await_state(&mut world, "settled");
+    read_all(&mut world, "v");
+}
+
+#[test]
+fn a_cancellation_ends_when_the_engine_has_replaced_its_damaged_files() {
+    let mut world = copied_in(unscrubbed(3, 1));
+    world.engine(id("n1")).set_finding(damaged_files());
+    let change = latest(&mut world).id;
+    world.send(id("n2"), Request::CancelRingChange(change));
+    world.advance(MINUTE);
+    assert!(world.node(id("n2")).topology().unwrap().gives_back());
+    world.engine(id("n1")).set_finding(Finding::Whole);
+    world.advance(10 * SECOND);
+    assert_eq!(world.node(id("n2")).topology().unwrap().change(), None);
+}
+
+/// Stops each node that asks for it for five seconds, until the change has ended. Returns these nodes.
+fn reopen_on_request(world: &mut World) -> Vec<NodeId> {
+    let mut reopened = Vec::new();
+    for _ in 0..1000 {
+        let mut asking = world.nodes();
+        asking.retain(|node| world.is_running(*node) && world.node(*node).wants_reopening());
+        assert!(asking.len() <= 1, "{asking:?} would be away together");
+        for node in asking {
+            world.kill(node);
+            world.advance(5 * SECOND);
+            let wants_it = |other: &NodeId| world.is_running(*other) && world.node(*other).wants_reopening();
+            assert!(!world.nodes().iter().any(wants_it), "two nodes would be away together");
+            world.start(node);
+            reopened.push(node);
+        }
+        world.advance(SECOND / 10);
+    }
+    assert_eq!(world.node(id("n2")).topology().unwrap().change(), None);
+    reopened
+}
+
+fn needing_reopening(world: World) -> World {
+    for node in world.nodes() {
+        world.engine(node).set_finding(Finding::NeedsReopening);
+    }
+    world
+}
+
+#[test]
+fn owners_of_last_copies_reopen_their_engines_once_and_in_turn() {
+    let mut world = needing_reopening(copied_in(unscrubbed(3, 1)));
+    world.start(id("n5"));
+    let mut reopened = reopen_on_request(&mut world);
+    reopened.retain(|node| *node != id("n5"));
+    assert_eq!(reopened, [id("n4")]);
+    read_all(&mut world, "v");
+
+    begin(&mut world, &remove(&["n2"])).unwrap();
+    let mut reopened = reopen_on_request(&mut world);
+    reopened.sort_by_key(|node| *node != id("n4"));
+    assert_eq!(reopened, [id("n4"), id("n5")]);
+}
+
+#[test]
+fn owners_that_share_their_writes_do_not_reopen_after_a_cancellation() {
+    let mut world = needing_reopening(copied_in(unscrubbed(3, 3)));
+    cancel(&mut world).unwrap();
+    assert_eq!(reopen_on_request(&mut world), []);
 }

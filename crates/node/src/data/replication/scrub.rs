@@ -10,6 +10,7 @@ use crate::data::Context;
 use crate::data::replication::pace::Pace;
 use crate::data::store::Store;
 use crate::data::store::fetches::{LOOK_FOR_FETCHES, Readahead, Stage};
+use crate::data::store::files::LOOK_AT_FILES;
 
 /// Progress of the check of all stored data.
 #[derive(Debug)]
@@ -27,11 +28,9 @@ pub(crate) struct Scrub {
     last_copies: LastCopyCheck,
 }
 
-/// Progress of the check that [a change of the ring waits for](crate::data::store::last_copies). The scrub's rate does not apply to it.
+/// Drives the check that [a change of the ring waits for](crate::data::store::last_copies). The scrub's rate does not apply to it.
 #[derive(Debug)]
 struct LastCopyCheck {
-    /// The epoch of the last step, and where the next one continues.
-    at: Option<(u64, (PartitionId, u8))>,
     pace: Pace,
     readahead: Readahead,
 }
@@ -70,7 +69,6 @@ impl Scrub {
             pace: Pace::starting(at),
             readahead: Readahead::default(),
             last_copies: LastCopyCheck {
-                at: None,
                 pace: Pace::starting(at),
                 readahead: Readahead::default(),
             },
@@ -138,26 +136,23 @@ impl Scrub {
 
 impl LastCopyCheck {
     fn check_some(&mut self, cx: &mut Context<'_>) {
-        let (now, epoch) = (cx.cluster.now(), cx.cluster.epoch());
+        let now = cx.cluster.now();
         if !self.pace.is_due(now, cx.store.is_busy(cx.cluster)) || cx.store.failed.is_some() {
             return;
         }
-        let Some(partition) = cx.store.next_unchecked(cx.cluster) else {
+        let Some(from) = cx.store.next_unchecked(cx.cluster) else {
             return;
         };
-        let begun = self.at.filter(|(of, (at, _))| (*of, *at) == (epoch, partition));
-        let from = begun.map_or((partition, 0), |(_, at)| at);
+        if !cx.store.check_files(cx.cluster, cx.outbox) {
+            return self.pace.rest(now, LOOK_AT_FILES);
+        }
         let pause = match step(cx, &mut self.readahead, Some(from)) {
             Ok(step) if !step.is_mended => {
                 cx.store.replica.restart_sub_range();
                 Duration::from_secs(1)
             }
             Ok(step) => {
-                let next = step.scrubbed.next;
-                self.at = next.map(|at| (epoch, at));
-                cx.store
-                    .unchecked_copies
-                    .note_checked(partition, next.map(|(until, _)| until));
+                cx.store.unchecked_copies.note_checked(step.scrubbed.next);
                 Duration::from_millis(1)
             }
             Err(pause) => pause,

@@ -1,7 +1,7 @@
 //! Checks this node's records before other owners delete their copies.
 //!
-//! **The rule.** Before a change ends, an owner that stays reads each partition with writes that no other staying owner has. If it finds damage, the
-//! owners that leave still have the data.
+//! **The rule.** Before a change ends, an owner that stays checks [its engine's files](super::files), and reads each partition with writes that no other
+//! staying owner has. If it finds damage, the owners that leave still have the data.
 
 use std::collections::BTreeMap;
 
@@ -11,26 +11,34 @@ use annulus_ring::{NodeId, PartitionId, Topology};
 
 use crate::cluster::Cluster;
 use crate::data::store::Store;
+use crate::data::store::files::Files;
 
-/// The partitions that may still need the check, with their clocks from the start of the stage.
+/// What may still need the check in the present stage.
 #[derive(Debug, Default)]
-pub(crate) struct UncheckedCopies(BTreeMap<PartitionId, CausalContext>);
+pub(crate) struct UncheckedCopies {
+    /// The partitions, with their clocks from the start of the stage.
+    clocks: BTreeMap<PartitionId, CausalContext>,
+    /// The sub-range in which the last step has ended.
+    at: Option<(PartitionId, u8)>,
+    pub(super) files: Files,
+}
 
 impl UncheckedCopies {
     pub(crate) fn count(&self) -> u64 {
-        self.0.len() as u64
+        self.clocks.len() as u64
     }
 
     /// Whether to hide a partition's clock from a peer. If the peer saw it, the peer would report that its own copy can be deleted.
     pub(crate) fn is_withheld(&self, cluster: &Cluster, peer: NodeId, partition: PartitionId) -> bool {
         let gives_back = |topology: &Topology| topology.gives_back() && topology.gains(peer, partition);
-        self.0.contains_key(&partition) && cluster.topology().is_some_and(gives_back)
+        self.clocks.contains_key(&partition) && cluster.topology().is_some_and(gives_back)
     }
 
-    /// The scrub has checked the partitions from `first` up to, but not including, `until`.
-    pub(crate) fn note_checked(&mut self, first: PartitionId, until: Option<PartitionId>) {
-        let is_checked = |partition: PartitionId| first <= partition && until.is_none_or(|until| partition < until);
-        self.0.retain(|partition, _| !is_checked(*partition));
+    /// The scrub has checked everything from [`Store::next_unchecked`] up to, but not including, `next`.
+    pub(crate) fn note_checked(&mut self, next: Option<(PartitionId, u8)>) {
+        self.at = next;
+        self.clocks
+            .retain(|partition, _| next.is_some_and(|(until, _)| until <= *partition));
     }
 }
 
@@ -44,21 +52,24 @@ impl Store {
         let may_be_last = |partition| topology.may_keep_last_copies(cluster.me(), partition);
         let partitions = cluster.partitions_where(may_be_last).into_iter();
         let clocks = partitions.map(|partition| (partition, self.replica.clock(partition).clone()));
-        self.unchecked_copies = UncheckedCopies(clocks.filter(|(_, clock)| !clock.is_empty()).collect());
-        if !self.unchecked_copies.0.is_empty() {
+        self.unchecked_copies.clocks = clocks.filter(|(_, clock)| !clock.is_empty()).collect();
+        if !self.unchecked_copies.clocks.is_empty() {
             self.replica.restart_sub_range();
         }
     }
 
-    /// The partition to check next. Those before it have turned out not to need the check.
-    pub(crate) fn next_unchecked(&mut self, cluster: &Cluster) -> Option<PartitionId> {
-        loop {
-            let (partition, clock) = self.unchecked_copies.0.first_key_value()?;
-            if self.keeps_last_copies(cluster, *partition, clock) {
-                return Some(*partition);
+    /// The sub-range to check next. The partitions before it have turned out not to need the check.
+    pub(crate) fn next_unchecked(&mut self, cluster: &Cluster) -> Option<(PartitionId, u8)> {
+        while let Some((&partition, clock)) = self.unchecked_copies.clocks.first_key_value() {
+            if self.keeps_last_copies(cluster, partition, clock) {
+                let begun = self.unchecked_copies.at.filter(|(at, _)| *at == partition);
+                return begun.or(Some((partition, 0)));
             }
-            self.unchecked_copies.0.pop_first();
+            self.unchecked_copies.clocks.pop_first();
         }
+        // That also ends the check of the files.
+        self.unchecked_copies = UncheckedCopies::default();
+        None
     }
 
     /// Whether an owner that leaves may have some of these writes, while no other one that stays is known to.

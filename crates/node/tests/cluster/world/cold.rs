@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, EngineSize, Space, Stored, Visit};
-use annulus_storage::{Engine, EngineError, Fetch, Fetched, Syncer};
+use annulus_storage::{Engine, EngineError, Fetch, Fetched, FileCheck, Syncer};
 
 /// The records that are only on the disk.
 pub(super) type Cold = Arc<Mutex<BTreeSet<(Space, Vec<u8>)>>>;
@@ -55,6 +55,10 @@ impl Engine for ColdEngine {
             .filter_map(|(of, key)| (*of == space).then_some(key))
             .filter(|key| *from <= key[..] && until.is_none_or(|until| key[..] < *until));
         inside.filter_map(|key| self.fetch(space, key)).collect()
+    }
+
+    fn check_files(&self) -> FileCheck {
+        self.records.check_files()
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), EngineError> {
