@@ -345,8 +345,9 @@ impl<'a> Server<'a> {
     async fn reopen(&self, pause: &mut Duration, stopping: watch::Receiver<bool>) -> (Instant, Ended) {
         loop {
             tokio::select! {
-                () = self.wait_for_disk(*pause) => {}
+                biased;
                 () = raised(stopping.clone()) => return (Instant::now(), Ended::Stopped),
+                () = self.wait_for_disk(*pause) => {}
             }
             *pause = (*pause * 2).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
             let began = Instant::now();

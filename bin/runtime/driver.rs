@@ -71,9 +71,9 @@ impl NodeView for NodeCell {
 /// Why an incarnation ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ended {
-    /// It was told to stop, and every applied write is durable.
+    /// It was told to stop, and every write is durable.
     Stopped,
-    /// The same, but the node has asked for it, and must be opened again.
+    /// The node asked to be reopened, and every write is durable.
     Reopening,
     /// The disk failed. The node has to open its data directory again.
     DiskFailed(String),
@@ -107,7 +107,7 @@ pub(crate) struct Driver<'a> {
 }
 
 impl Driver<'_> {
-    /// Runs rounds until the disk fails, or until `stop` returns a reason and every applied write is durable.
+    /// Runs rounds until the disk fails, or until `stop` returns a reason and every write is durable.
     pub(crate) async fn run(mut self, stop: impl Future<Output = Ended>) -> Ended {
         let mut stop = std::pin::pin!(stop);
         let mut stopping = None;
@@ -129,7 +129,7 @@ impl Driver<'_> {
                 Ok(ended_at) => ended_at,
                 Err(ended) => return ended,
             };
-            if let Some(ended) = stopping.take_if(|_| self.requested == self.synced) {
+            if let Some(ended) = stopping.take_if(|_| self.is_all_durable()) {
                 return ended;
             }
             let is_overdue = self.set(timer.as_mut()) <= ended_at;
@@ -196,6 +196,10 @@ impl Driver<'_> {
             timer.reset(wake_at);
         }
         deadline
+    }
+
+    fn is_all_durable(&self) -> bool {
+        self.requested == self.synced && !self.cell.node.borrow().has_acknowledged_staged()
     }
 
     /// Processes all inputs, commits their writes to the engine, and executes the effects. Returns when it has ended.

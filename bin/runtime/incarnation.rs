@@ -61,6 +61,16 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time between two looks at the requests in progress.
 const LEAVE_INTERVAL: Duration = Duration::from_millis(2);
 
+const REOPENING: &str = "it is reopening its engine to check the files";
+
+/// Finishes the requests of clients, and refuses new ones. Otherwise the node might never finish syncing.
+async fn drain(clients: &Clients) {
+    clients.refuse(REOPENING);
+    while !clients.are_answered() {
+        tokio::time::sleep(LEAVE_INTERVAL).await;
+    }
+}
+
 /// Finishes the requests that peers have forwarded, and makes the peers use other nodes. So none of their clients notices the stop.
 async fn leave(cell: &NodeCell, acceptor: &Acceptor, inbox: &Inbox, connections: &Connections) {
     cell.node.borrow_mut().leave();
@@ -169,6 +179,10 @@ impl Incarnation<'_> {
                     () = stop => Ended::Stopped,
                     () = reopening.notified() => Ended::Reopening,
                 };
+                if ended == Ended::Reopening {
+                    // Before a stop, the HTTP server has done that.
+                    let _ = tokio::time::timeout(LEAVE_TIMEOUT, drain(&self.clients)).await;
+                }
                 let (cell, inbox, connections) = leaving;
                 // Whatever takes longer fails over to another node.
                 let _ = tokio::time::timeout(LEAVE_TIMEOUT, leave(&cell, &acceptor, &inbox, &connections)).await;
@@ -178,7 +192,7 @@ impl Incarnation<'_> {
             .await;
         let reason = match &ended {
             Ended::Stopped => "the node is stopping",
-            Ended::Reopening => "it is reopening its engine to check the files",
+            Ended::Reopening => REOPENING,
             Ended::DiskFailed(reason) | Ended::Damaged(reason) | Ended::Refused(reason) => reason,
         };
         self.clients.close(reason);

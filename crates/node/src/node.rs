@@ -358,6 +358,11 @@ impl Node {
         self.data.requests.tasks.any_for_peers() || self.data.requests.groups.is_needed(&self.cluster)
     }
 
+    /// Whether writes that were acknowledged from memory still wait for their batch. A stop would lose them.
+    pub fn has_acknowledged_staged(&self) -> bool {
+        self.store.has_acknowledged_staged()
+    }
+
     /// Whether messages of peers wait for the disk.
     pub fn has_waiting_messages(&self) -> bool {
         self.lanes.has_messages()

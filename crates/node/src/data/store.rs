@@ -199,6 +199,10 @@ impl Store {
         self.engine_damaged
     }
 
+    pub(crate) fn has_acknowledged_staged(&self) -> bool {
+        self.durable.has_unawaited() && self.replica.staged_bytes() > 0
+    }
+
     pub(crate) fn has_leftovers(&self) -> bool {
         self.has_leftovers
     }

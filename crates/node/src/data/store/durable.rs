@@ -92,6 +92,10 @@ impl Durable {
         self.has_unawaited = true;
     }
 
+    pub(super) fn has_unawaited(&self) -> bool {
+        self.has_unawaited
+    }
+
     /// Whether the next batch has a vote, an entry or a topology. Others rely on these, so they must notice if the disk loses them.
     pub(super) fn has_staged_votes(&self) -> bool {
         let mut staged = self.staged.iter();
