@@ -3,13 +3,14 @@
 mod warnings;
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use annulus_client::{
     Bucket as Declaration, BucketPatch, Buckets, Client, Conflicts, Consistency, Durability, Error, Patch, Quorum,
     RingChange, Survives,
 };
 
-use self::warnings::warn_of_settings;
+use self::warnings::{warn_of_deletion, warn_of_settings};
 use super::{failure::Failure, output, ring_change, table::Table, target::Target};
 
 // Not a doc comment: clap would show it instead of the command's description.
@@ -172,12 +173,14 @@ impl Bucket {
             Self::Set(set) => set.run().await,
             Self::Copy(copy) => copy.run().await,
             Self::Delete { name, target } => {
-                let deleted = target.client()?.delete_bucket(&name).await;
+                let client = target.client()?;
+                let deleted = client.delete_bucket(&name).await;
                 deleted.map_err(|error| match error.status() {
                     Some(503) => Failure::from(error)
                         .advise("Deleting a bucket needs all nodes. `annulus status` shows which are down."),
                     _ => error.into(),
                 })?;
+                warn_of_deletion(&client, &name).await;
                 if target.json {
                     Ok(())
                 } else {
@@ -245,16 +248,15 @@ impl Declare {
         let before = declaration_of(&client, &self.name).await.ok().flatten();
         let mut declared = client.put_bucket(&self.name, &bucket).await?;
         declared.name = self.name;
-        let (mut changed, reset) = before
-            .map(|before| resets(&before, &bucket, &declared))
-            .unwrap_or_default();
-        if !reset.is_empty() {
+        let resets = before.map_or_else(Vec::new, |before| resets(&before, &bucket, &declared));
+        if !resets.is_empty() {
+            let resets: Vec<String> = resets.iter().map(Reset::to_string).collect();
             eprintln!(
                 "warning: the declaration has reset what it does not name: {}; `annulus bucket set` changes only what it names",
-                reset.join(", ")
+                resets.join(", ")
             );
         }
-        changed.extend(named_in(&bucket));
+        let changed: Vec<&str> = resets.iter().map(|reset| reset.name).chain(named_in(&bucket)).collect();
         warn_of_settings(&client, &declared, &changed).await;
         show_declared(&client, declared, self.wait, &self.target).await
     }
@@ -295,28 +297,31 @@ fn named_in(asked: &Declaration) -> impl Iterator<Item = &'static str> + use<> {
     named.map(|(name, _)| name)
 }
 
-/// The settings that have changed although the declaration `asked` has left them out: their names, and their old and new values in words.
-fn resets(before: &Declaration, asked: &Declaration, after: &Declaration) -> (Vec<&'static str>, Vec<String>) {
+/// A setting that has changed although a declaration has left it out.
+struct Reset {
+    name: &'static str,
+    old: String,
+    new: String,
+}
+
+impl fmt::Display for Reset {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let unset = if self.name == "consistency" { "eventual" } else { "none" };
+        let [old, new] = [&self.old, &self.new].map(|value| if value.is_empty() { unset } else { value });
+        write!(f, "{} from {old} to {new}", self.name)
+    }
+}
+
+fn resets(before: &Declaration, asked: &Declaration, after: &Declaration) -> Vec<Reset> {
     // With regions, `n` is only their sum.
-    let is_chosen = |name: &str| name != "n" || asked.regions.is_none();
+    let is_named = |name| named_in(asked).any(|named| named == name) || (name == "n" && asked.regions.is_some());
     // Settings that only one kind of bucket has are not reset when the kind changes.
-    let is_lost = |name: &str| is_strong(Some(before)) == is_strong(Some(after)) || !EVENTUAL_SETTINGS.contains(&name);
-    let or_none = |name, value: String| match name {
-        _ if !value.is_empty() => value,
-        "consistency" => "eventual".to_owned(),
-        _ => "none".to_owned(),
-    };
-    let all = settings(before).into_iter().zip(settings(asked)).zip(settings(after));
-    let reset = all.filter(|(((name, old), (_, asked)), (_, new))| {
-        asked.is_empty() && old != new && is_chosen(name) && is_lost(name)
-    });
-    let reset = reset.map(|(((name, old), _), (_, new))| {
-        (
-            name,
-            format!("{name} from {} to {}", or_none(name, old), or_none(name, new)),
-        )
-    });
-    reset.collect()
+    let is_lost = |name| is_strong(Some(before)) == is_strong(Some(after)) || !EVENTUAL_SETTINGS.contains(&name);
+    let pairs = settings(before).into_iter().zip(settings(after));
+    pairs
+        .map(|((name, old), (_, new))| Reset { name, old, new })
+        .filter(|reset| reset.old != reset.new && !is_named(reset.name) && is_lost(reset.name))
+        .collect()
 }
 
 impl Set {

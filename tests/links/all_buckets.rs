@@ -56,6 +56,12 @@ fn a_standby_gets_present_and_later_buckets_and_is_switched_to() {
     eventually("the new ttl", || standby.declaration("carts")["ttl"] == "48h");
     let warned = standby.command("bucket set carts --ttl 48h");
     assert!(warned.contains("link dr will undo a change of ttl"), "{warned}");
+    source.command("bucket declare empty --ttl 1h");
+    let is_declared = || standby.get(0, "/v1/buckets/empty").status == 200;
+    eventually("the empty bucket", is_declared);
+    let warned = standby.command("bucket delete empty");
+    assert!(warned.contains("link dr declares empty again"), "{warned}");
+    eventually("the empty bucket again", is_declared);
 
     source.write("last/k", "v");
     assert!(standby.command("link switch dr").contains("this cluster takes writes"));

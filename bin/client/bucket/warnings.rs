@@ -23,6 +23,20 @@ pub(super) async fn warn_of_settings(client: &Client, declared: &Declaration, ch
     }
 }
 
+pub(super) async fn warn_of_deletion(client: &Client, bucket: &str) {
+    if let Ok(Some(link)) = tokio::time::timeout(PATIENCE, standby_link(client)).await {
+        eprintln!(
+            "warning: this cluster is a standby: link {link} declares {bucket} again if its source has declared it; delete it at the source"
+        );
+    }
+}
+
+/// The name of the link that makes the whole cluster a standby.
+async fn standby_link(client: &Client) -> Option<String> {
+    let mut links = client.links().await.ok()?.into_iter();
+    Some(links.find(|link| link.standby && link.bucket == ALL_BUCKETS)?.name)
+}
+
 async fn machine_warnings(client: &Client, declared: &Declaration, changed: &[&str]) -> Option<Vec<String>> {
     changed.iter().find(|name| ["n", "regions"].contains(name))?;
     let (cluster, ring) = tokio::try_join!(client.cluster(), client.ring()).ok()?;
@@ -59,11 +73,9 @@ async fn standby_warning(client: &Client, changed: &[&str]) -> Option<String> {
         .filter(|name| !OWN_SETTINGS.contains(name))
         .collect();
     copied.first()?;
-    let mut links = client.links().await.ok()?.into_iter();
-    let link = links.find(|link| link.standby && link.bucket == ALL_BUCKETS)?;
+    let link = standby_link(client).await?;
     Some(format!(
-        "this cluster is a standby: link {} will undo a change of {}, or fail until its source has it too; make the change at the source",
-        link.name,
+        "this cluster is a standby: link {link} will undo a change of {}, or fail until its source has it too; make the change at the source",
         copied.join(", ")
     ))
 }
