@@ -300,7 +300,7 @@ impl Engine for Disk {
 
     fn check_files(&self) -> FileCheck {
         let state = self.state();
-        FileCheck::with(match state.check_read() {
+        FileCheck::finished(match state.check_read() {
             Err(error) => Finding::Failed(error),
             Ok(()) if state.needs_reopening => Finding::NeedsReopening,
             Ok(()) => Finding::Whole,

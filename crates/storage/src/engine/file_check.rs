@@ -33,7 +33,7 @@ pub(super) struct Abandoned(Arc<AtomicBool>);
 
 impl Abandoned {
     /// Call this between two reads.
-    pub(super) fn check(&self) -> Result<(), EngineError> {
+    pub(super) fn stop_if_set(&self) -> Result<(), EngineError> {
         if self.0.load(Ordering::Relaxed) {
             Err(EngineError::stopped())
         } else {
@@ -44,7 +44,7 @@ impl Abandoned {
 
 impl FileCheck {
     /// A check that needs no thread.
-    pub fn with(finding: Finding) -> FileCheck {
+    pub fn finished(finding: Finding) -> FileCheck {
         FileCheck {
             finding,
             thread: None,
@@ -54,7 +54,7 @@ impl FileCheck {
 
     /// Runs `read` on a new thread. It must hold no lock of the engine, because it may outlive the engine.
     pub(super) fn spawn(read: impl FnOnce(&Abandoned) -> Result<(), EngineError> + Send + 'static) -> FileCheck {
-        let mut check = FileCheck::with(Finding::Pending);
+        let mut check = FileCheck::finished(Finding::Pending);
         let abandoned = check.abandoned.clone();
         let thread = std::thread::Builder::new().name("annulus-check".to_owned());
         match thread.spawn(move || read(&abandoned)) {

@@ -129,7 +129,7 @@ pub struct FjallEngine {
     shared: Arc<Shared>,
     options: FjallOptions,
     room_checked_at: u64,
-    own_keyspace: Vec<files::Sealed>,
+    own_keyspace: Vec<files::ImmutableFile>,
     memtables: Memtables,
     times: ReadTimes,
     scan_times: ReadTimes,
@@ -355,7 +355,7 @@ impl Engine for FjallEngine {
     fn check_files(&self) -> FileCheck {
         match self.files() {
             Ok(files) => FileCheck::spawn(|abandoned| files.check(abandoned)),
-            Err(error) => FileCheck::with(Finding::Failed(error)),
+            Err(error) => FileCheck::finished(Finding::Failed(error)),
         }
     }
 

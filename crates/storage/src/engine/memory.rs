@@ -161,7 +161,7 @@ impl Engine for MemoryEngine {
     }
 
     fn check_files(&self) -> FileCheck {
-        FileCheck::with(self.state().finding.clone().unwrap_or(Finding::Whole))
+        FileCheck::finished(self.state().finding.clone().unwrap_or(Finding::Whole))
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), EngineError> {

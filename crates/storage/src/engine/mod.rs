@@ -269,7 +269,7 @@ pub trait Engine: Send {
 
     /// Begins to check that the engine would open again with all batches so far. The default is for engines without files.
     fn check_files(&self) -> FileCheck {
-        FileCheck::with(Finding::Whole)
+        FileCheck::finished(Finding::Whole)
     }
 
     /// Applies a batch atomically. Reads see it at once; it is durable after a sync that begins later.

@@ -307,7 +307,7 @@ impl Engine for SledEngine {
     }
 
     fn check_files(&self) -> FileCheck {
-        FileCheck::with(Finding::NeedsReopening)
+        FileCheck::finished(Finding::NeedsReopening)
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), EngineError> {

@@ -49,7 +49,7 @@ impl<E: Engine> Replica<E> {
     }
 
     /// Commits a batch soon, even without changes, if the disk has room. An engine replaces damaged files only as part of a batch.
-    pub fn let_engine_mend(&mut self) {
+    pub fn request_batch(&mut self) {
         self.checkpoint_wanted |= self.room().is_ok();
     }
 

@@ -10,7 +10,7 @@ use crate::data::Context;
 use crate::data::replication::pace::Pace;
 use crate::data::store::Store;
 use crate::data::store::fetches::{LOOK_FOR_FETCHES, Readahead, Stage};
-use crate::data::store::files::LOOK_AT_FILES;
+use crate::data::store::files::POLL_INTERVAL;
 
 /// Progress of the check of all stored data.
 #[derive(Debug)]
@@ -143,8 +143,8 @@ impl LastCopyCheck {
         let Some(from) = cx.store.next_unchecked(cx.cluster) else {
             return;
         };
-        if !cx.store.check_files(cx.cluster, cx.outbox) {
-            return self.pace.rest(now, LOOK_AT_FILES);
+        if !cx.store.advance_file_check(cx.cluster, cx.outbox) {
+            return self.pace.rest(now, POLL_INTERVAL);
         }
         let pause = match step(cx, &mut self.readahead, Some(from)) {
             Ok(step) if !step.is_mended => {

@@ -11,24 +11,24 @@ use crate::data::store::Store;
 use crate::io::Severity;
 use crate::outbox::Outbox;
 
-/// How often a check that cannot go on is looked at.
-pub(crate) const LOOK_AT_FILES: Duration = Duration::from_millis(20);
+/// Time between two polls of a check.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The shortest pause after a check has failed.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
-/// A pause is this many times as long as the check that has failed.
+/// After a failed check, the node pauses for this many times its duration.
 const REST: u32 = 10;
 
-/// By then, the clocks of other owners usually show that this node keeps no last copies.
+/// The node waits this long before it reopens its engine. The clocks of other owners often show by then that it need not.
 const REOPEN_AFTER: Duration = Duration::from_secs(5);
-/// A node reopens its engine only in the first third of its turn. So the next member has noticed that when its own turn begins.
+/// Each member has a turn of this length. It may reopen only in the first third, so that the next member sees that it is down.
 const TURN_MILLIS: u64 = 3000;
-/// A member that is down for longer is not reopening its engine, and others stop waiting for it.
-const LONGEST_REOPENING: Duration = Duration::from_secs(300);
+/// After waiting this long, a node reopens even if another member is down.
+const LONGEST_WAIT: Duration = Duration::from_secs(300);
 
 /// The progress of the check in the present stage.
 #[derive(Debug, Default)]
-pub(super) enum Files {
+pub(super) enum FileCheckState {
     #[default]
     Unchecked,
     Checking {
@@ -38,42 +38,47 @@ pub(super) enum Files {
     Failed {
         retry_at: Instant,
     },
-    /// The process must open the engine again.
-    Reopening,
+    WantsReopening,
     Whole,
 }
 
 impl Store {
     /// Continues the check, and returns whether it has passed.
-    pub(crate) fn check_files(&mut self, cluster: &Cluster, outbox: &mut Outbox) -> bool {
-        let begin = || Files::Checking {
+    pub(crate) fn advance_file_check(&mut self, cluster: &Cluster, outbox: &mut Outbox) -> bool {
+        let begin = || FileCheckState::Checking {
             check: self.replica.check_files(),
             since: cluster.now(),
         };
         let files = match std::mem::take(&mut self.unchecked_copies.files) {
-            Files::Unchecked => begin(),
-            Files::Failed { retry_at } if retry_at <= cluster.now() => begin(),
+            FileCheckState::Unchecked => begin(),
+            FileCheckState::Failed { retry_at } if retry_at <= cluster.now() => begin(),
             files => files,
         };
         self.unchecked_copies.files = match files {
-            Files::Checking { check, since } => self.poll_files(cluster, outbox, check, since),
+            FileCheckState::Checking { check, since } => self.poll_files(cluster, outbox, check, since),
             files => files,
         };
-        matches!(self.unchecked_copies.files, Files::Whole)
+        matches!(self.unchecked_copies.files, FileCheckState::Whole)
     }
 
-    fn poll_files(&mut self, cluster: &Cluster, outbox: &mut Outbox, mut check: FileCheck, since: Instant) -> Files {
+    fn poll_files(
+        &mut self,
+        cluster: &Cluster,
+        outbox: &mut Outbox,
+        mut check: FileCheck,
+        since: Instant,
+    ) -> FileCheckState {
         let took = cluster.now().saturating_duration_since(since);
         match check.poll() {
-            Finding::Whole => Files::Whole,
-            Finding::NeedsReopening if self.opened_in == cluster.epoch() => Files::Whole,
+            Finding::Whole => FileCheckState::Whole,
+            Finding::NeedsReopening if self.opened_in == cluster.epoch() => FileCheckState::Whole,
             Finding::NeedsReopening if may_reopen(cluster, took) => {
                 let text = "This node keeps the only copy of some writes after the change of the ring. It closes its engine and opens it \
                             again now, because this engine cannot check its files otherwise.";
                 outbox.log(Severity::Info, text.to_owned());
-                Files::Reopening
+                FileCheckState::WantsReopening
             }
-            Finding::NeedsReopening | Finding::Pending => Files::Checking { check, since },
+            Finding::NeedsReopening | Finding::Pending => FileCheckState::Checking { check, since },
             Finding::Failed(error) => {
                 let text = format!(
                     "The change of the ring waits, because this node would keep the only copy of some writes, and {error}. The other \
@@ -81,15 +86,15 @@ impl Store {
                      repeats, see \"Damaged files hold up a change\" in the runbook."
                 );
                 outbox.warn_once("files", text);
-                self.replica.let_engine_mend();
+                self.replica.request_batch();
                 let retry_at = cluster.now() + RETRY_AFTER.max(took * REST);
-                Files::Failed { retry_at }
+                FileCheckState::Failed { retry_at }
             }
         }
     }
 
     pub(crate) fn wants_reopening(&self) -> bool {
-        matches!(self.unchecked_copies.files, Files::Reopening)
+        matches!(self.unchecked_copies.files, FileCheckState::WantsReopening)
     }
 }
 
@@ -103,5 +108,5 @@ fn may_reopen(cluster: &Cluster, waited: Duration) -> bool {
     waited >= REOPEN_AFTER
         && in_turn.is_none_or(|member| *member == cluster.me())
         && into_turn < TURN_MILLIS / 3
-        && (are_all_up || waited >= LONGEST_REOPENING)
+        && (are_all_up || waited >= LONGEST_WAIT)
 }

@@ -11,7 +11,7 @@ use annulus_ring::{NodeId, PartitionId, Topology};
 
 use crate::cluster::Cluster;
 use crate::data::store::Store;
-use crate::data::store::files::Files;
+use crate::data::store::files::FileCheckState;
 
 /// What may still need the check in the present stage.
 #[derive(Debug, Default)]
@@ -20,7 +20,7 @@ pub(crate) struct UncheckedCopies {
     clocks: BTreeMap<PartitionId, CausalContext>,
     /// The sub-range in which the last step has ended.
     at: Option<(PartitionId, u8)>,
-    pub(super) files: Files,
+    pub(super) files: FileCheckState,
 }
 
 impl UncheckedCopies {
@@ -67,7 +67,7 @@ impl Store {
             }
             self.unchecked_copies.clocks.pop_first();
         }
-        // That also ends the check of the files.
+        // No partition is left. Dropping the state also cancels the check of the files.
         self.unchecked_copies = UncheckedCopies::default();
         None
     }

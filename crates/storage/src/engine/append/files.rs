@@ -5,6 +5,7 @@
 use std::fs::File;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::log::{corrupt, reading};
@@ -21,8 +22,8 @@ const WINDOW_BYTES: usize = 1 << 20;
 pub(super) struct LogFiles {
     pub(super) segments: Vec<Option<Segment>>,
     pub(super) salt: u64,
-    /// The part that a restart reads.
-    pub(super) since: Position,
+    /// Where a restart begins to read. While this exists, no later segment is used again.
+    pub(super) since: Arc<Position>,
     pub(super) end: Position,
 }
 
@@ -30,13 +31,13 @@ impl AppendEngine {
     pub(super) fn begin_file_check(&self) -> FileCheck {
         let database = match self.small.database().files() {
             Ok(files) => files,
-            Err(error) => return FileCheck::with(Finding::Failed(error)),
+            Err(error) => return FileCheck::finished(Finding::Failed(error)),
         };
         let (directory, log, needs_snapshot) = (self.path.clone(), self.log.files(), self.needs_snapshot.clone());
         FileCheck::spawn(move |abandoned| {
             log.check_headers(&directory)?;
             let replayed = snapshot::check(&directory).and_then(|()| log.check_batches(abandoned));
-            // A new snapshot replaces both, and memory has all that it needs.
+            // A new snapshot makes the old one and this part of the log unnecessary. It is written from memory.
             needs_snapshot.fetch_or(replayed.as_ref().is_err_and(EngineError::is_damage), Ordering::Relaxed);
             replayed.and_then(|()| database.check(abandoned))
         })
@@ -53,7 +54,7 @@ impl LogFiles {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => None,
                 opened => opened.and_then(|file| Header::read(&file)).map_err(reading)?,
             };
-            // Its number is greater if it has been emptied and used again.
+            // A reused segment has a greater number, which is not damage.
             if is_needed && header.is_none_or(|header| header.number < segment.number) {
                 return Err(EngineError::Corrupt {
                     detail: format!("{} is missing or empty", path.display()),
@@ -64,8 +65,8 @@ impl LogFiles {
     }
 
     /// Follows the chain of checksums from batch to batch.
-    fn check_batches(&self, abandoned: &Abandoned) -> Result<(), EngineError> {
-        let mut at = self.since;
+    fn check_batches(self, abandoned: &Abandoned) -> Result<(), EngineError> {
+        let mut at = *self.since;
         loop {
             let segment = self
                 .numbered(at.segment)
@@ -74,7 +75,7 @@ impl LogFiles {
             while at != self.end
                 && let Some((records, chain)) = window.batch(at.offset, seed, Some(at.chain)).map_err(reading)?
             {
-                abandoned.check()?;
+                abandoned.stop_if_set()?;
                 at = at.after_batch(records.len(), chain);
             }
             if at == self.end {

@@ -5,12 +5,13 @@
 //!
 //! A segment without live records is used again. Then its blocks exist already, and a sync need not write the file system's journal.
 
+use std::cell::RefCell;
 use std::fs::{self, File};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
@@ -59,6 +60,8 @@ pub(super) struct Log {
     pending: Vec<u8>,
     /// Batches since this position are read after a restart, so their segments must stay.
     pinned: Position,
+    /// The same for the latest check of the files, while it reads the log.
+    checked: RefCell<Weak<Position>>,
     /// A segment that is being created, so that no batch has to wait for it.
     creating: Option<Creating>,
     /// A segment whose file is being deleted, and its slot.
@@ -131,6 +134,7 @@ impl Log {
             end: from,
             pending: vec![0; BATCH_HEADER],
             pinned: from,
+            checked: RefCell::default(),
             creating: None,
             deleting: None,
             shared: Arc::default(),
@@ -277,10 +281,12 @@ impl Log {
     }
 
     pub(super) fn files(&self) -> LogFiles {
+        let since = Arc::new(self.pinned);
+        self.checked.replace(Arc::downgrade(&since));
         LogFiles {
             segments: self.segments.clone(),
             salt: self.salt,
-            since: self.pinned,
+            since,
             end: self.end,
         }
     }
@@ -383,8 +389,9 @@ impl Log {
     fn empty(&self) -> impl Iterator<Item = (usize, &Segment)> {
         let slots = self.segments.iter().enumerate();
         let others = slots.filter_map(|(slot, segment)| Some((slot, segment.as_ref()?)));
-        others.filter(|(slot, segment)| {
-            *slot != self.current && segment.records == 0 && segment.number < self.pinned.segment
+        let needed = self.checked.borrow().upgrade().map_or(self.pinned, |since| *since);
+        others.filter(move |(slot, segment)| {
+            *slot != self.current && segment.records == 0 && segment.number < needed.segment
         })
     }
 

@@ -150,6 +150,23 @@ fn append_replaces_a_damaged_snapshot_and_skips_a_damaged_log() {
     }
 }
 
+#[test]
+fn fjall_finds_a_wrong_batch_number_and_a_lost_sealed_journal() {
+    let place = tempfile::tempdir().unwrap();
+    let mut engine = open_fjall(&place.path().join("engine")).unwrap();
+    let (first, away) = (place.path().join("engine/0.jnl"), place.path().join("away"));
+    let fails = |engine: &FjallEngine| matches!(engine.check_files().wait(), Finding::Failed(_));
+    write(&mut engine, 0..2);
+    overwrite(&first, 7, &[1]);
+    assert!(fails(&engine));
+    overwrite(&first, 7, &[0]);
+    // As a sealed journal, it would be longer.
+    File::create(place.path().join("engine/1.jnl")).unwrap();
+    assert!(fails(&engine));
+    fs::rename(&first, away).unwrap();
+    assert!(fails(&engine));
+}
+
 /// More than fjall's first journal holds, so that it begins another one and deletes the first.
 #[test]
 fn writes_during_the_check_are_no_damage() {

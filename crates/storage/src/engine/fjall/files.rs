@@ -11,7 +11,7 @@ use fjall::{AbstractTree, Keyspace};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::FjallEngine;
-use super::journal::{self, Numbers};
+use super::journal::{self, BatchNumbers};
 use crate::engine::file_check::Abandoned;
 use crate::engine::{EngineError, Space};
 
@@ -24,7 +24,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 /// A file that never changes, but may be deleted.
 #[derive(Clone, Debug)]
-pub(super) struct Sealed {
+pub(super) struct ImmutableFile {
     path: PathBuf,
     checksum: u128,
 }
@@ -34,8 +34,8 @@ pub(super) struct Sealed {
 pub(in crate::engine) struct Files {
     directory: PathBuf,
     journals: Vec<(PathBuf, File)>,
-    numbers: Numbers,
-    sealed: Vec<Sealed>,
+    numbers: BatchNumbers,
+    immutable: Vec<ImmutableFile>,
 }
 
 impl FjallEngine {
@@ -43,47 +43,52 @@ impl FjallEngine {
     pub(in crate::engine) fn files(&self) -> Result<Files, EngineError> {
         let directory = self.shared.path.clone();
         check_required(&directory)?;
+        let expected = self.database.journal_count();
         let journals = journal::open_all(&directory).map_err(reading)?;
-        // Ask this afterwards, because fjall may delete a journal at any time.
+        if journals.len() < expected.min(self.database.journal_count()) {
+            let detail = format!("a journal in {} is missing", directory.display());
+            return Err(EngineError::Corrupt { detail });
+        }
+        // Read the numbers after opening the journals. fjall deletes a journal only when its batches are in tables.
         let in_memory = |keyspace: &Keyspace| keyspace.tree.get_highest_memtable_seqno();
-        let numbers = Numbers {
-            needed: self.keyspaces.iter().filter_map(in_memory).max(),
+        let numbers = BatchNumbers {
+            last_unflushed: self.keyspaces.iter().filter_map(in_memory).max(),
             next: self.database.seqno(),
         };
-        let mut sealed = self.own_keyspace.clone();
+        let mut immutable = self.own_keyspace.clone();
         // fjall deletes no file of a version that is in use.
         let versions = self
             .keyspaces
             .each_ref()
             .map(|keyspace| keyspace.tree.current_version());
         for version in &versions {
-            sealed.extend(version.iter_tables().map(|table| Sealed {
+            immutable.extend(version.iter_tables().map(|table| ImmutableFile {
                 path: table.path.to_path_buf(),
                 checksum: table.checksum().into_u128(),
             }));
-            sealed.extend(version.blob_files.iter().map(|values| Sealed {
+            immutable.extend(version.blob_files.iter().map(|values| ImmutableFile {
                 path: values.path().to_owned(),
                 checksum: values.checksum().into_u128(),
             }));
         }
-        sealed.iter().try_for_each(|file| check_exists(&file.path))?;
+        immutable.iter().try_for_each(|file| check_exists(&file.path))?;
         Ok(Files {
             directory,
             journals,
             numbers,
-            sealed,
+            immutable,
         })
     }
 }
 
 impl Files {
-    /// Reads all files while the database goes on writing. It has copied what it needed from those that it has deleted since.
+    /// Reads all files while the database keeps writing. Skips deleted files, because a compaction has copied their data.
     pub(in crate::engine) fn check(self, abandoned: &Abandoned) -> Result<(), EngineError> {
-        journal::check(self.journals, self.numbers)?;
+        journal::check(&self.journals, self.numbers)?;
         for number in 0..KEYSPACES {
             check_manifest(&keyspace_path(&self.directory, number), abandoned)?;
         }
-        for Sealed { path, checksum } in self.sealed {
+        for ImmutableFile { path, checksum } in self.immutable {
             if checksum_of(&path, abandoned)?.is_some_and(|found| found != checksum) {
                 return Err(damaged(&path));
             }
@@ -92,12 +97,12 @@ impl Files {
     }
 }
 
-/// The files of fjall's own keyspace, whose tables it does not show. They change only while the database is opened, so call this afterwards.
-pub(super) fn of_own_keyspace(directory: &Path) -> Result<Vec<Sealed>, EngineError> {
+/// The tables of fjall's own keyspace, which its API does not list. Call this after opening; they do not change later.
+pub(super) fn of_own_keyspace(directory: &Path) -> Result<Vec<ImmutableFile>, EngineError> {
     let mut found = Vec::new();
     for entry in fs::read_dir(keyspace_path(directory, 0).join("tables")).map_err(reading)? {
         let path = entry.map_err(reading)?.path();
-        found.extend(checksum_of(&path, &Abandoned::default())?.map(|checksum| Sealed { path, checksum }));
+        found.extend(checksum_of(&path, &Abandoned::default())?.map(|checksum| ImmutableFile { path, checksum }));
     }
     Ok(found)
 }
@@ -113,10 +118,13 @@ fn check_manifest(keyspace: &Path, abandoned: &Abandoned) -> Result<(), EngineEr
     let checksum = rest.first_chunk().ok_or_else(|| damaged(&path))?;
     let manifest = keyspace.join(format!("v{}", u64::from_le_bytes(*number)));
     let is_whole = checksum_of(&manifest, abandoned)? == Some(u128::from_le_bytes(*checksum));
+    // If `current` has changed, fjall may have deleted the old manifest.
     if is_whole || fs::read(&path).map_err(reading)? != current {
         Ok(())
     } else {
-        Err(damaged(&manifest))
+        Err(EngineError::Corrupt {
+            detail: format!("{} does not fit to {}", manifest.display(), path.display()),
+        })
     }
 }
 
@@ -128,7 +136,7 @@ fn checksum_of(path: &Path, abandoned: &Abandoned) -> Result<Option<u128>, Engin
     };
     let (mut hash, mut buffer) = (Xxh3::new(), vec![0; BUFFER_BYTES]);
     loop {
-        abandoned.check()?;
+        abandoned.stop_if_set()?;
         match file.read(&mut buffer) {
             Ok(0) => return Ok(Some(hash.digest128())),
             Ok(length) => hash.update(&buffer[..length]),
@@ -170,7 +178,7 @@ fn check_version(path: &Path) -> Result<(), EngineError> {
 
 fn damaged(path: &Path) -> EngineError {
     EngineError::Corrupt {
-        detail: format!("{} is not what the engine wrote", path.display()),
+        detail: format!("{} has a wrong checksum or header", path.display()),
     }
 }
 

@@ -22,6 +22,9 @@ use super::super::{Batch, EngineError};
 /// synced part.
 pub(super) const UNSYNCED_BYTES: u64 = 8 << 20;
 
+/// fjall seals a journal only when it is longer than this.
+const FULL_BYTES: u64 = 64_000_000;
+
 const BUFFER_BYTES: usize = 256 << 10;
 
 const START: u8 = 1;
@@ -112,32 +115,36 @@ pub(super) fn open_all(directory: &Path) -> io::Result<Vec<(PathBuf, File)>> {
 
 /// The numbers of batches when a [`check`] begins.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Numbers {
+pub(super) struct BatchNumbers {
     /// The last batch that is not in tables yet.
-    pub(super) needed: Option<u64>,
+    pub(super) last_unflushed: Option<u64>,
     /// Later batches have at least this number. They may be half written.
     pub(super) next: u64,
 }
 
 /// Checks the journals of an open database.
-pub(super) fn check(journals: Vec<(PathBuf, File)>, numbers: Numbers) -> Result<(), EngineError> {
+pub(super) fn check(journals: &[(PathBuf, File)], numbers: BatchNumbers) -> Result<(), EngineError> {
     let reading = |error: io::Error| EngineError::from_io("reading the journals", &error);
     // The upper bound keeps garbage from passing for a later batch.
     let is_later = |number: u64| (numbers.next..numbers.next + u64::from(u32::MAX)).contains(&number);
-    let mut found = None;
-    for (path, file) in journals {
-        let (mut input, mut at) = (BufReader::with_capacity(BUFFER_BYTES, &file), 0);
-        while let Some(batch) = read_batch(&mut input).map_err(reading)?
-            && !is_later(batch.number)
-        {
-            (found, at) = (Some(batch.number), at + batch.length);
+    let mut last = None;
+    for (place, (path, file)) in journals.iter().enumerate() {
+        let (mut input, mut at) = (BufReader::with_capacity(BUFFER_BYTES, file), 0);
+        while let Some(batch) = read_batch(&mut input).map_err(reading)? {
+            // No checksum covers the number.
+            if last.replace(batch.number) >= Some(batch.number) {
+                return Err(damaged(path, at));
+            }
+            at += batch.length;
         }
         input.seek(SeekFrom::Start(at)).map_err(reading)?;
-        if !has_only_zeros(&mut input).map_err(reading)? && !number_at(&file, at).is_some_and(is_later) {
-            return Err(damaged(&path, at));
+        let ends_here = has_only_zeros(&mut input).map_err(reading)? || number_at(file, at).is_some_and(is_later);
+        let is_sealed = place + 1 < journals.len();
+        if !ends_here || (is_sealed && at <= FULL_BYTES) {
+            return Err(damaged(path, at));
         }
     }
-    if found < numbers.needed {
+    if last < numbers.last_unflushed {
         let detail = "the journals lack the last batch".to_owned();
         return Err(EngineError::Corrupt { detail });
     }
