@@ -325,16 +325,14 @@ impl<'a> Server<'a> {
         let mut began = Instant::now();
         let mut ended = self.run_incarnation(stopping.clone()).await?;
         loop {
-            match &ended {
+            match ended {
                 Ended::Stopped => return Ok(()),
-                Ended::Refused(reason) => return Err(ServeError::Refused(reason.clone())),
+                Ended::Refused(reason) => return Err(ServeError::Refused(reason)),
                 // Missing files look damaged too.
-                Ended::Damaged(reason) if !self.is_away() => self.set_engine_aside(reason)?,
-                Ended::Damaged(_) | Ended::DiskFailed(_) | Ended::Reopening => {}
+                Ended::Damaged(reason) if !self.is_away() => self.set_engine_aside(&reason)?,
+                Ended::Damaged(_) | Ended::DiskFailed(_) => {}
             }
-            if ended == Ended::Reopening {
-                pause = Duration::ZERO;
-            } else if began.elapsed() >= STEADY {
+            if began.elapsed() >= STEADY {
                 pause = SHORTEST_PAUSE;
             }
             (began, ended) = self.reopen(&mut pause, stopping.clone()).await;
@@ -345,11 +343,10 @@ impl<'a> Server<'a> {
     async fn reopen(&self, pause: &mut Duration, stopping: watch::Receiver<bool>) -> (Instant, Ended) {
         loop {
             tokio::select! {
-                biased;
-                () = raised(stopping.clone()) => return (Instant::now(), Ended::Stopped),
                 () = self.wait_for_disk(*pause) => {}
+                () = raised(stopping.clone()) => return (Instant::now(), Ended::Stopped),
             }
-            *pause = (*pause * 2).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
+            *pause = (*pause * 2).min(LONGEST_PAUSE);
             let began = Instant::now();
             match self.run_incarnation(stopping.clone()).await {
                 Ok(ended) => return (began, ended),

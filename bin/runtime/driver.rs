@@ -14,7 +14,7 @@ use annulus_coordinator::Access;
 use annulus_membership::{Contact, Hello, HelloError};
 use annulus_node::{Effect, Input, MetricsSnapshot, Node, Severity};
 use annulus_storage::directory::{DataDirectory, DirectoryError};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 
 use super::NodeView;
 use super::clock::Clock;
@@ -71,10 +71,8 @@ impl NodeView for NodeCell {
 /// Why an incarnation ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ended {
-    /// It was told to stop, and every write is durable.
+    /// It was told to stop, and every applied write is durable.
     Stopped,
-    /// The node asked to be reopened, and every write is durable.
-    Reopening,
     /// The disk failed. The node has to open its data directory again.
     DiskFailed(String),
     /// The engine's files are damaged. Opening them again would not help.
@@ -96,8 +94,6 @@ pub(crate) struct Driver<'a> {
     pub(crate) directory: &'a RefCell<DataDirectory>,
     pub(crate) counters: &'a Counters,
     pub(crate) meter: Meter,
-    /// Notified while the node wants to be reopened.
-    pub(crate) reopening: &'a Notify,
     /// The accounts and revocations that connections are checked against.
     pub(crate) published: Arc<Access>,
     /// The newest batch for which a sync was requested.
@@ -107,10 +103,10 @@ pub(crate) struct Driver<'a> {
 }
 
 impl Driver<'_> {
-    /// Runs rounds until the disk fails, or until `stop` returns a reason and every write is durable.
-    pub(crate) async fn run(mut self, stop: impl Future<Output = Ended>) -> Ended {
+    /// Runs rounds until the disk fails, or until `stop` returns and every applied write is durable.
+    pub(crate) async fn run(mut self, stop: impl Future<Output = ()>) -> Ended {
         let mut stop = std::pin::pin!(stop);
-        let mut stopping = None;
+        let mut stopping = false;
         let (mut inputs, mut effects) = (Vec::new(), Vec::new());
         let mut disk_checked_at = None;
         let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
@@ -129,8 +125,8 @@ impl Driver<'_> {
                 Ok(ended_at) => ended_at,
                 Err(ended) => return ended,
             };
-            if let Some(ended) = stopping.take_if(|_| self.is_all_durable()) {
-                return ended;
+            if stopping && self.requested == self.synced {
+                return Ended::Stopped;
             }
             let is_overdue = self.set(timer.as_mut()) <= ended_at;
             // An earlier round may have taken the input that caused this wake-up. Then there is nothing to do.
@@ -140,8 +136,8 @@ impl Driver<'_> {
                     // rest need not be polled.
                     biased;
                     report = self.reports.recv() => inputs.push(self.on_report(report)),
-                    ended = stop.as_mut(), if stopping.is_none() => {
-                        stopping = Some(ended);
+                    () = stop.as_mut(), if !stopping => {
+                        stopping = true;
                         break;
                     }
                     () = self.clients.arrived() => {}
@@ -198,10 +194,6 @@ impl Driver<'_> {
         deadline
     }
 
-    fn is_all_durable(&self) -> bool {
-        self.requested == self.synced && !self.cell.node.borrow().has_acknowledged_staged()
-    }
-
     /// Processes all inputs, commits their writes to the engine, and executes the effects. Returns when it has ended.
     fn round(&mut self, inputs: &mut Vec<Input>, effects: &mut Vec<Effect>) -> Result<Instant, Ended> {
         let now = self.cell.clock.now();
@@ -227,9 +219,6 @@ impl Driver<'_> {
                 Ended::DiskFailed(reason.to_owned())
             }
         });
-        if node.wants_reopening() {
-            self.reopening.notify_one();
-        }
         let duplicate = node.replaced_by().map(|duplicate| duplicate.peer.clone());
         drop(node);
         for effect in effects.drain(..) {

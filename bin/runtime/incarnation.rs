@@ -14,7 +14,6 @@ use annulus_storage::directory::{DataDirectory, DirectoryError};
 use annulus_storage::{Engine, EngineError, Replica};
 use rand::TryRng;
 use tokio::net::TcpListener;
-use tokio::sync::Notify;
 
 use super::acceptor::Acceptor;
 use super::clock::Clock;
@@ -61,16 +60,6 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time between two looks at the requests in progress.
 const LEAVE_INTERVAL: Duration = Duration::from_millis(2);
 
-const REOPENING: &str = "it is reopening its engine to check the files";
-
-/// Finishes the requests of clients, and refuses new ones. Otherwise the node might never finish syncing.
-async fn drain(clients: &Clients) {
-    clients.refuse(REOPENING);
-    while !clients.are_answered() {
-        tokio::time::sleep(LEAVE_INTERVAL).await;
-    }
-}
-
 /// Finishes the requests that peers have forwarded, and makes the peers use other nodes. So none of their clients notices the stop.
 async fn leave(cell: &NodeCell, acceptor: &Acceptor, inbox: &Inbox, connections: &Connections) {
     cell.node.borrow_mut().leave();
@@ -102,7 +91,7 @@ pub(crate) struct Incarnation<'a> {
 }
 
 impl Incarnation<'_> {
-    /// Opens the node over `engine` and runs it until `stop`, until it wants to be reopened, or until the disk fails.
+    /// Opens the node over `engine` and runs it until `stop`, or until the disk fails.
     ///
     /// # Errors
     /// [`OpenFailure`] if the node could not be opened.
@@ -153,7 +142,6 @@ impl Incarnation<'_> {
 
         let leaving = (Rc::clone(&cell), Rc::clone(&inbox), Rc::clone(&connections));
         let mut readers = Readers::default();
-        let reopening = Notify::new();
         let driver = Driver {
             cell,
             sources: Sources::new(Rc::clone(&inbox)),
@@ -166,7 +154,6 @@ impl Incarnation<'_> {
             directory: self.directory,
             counters,
             meter: Meter::new(Arc::clone(&self.telemetry)),
-            reopening: &reopening,
             published: Arc::default(),
             requested: 0,
             synced: 0,
@@ -174,25 +161,15 @@ impl Incarnation<'_> {
         // Peers are disconnected first. Their messages would cause new writes, and the node might never finish syncing.
         let ended = driver
             .run(async {
-                let ended = tokio::select! {
-                    biased;
-                    () = stop => Ended::Stopped,
-                    () = reopening.notified() => Ended::Reopening,
-                };
-                if ended == Ended::Reopening {
-                    // Before a stop, the HTTP server has done that.
-                    let _ = tokio::time::timeout(LEAVE_TIMEOUT, drain(&self.clients)).await;
-                }
+                stop.await;
                 let (cell, inbox, connections) = leaving;
                 // Whatever takes longer fails over to another node.
                 let _ = tokio::time::timeout(LEAVE_TIMEOUT, leave(&cell, &acceptor, &inbox, &connections)).await;
                 acceptor.close().await;
-                ended
             })
             .await;
         let reason = match &ended {
             Ended::Stopped => "the node is stopping",
-            Ended::Reopening => REOPENING,
             Ended::DiskFailed(reason) | Ended::Damaged(reason) | Ended::Refused(reason) => reason,
         };
         self.clients.close(reason);

@@ -93,25 +93,13 @@ impl Clients {
         *self.queue.requests() = Ok(Vec::new());
     }
 
-    /// Refuses requests for this reason from now on. Those that the node has taken go on.
-    pub(crate) fn refuse(&self, reason: &str) {
-        let untouched = std::mem::replace(&mut *self.queue.requests(), Err(reason.to_owned()));
-        for (_, waiting) in untouched.into_iter().flatten() {
-            waiting.fail(reason);
-        }
-    }
-
-    /// The same, but requests in progress fail too.
+    /// Refuses requests for this reason from now on. Requests in progress fail.
     pub(crate) fn close(&self, reason: &str) {
-        self.refuse(reason);
-        for waiting in self.waiting.take().into_values() {
+        let untouched = std::mem::replace(&mut *self.queue.requests(), Err(reason.to_owned()));
+        let untouched = untouched.into_iter().flatten().map(|(_, waiting)| waiting);
+        for waiting in self.waiting.take().into_values().chain(untouched) {
             waiting.fail(reason);
         }
-    }
-
-    /// Whether the node has answered all requests that it has taken.
-    pub(crate) fn are_answered(&self) -> bool {
-        self.waiting.borrow().is_empty()
     }
 
     /// Waits until a request has arrived.

@@ -564,7 +564,7 @@ impl World {
         let now = self.now;
         let process = &mut self.processes[node];
         let Some(state) = &process.node else { return };
-        if state.failure().is_some() || state.wants_reopening() {
+        if state.failure().is_some() {
             // As in the real program, a failed disk ends the process. It opens the directory again after a pause.
             let starts = process.starts;
             let pause = self.rng.random_range(10 * MILLISECOND..2000 * MILLISECOND);

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io;
+use std::path::Path;
 
 use bytes::Bytes;
 
@@ -88,6 +89,12 @@ impl EngineError {
                 detail: format!("{engine} panicked while it opened its files"),
             },
             Err(error) => EngineError::from_io("starting the engine's threads", &error),
+        }
+    }
+
+    pub(super) fn missing(path: &Path) -> EngineError {
+        EngineError::Corrupt {
+            detail: format!("{} is missing", path.display()),
         }
     }
 

@@ -15,8 +15,8 @@ pub enum Finding {
     Whole,
     /// A file is damaged or unreadable. The engine stays usable, and a later check may pass because the file has been replaced.
     Failed(EngineError),
-    /// This engine reads its files only when it is opened.
-    NeedsReopening,
+    /// The check needs more free disk space. The text says how much.
+    NoRoom(String),
 }
 
 /// A check of an engine's files, which may run on another thread. Dropping it ends the check.
@@ -52,7 +52,7 @@ impl FileCheck {
         }
     }
 
-    /// Runs `read` on a new thread. It must hold no lock of the engine, because it may outlive the engine.
+    /// Runs `read` on a new thread. It may outlive the engine, so it must end soon after it is abandoned.
     pub(super) fn spawn(read: impl FnOnce(&Abandoned) -> Result<(), EngineError> + Send + 'static) -> FileCheck {
         let mut check = FileCheck::finished(Finding::Pending);
         let abandoned = check.abandoned.clone();

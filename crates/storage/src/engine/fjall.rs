@@ -11,7 +11,7 @@
 //!   XFS, btrfs).
 //! - Journal recovery can drop synced batches, and fails on some torn ones. So `fjall/journal.rs` checks and repairs the journals
 //!   first.
-//! - Opening deletes a keyspace whose manifest is missing, and creates a new database if the version file is missing.
+//! - Opening deletes a keyspace whose manifest is missing, and creates a new database or journal if that is missing.
 //!   `fjall/files.rs` returns an error instead. A database that a crash left incomplete cannot be opened, so it is created
 //!   atomically.
 //! - A commit waits for a slow worker in steps of 100 ms, and forever for a dead one. So [`FjallEngine::apply`] waits first, in
@@ -353,8 +353,8 @@ impl Engine for FjallEngine {
     }
 
     fn check_files(&self) -> FileCheck {
-        match self.files() {
-            Ok(files) => FileCheck::spawn(|abandoned| files.check(abandoned)),
+        match self.prepare_check() {
+            Ok(read) => FileCheck::spawn(read),
             Err(error) => FileCheck::finished(Finding::Failed(error)),
         }
     }

@@ -17,16 +17,19 @@
 //! - If a batch fails halfway because a page cannot be read, dropping the engine would flush half of the batch. So the engine is
 //!   leaked, and the process must be restarted.
 //! - A batch waits for all reads in progress, because these hold a lock while they wait for the disk. So a fetch delays the next write.
-//! - Its cache hides damage to the file, and it has no call that checks the file. Only opening it again shows what a restart would find.
+//! - Its cache hides damage to the file, and it has no call that checks the file. So `sled/check.rs` opens a copy.
 //! - `Mode` has no effect in this version.
 
+mod check;
+
+use std::cell::RefCell;
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::{Bytes, BytesMut};
 use sled::IVec;
@@ -35,7 +38,7 @@ use super::create::create_atomically;
 use super::fetch::{BLOCK_BYTES, Fetch, Fetched, ReadTimes, SLOW_LOOKUP};
 use super::release::wait_for_release;
 use super::{
-    Batch, Engine, EngineError, EngineSize, FileCheck, Finding, MAX_ENGINE_KEY_BYTES, Operation, Space, Stored, Syncer,
+    Batch, Engine, EngineError, EngineSize, FileCheck, MAX_ENGINE_KEY_BYTES, Operation, Space, Stored, Syncer,
     USUAL_BATCH_BYTES, Visit, check_free,
 };
 use crate::directory::sync_directory;
@@ -95,6 +98,8 @@ pub struct SledEngine {
     cut: bool,
     room_checked_at: u64,
     times: ReadTimes,
+    /// Exists while the files are checked.
+    changes: RefCell<Weak<check::Changes>>,
 }
 
 #[derive(Debug)]
@@ -103,6 +108,15 @@ struct Shared {
     applied_bytes: AtomicU64,
     synced_bytes: AtomicU64,
     failed: AtomicBool,
+}
+
+impl Shared {
+    fn check_usable(&self) -> Result<(), EngineError> {
+        if self.failed.load(Ordering::Relaxed) {
+            return Err(EngineError::stopped());
+        }
+        Ok(())
+    }
 }
 
 impl SledEngine {
@@ -118,9 +132,9 @@ impl SledEngine {
             let released = File::open(unfinished.join("db")).and_then(|db| wait_for_release(&db));
             released.and_then(|()| sync_files(unfinished)).map_err(io)
         })?;
-        File::open(path.join("db"))
-            .and_then(|db| wait_for_release(&db))
-            .map_err(io)?;
+        wait_for_release(&open_log(path)?).map_err(io)?;
+        // A crash during a check leaves them.
+        let _ = fs::remove_dir_all(path.join(check::COPIES));
         remove_unfinished_snapshots(path).map_err(io)?;
         check_configuration(path)?;
         let db = open_database(path, options)?;
@@ -148,6 +162,7 @@ impl SledEngine {
             cut,
             room_checked_at: 0,
             times: ReadTimes::of_keys(SLOW_LOOKUP),
+            changes: RefCell::default(),
         })
     }
 
@@ -175,13 +190,6 @@ impl SledEngine {
         } else {
             Ok(())
         }
-    }
-
-    fn check_usable(&self) -> Result<(), EngineError> {
-        if self.shared.failed.load(Ordering::Relaxed) {
-            return Err(EngineError::stopped());
-        }
-        Ok(())
     }
 
     /// Number of pieces of a record; 0 if it is not split.
@@ -307,15 +315,17 @@ impl Engine for SledEngine {
     }
 
     fn check_files(&self) -> FileCheck {
-        FileCheck::finished(Finding::NeedsReopening)
+        self.begin_file_check()
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), EngineError> {
         batch.check()?;
-        self.check_usable()?;
+        self.shared.check_usable()?;
         let bytes = batch.bytes();
         self.check_room(bytes)?;
         self.bound_unsynced()?;
+        let changes = self.changes.get_mut().upgrade();
+        let _applying = changes.as_ref().map(|changes| changes.note(&batch));
         let batch = self.translate(batch)?;
         if let Err(error) = self.db.apply_batch(batch) {
             self.shared.failed.store(true, Ordering::Relaxed);
@@ -327,7 +337,7 @@ impl Engine for SledEngine {
     }
 
     fn room(&self) -> Result<(), EngineError> {
-        self.check_usable()?;
+        self.shared.check_usable()?;
         self.room_for(USUAL_BATCH_BYTES)
     }
 
@@ -456,6 +466,15 @@ fn last_changes(batch: Batch) -> Vec<Operation> {
         operations.retain(|operation| seen.insert((operation.space, operation.key.clone())));
     }
     operations
+}
+
+/// Opens the file `db` for reading. sled would replace a missing one by an empty one.
+fn open_log(directory: &Path) -> Result<File, EngineError> {
+    let path = directory.join("db");
+    File::open(&path).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => EngineError::missing(&path),
+        _ => EngineError::from_io("opening the engine", &error),
+    })
 }
 
 fn open_database(path: &Path, options: SledOptions) -> Result<sled::Db, EngineError> {

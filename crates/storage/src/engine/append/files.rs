@@ -29,8 +29,8 @@ pub(super) struct LogFiles {
 
 impl AppendEngine {
     pub(super) fn begin_file_check(&self) -> FileCheck {
-        let database = match self.small.database().files() {
-            Ok(files) => files,
+        let check_database = match self.small.database().prepare_check() {
+            Ok(check) => check,
             Err(error) => return FileCheck::finished(Finding::Failed(error)),
         };
         let (directory, log, needs_snapshot) = (self.path.clone(), self.log.files(), self.needs_snapshot.clone());
@@ -39,7 +39,7 @@ impl AppendEngine {
             let replayed = snapshot::check(&directory).and_then(|()| log.check_batches(abandoned));
             // A new snapshot makes the old one and this part of the log unnecessary. It is written from memory.
             needs_snapshot.fetch_or(replayed.as_ref().is_err_and(EngineError::is_damage), Ordering::Relaxed);
-            replayed.and_then(|()| database.check(abandoned))
+            replayed.and_then(|()| check_database(abandoned))
         })
     }
 }

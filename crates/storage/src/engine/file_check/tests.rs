@@ -9,6 +9,7 @@ use super::*;
 use crate::engine::append::{AppendEngine, AppendOptions};
 use crate::engine::copy::contents;
 use crate::engine::fjall::{FjallEngine, FjallOptions};
+use crate::engine::sled::{SledEngine, SledOptions};
 use crate::engine::zeros::used_length;
 use crate::engine::{Batch, Engine, Space};
 
@@ -28,6 +29,10 @@ fn open_fjall(path: &Path) -> Result<FjallEngine, EngineError> {
         reserve_bytes: 0,
     };
     FjallEngine::open(path, options)
+}
+
+fn open_sled(path: &Path) -> Result<SledEngine, EngineError> {
+    SledEngine::open(path, SledOptions::default())
 }
 
 fn write(engine: &mut impl Engine, keys: std::ops::Range<u32>) {
@@ -151,36 +156,70 @@ fn append_replaces_a_damaged_snapshot_and_skips_a_damaged_log() {
 }
 
 #[test]
-fn fjall_finds_a_wrong_batch_number_and_a_lost_sealed_journal() {
+fn fjall_finds_batches_that_are_missing_before_later_ones() {
     let place = tempfile::tempdir().unwrap();
-    let mut engine = open_fjall(&place.path().join("engine")).unwrap();
-    let (first, away) = (place.path().join("engine/0.jnl"), place.path().join("away"));
-    let fails = |engine: &FjallEngine| matches!(engine.check_files().wait(), Finding::Failed(_));
+    let directory = place.path().join("engine");
+    let mut engine = open_fjall(&directory).unwrap();
     write(&mut engine, 0..2);
-    overwrite(&first, 7, &[1]);
-    assert!(fails(&engine));
-    overwrite(&first, 7, &[0]);
-    // As a sealed journal, it would be longer.
-    File::create(place.path().join("engine/1.jnl")).unwrap();
-    assert!(fails(&engine));
-    fs::rename(&first, away).unwrap();
-    assert!(fails(&engine));
+    File::create(directory.join("0.jnl")).unwrap();
+    write(&mut engine, 2..4);
+    assert!(matches!(engine.check_files().wait(), Finding::Failed(_)));
 }
 
-/// More than fjall's first journal holds, so that it begins another one and deletes the first.
 #[test]
-fn writes_during_the_check_are_no_damage() {
+fn sled_finds_all_damage_that_a_restart_would_find() {
     let place = tempfile::tempdir().unwrap();
-    let mut engine = open_fjall(&place.path().join("engine")).unwrap();
-    for round in 0..8_u8 {
-        let check = engine.check_files();
-        for key in 0..10 {
+    let directory = place.path().join("engine");
+    write(&mut open_sled(&directory).unwrap(), 0..20);
+    let mut engine = open_sled(&directory).unwrap();
+    write(&mut engine, 20..30);
+    engine.syncer().sync().unwrap();
+    let found = damage_each_file(&engine, &directory, open_sled);
+    for kind in ["db", "snap"] {
+        assert!(found.contains(kind), "{kind} in {found}");
+    }
+    assert_eq!(files(&directory.join("copies")), [] as [PathBuf; 0]);
+}
+
+/// sled opens such a file without an error, and has the latest batches.
+#[test]
+fn sled_finds_damage_in_an_old_segment() {
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path().join("engine");
+    let mut engine = open_sled(&directory).unwrap();
+    write(&mut engine, 0..3000);
+    assert_eq!(engine.check_files().wait(), Finding::Whole);
+    let length = fs::metadata(directory.join("db")).unwrap().len() as usize;
+    for start in (0..length / 2).step_by(4 << 20) {
+        overwrite(&directory.join("db"), start + 1000, b"xxxx");
+    }
+    assert!(matches!(engine.check_files().wait(), Finding::Failed(_)));
+}
+
+/// Writes and deletes so much that fjall deletes its first journal, and the others use segments again.
+fn check_while_writing(mut engine: impl Engine) {
+    let mut written = 0_u32;
+    while written < 800 {
+        let mut check = engine.check_files();
+        while check.poll() == Finding::Pending || written % 100 != 0 {
             let mut batch = Batch::new();
-            batch.put(Space::Object, vec![round, key], vec![key; 1 << 20]);
+            batch.put(
+                Space::Object,
+                vec![written as u8],
+                vec![written as u8; 100_000 + written as usize],
+            );
+            batch.delete(Space::Object, vec![(written + 7) as u8]);
             engine.apply(batch).unwrap();
+            written += 1;
         }
         assert_eq!(check.wait(), Finding::Whole);
     }
-    engine.write_tables(Space::Object);
-    assert_eq!(engine.check_files().wait(), Finding::Whole);
+}
+
+#[test]
+fn writes_during_the_check_are_no_damage() {
+    let place = tempfile::tempdir().unwrap();
+    check_while_writing(open_append(&place.path().join("append")).unwrap());
+    check_while_writing(open_fjall(&place.path().join("fjall")).unwrap());
+    check_while_writing(open_sled(&place.path().join("sled")).unwrap());
 }

@@ -7,11 +7,10 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use fjall::{AbstractTree, Keyspace};
+use fjall::AbstractTree;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::FjallEngine;
-use super::journal::{self, BatchNumbers};
+use super::{FjallEngine, journal};
 use crate::engine::file_check::Abandoned;
 use crate::engine::{EngineError, Space};
 
@@ -29,71 +28,64 @@ pub(super) struct ImmutableFile {
     checksum: u128,
 }
 
-/// The files that a database had at one moment.
-#[derive(Debug)]
-pub(in crate::engine) struct Files {
-    directory: PathBuf,
-    journals: Vec<(PathBuf, File)>,
-    numbers: BatchNumbers,
-    immutable: Vec<ImmutableFile>,
-}
-
 impl FjallEngine {
-    /// Lists the files. Fails if one is missing.
-    pub(in crate::engine) fn files(&self) -> Result<Files, EngineError> {
+    /// Lists the files, and fails if one is missing. Returns a function that reads them, while the database keeps writing.
+    pub(in crate::engine) fn prepare_check(
+        &self,
+    ) -> Result<impl FnOnce(&Abandoned) -> Result<(), EngineError> + use<>, EngineError> {
         let directory = self.shared.path.clone();
         check_required(&directory)?;
-        let expected = self.database.journal_count();
         let journals = journal::open_all(&directory).map_err(reading)?;
-        if journals.len() < expected.min(self.database.journal_count()) {
-            let detail = format!("a journal in {} is missing", directory.display());
-            return Err(EngineError::Corrupt { detail });
-        }
-        // Read the numbers after opening the journals. fjall deletes a journal only when its batches are in tables.
-        let in_memory = |keyspace: &Keyspace| keyspace.tree.get_highest_memtable_seqno();
-        let numbers = BatchNumbers {
-            last_unflushed: self.keyspaces.iter().filter_map(in_memory).max(),
-            next: self.database.seqno(),
-        };
-        let mut immutable = self.own_keyspace.clone();
+        // After opening the journals, because fjall deletes one when its batches are in tables. Sealed memtables are about to be there.
+        let memtables = self
+            .keyspaces
+            .each_ref()
+            .map(|keyspace| keyspace.tree.active_memtable());
+        let (next, immutable) = (self.database.seqno(), self.immutable_files()?);
+        Ok(move |abandoned: &Abandoned| {
+            let stored = journal::check(&journals, next)?;
+            let is_lost = |number: u64| number < next && stored.binary_search(&number).is_err();
+            if memtables
+                .into_iter()
+                .any(|memtable| memtable.iter().any(|record| is_lost(record.key.seqno)))
+            {
+                let detail = format!("the journals in {} lack some batches", directory.display());
+                return Err(EngineError::Corrupt { detail });
+            }
+            (0..KEYSPACES).try_for_each(|number| check_manifest(&keyspace_path(&directory, number), abandoned))?;
+            immutable.iter().try_for_each(|file| file.check(abandoned))
+        })
+    }
+
+    fn immutable_files(&self) -> Result<Vec<ImmutableFile>, EngineError> {
+        let mut files = self.own_keyspace.clone();
         // fjall deletes no file of a version that is in use.
         let versions = self
             .keyspaces
             .each_ref()
             .map(|keyspace| keyspace.tree.current_version());
         for version in &versions {
-            immutable.extend(version.iter_tables().map(|table| ImmutableFile {
+            files.extend(version.iter_tables().map(|table| ImmutableFile {
                 path: table.path.to_path_buf(),
                 checksum: table.checksum().into_u128(),
             }));
-            immutable.extend(version.blob_files.iter().map(|values| ImmutableFile {
+            files.extend(version.blob_files.iter().map(|values| ImmutableFile {
                 path: values.path().to_owned(),
                 checksum: values.checksum().into_u128(),
             }));
         }
-        immutable.iter().try_for_each(|file| check_exists(&file.path))?;
-        Ok(Files {
-            directory,
-            journals,
-            numbers,
-            immutable,
-        })
+        files.iter().try_for_each(|file| check_exists(&file.path))?;
+        Ok(files)
     }
 }
 
-impl Files {
-    /// Reads all files while the database keeps writing. Skips deleted files, because a compaction has copied their data.
-    pub(in crate::engine) fn check(self, abandoned: &Abandoned) -> Result<(), EngineError> {
-        journal::check(&self.journals, self.numbers)?;
-        for number in 0..KEYSPACES {
-            check_manifest(&keyspace_path(&self.directory, number), abandoned)?;
+impl ImmutableFile {
+    /// A file that was deleted since it was listed passes, because a compaction has copied its data.
+    fn check(&self, abandoned: &Abandoned) -> Result<(), EngineError> {
+        match checksum_of(&self.path, abandoned)? {
+            Some(found) if found != self.checksum => Err(damaged(&self.path)),
+            _ => Ok(()),
         }
-        for ImmutableFile { path, checksum } in self.immutable {
-            if checksum_of(&path, abandoned)?.is_some_and(|found| found != checksum) {
-                return Err(damaged(&path));
-            }
-        }
-        Ok(())
     }
 }
 
@@ -151,15 +143,18 @@ pub(super) fn check_required(directory: &Path) -> Result<(), EngineError> {
     let keyspaces = (0..KEYSPACES).map(|number| keyspace_path(directory, number).join("current"));
     let mut required = keyspaces.chain([directory.join("version"), directory.join("lock")]);
     required.try_for_each(|path| check_exists(&path))?;
-    check_version(&directory.join("version"))
+    check_version(&directory.join("version"))?;
+    // Without one, fjall numbers its batches from 0 again, and the next restart skips them as old ones.
+    let newest = journal::newest(directory).map_err(reading)?;
+    newest
+        .map(drop)
+        .ok_or_else(|| EngineError::missing(&directory.join("*.jnl")))
 }
 
 fn check_exists(path: &Path) -> Result<(), EngineError> {
     match fs::metadata(path) {
         Ok(_) => Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(EngineError::Corrupt {
-            detail: format!("{} is missing", path.display()),
-        }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(EngineError::missing(path)),
         Err(error) => Err(EngineError::from_io("looking for the engine's files", &error)),
     }
 }

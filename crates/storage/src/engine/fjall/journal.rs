@@ -22,9 +22,6 @@ use super::super::{Batch, EngineError};
 /// synced part.
 pub(super) const UNSYNCED_BYTES: u64 = 8 << 20;
 
-/// fjall seals a journal only when it is longer than this.
-const FULL_BYTES: u64 = 64_000_000;
-
 const BUFFER_BYTES: usize = 256 << 10;
 
 const START: u8 = 1;
@@ -113,42 +110,28 @@ pub(super) fn open_all(directory: &Path) -> io::Result<Vec<(PathBuf, File)>> {
     Ok(journals)
 }
 
-/// The numbers of batches when a [`check`] begins.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct BatchNumbers {
-    /// The last batch that is not in tables yet.
-    pub(super) last_unflushed: Option<u64>,
-    /// Later batches have at least this number. They may be half written.
-    pub(super) next: u64,
-}
-
-/// Checks the journals of an open database.
-pub(super) fn check(journals: &[(PathBuf, File)], numbers: BatchNumbers) -> Result<(), EngineError> {
+/// Checks the journals of an open database, and returns the numbers of their batches in ascending order. Those from `next` on may be half written.
+pub(super) fn check(journals: &[(PathBuf, File)], next: u64) -> Result<Vec<u64>, EngineError> {
     let reading = |error: io::Error| EngineError::from_io("reading the journals", &error);
     // The upper bound keeps garbage from passing for a later batch.
-    let is_later = |number: u64| (numbers.next..numbers.next + u64::from(u32::MAX)).contains(&number);
-    let mut last = None;
-    for (place, (path, file)) in journals.iter().enumerate() {
+    let is_later = |number: u64| (next..next + u64::from(u32::MAX)).contains(&number);
+    let mut numbers = Vec::new();
+    for (path, file) in journals {
         let (mut input, mut at) = (BufReader::with_capacity(BUFFER_BYTES, file), 0);
         while let Some(batch) = read_batch(&mut input).map_err(reading)? {
             // No checksum covers the number.
-            if last.replace(batch.number) >= Some(batch.number) {
+            if numbers.last() >= Some(&batch.number) {
                 return Err(damaged(path, at));
             }
+            numbers.push(batch.number);
             at += batch.length;
         }
         input.seek(SeekFrom::Start(at)).map_err(reading)?;
-        let ends_here = has_only_zeros(&mut input).map_err(reading)? || number_at(file, at).is_some_and(is_later);
-        let is_sealed = place + 1 < journals.len();
-        if !ends_here || (is_sealed && at <= FULL_BYTES) {
+        if !has_only_zeros(&mut input).map_err(reading)? && !number_at(file, at).is_some_and(is_later) {
             return Err(damaged(path, at));
         }
     }
-    if last < numbers.last_unflushed {
-        let detail = "the journals lack the last batch".to_owned();
-        return Err(EngineError::Corrupt { detail });
-    }
-    Ok(())
+    Ok(numbers)
 }
 
 /// The number of the batch that begins here, even if the rest of it is missing.

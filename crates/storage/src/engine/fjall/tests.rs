@@ -124,7 +124,7 @@ fn damage_in_a_sealed_journal_is_an_error() {
 
 #[test]
 fn missing_files_are_an_error() {
-    for missing in ["version", "keyspaces/0/current", "keyspaces/3/current"] {
+    for missing in ["version", "0.jnl", "keyspaces/0/current", "keyspaces/3/current"] {
         let place = Directory::empty();
         let mut engine = place.open();
         apply(&mut engine, 1, 10);
