@@ -1,6 +1,5 @@
 //! A node with damaged engine files sets them aside, and recovers its data from the other owners. Also moves data to another engine.
 
-use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::FileExt;
@@ -314,53 +313,28 @@ fn append_skips_a_damaged_log_before_it_keeps_the_last_copies() {
     keeps_all_keys_after_the_move(cluster);
 }
 
-#[test]
-fn a_damaged_journal_holds_up_a_move_to_one_copy_until_a_restart() {
-    let mut cluster = move_to_one_copy_with_hidden_damage("fjall", "0.jnl");
-    let is_held_up = |cluster: &Cluster| cluster.log(2).contains("The change of the ring waits");
-    eventually("a warning", || is_held_up(&cluster) || has_settled(&cluster));
+fn holds_up_a_move_until_a_restart(engine: &str, file: &str) {
+    let mut cluster = move_to_one_copy_with_hidden_damage(engine, file);
+    let is_held_up = || {
+        cluster
+            .get(0, "/v1/overview")
+            .text()
+            .contains("change of the ring waits, because")
+    };
+    eventually("a warning", || is_held_up() || has_settled(&cluster));
     assert!(!has_settled(&cluster));
+    assert_eq!(cluster.get(2, "/v1/kv/b/k5?r=all").text(), "value-5-");
     cluster.kill(2);
     cluster.restart(2);
     keeps_all_keys_after_the_move(cluster);
 }
 
 #[test]
-fn reopening_sled_loses_no_write_that_was_acknowledged_from_memory() {
-    let cluster = Cluster::start_with(2, &["--engine", "sled", "--replicas", "2"]);
-    assert_eq!(cluster.put(0, "/v1/buckets/fast", br#"{"n":1}"#).status / 100, 2);
-    for key in 0..FEW_KEYS {
-        assert_eq!(cluster.put(0, &format!("/v1/kv/b/k{key}"), b"v").status, 204);
-    }
-    assert_eq!(cluster.put(0, "/v1/buckets/b", br#"{"n":1}"#).status / 100, 2);
-    let paths = |node: usize| (0..).map(move |key| format!("/v1/kv/fast/k{node}-{key}"));
-    let (mut connections, mut last) = ([0, 1].map(|node| cluster.connect(node)), Vec::new());
-    let mut recent = [0, 1].map(|_| VecDeque::new());
-    let mut paths = [0, 1].map(paths);
-    eventually("the end of the move", || {
-        for node in (0..200).map(|turn| turn % 2) {
-            let path = paths[node].next().unwrap();
-            let request = format!("{path}?durability=memory&sloppy=false");
-            if connections[node].request("PUT", &request, &[], b"v").unwrap().status == 204 {
-                recent[node].push_front(path);
-                recent[node].truncate(100);
-            } else {
-                last.extend(recent[node].drain(..));
-            }
-        }
-        has_settled(&cluster)
-    });
-    for node in 0..2 {
-        assert_eq!(cluster.metric(node, "annulus_data_directory_opened_total"), 2.0);
-    }
-    for path in last {
-        eventually("an answer", || cluster.get(0, &path).status != 503);
-        assert_eq!(cluster.get(0, &path).status, 200, "{path}");
-    }
+fn a_damaged_journal_holds_up_a_move_to_one_copy() {
+    holds_up_a_move_until_a_restart("fjall", "0.jnl");
 }
 
 #[test]
-fn sled_is_reopened_before_it_keeps_the_last_copies() {
-    let cluster = move_to_one_copy_with_hidden_damage("sled", "db");
-    keeps_all_keys_after_the_move(cluster);
+fn a_damaged_sled_file_holds_up_a_move_to_one_copy() {
+    holds_up_a_move_until_a_restart("sled", "db");
 }

@@ -18,6 +18,31 @@ fn a_clean_stop_keeps_all_data_and_exits_with_0() {
     assert_eq!(cluster.get(0, "/v1/kv/b/k").body, b"v");
 }
 
+/// Such writes wait up to five milliseconds for their batch.
+#[test]
+fn a_clean_stop_keeps_writes_that_were_acknowledged_from_memory() {
+    let mut cluster = Cluster::start(1);
+    for round in 0..5 {
+        let (mut connection, mut last) = (cluster.connect(0), 0);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let path = |key| format!("/v1/kv/b/k{round}-{key}?durability=memory");
+                let mut put = |key| connection.request("PUT", &path(key), &[], b"v");
+                while put(last + 1).is_ok_and(|written| written.status == 204) {
+                    last += 1;
+                }
+            });
+            eventually("a write", || {
+                cluster.get(0, &format!("/v1/kv/b/k{round}-9")).status == 200
+            });
+            cluster.signal(0, "TERM");
+        });
+        assert_eq!(cluster.await_exit(0), Some(0), "{}", cluster.log(0));
+        cluster.restart(0);
+        assert_eq!(cluster.get(0, &format!("/v1/kv/b/k{round}-{last}")).status, 200);
+    }
+}
+
 #[test]
 fn a_rotated_log_does_not_end_a_service() {
     let directory = tempfile::tempdir().unwrap();

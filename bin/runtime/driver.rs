@@ -71,7 +71,7 @@ impl NodeView for NodeCell {
 /// Why an incarnation ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ended {
-    /// It was told to stop, and every applied write is durable.
+    /// It was told to stop, and every write is durable.
     Stopped,
     /// The disk failed. The node has to open its data directory again.
     DiskFailed(String),
@@ -103,7 +103,7 @@ pub(crate) struct Driver<'a> {
 }
 
 impl Driver<'_> {
-    /// Runs rounds until the disk fails, or until `stop` returns and every applied write is durable.
+    /// Runs rounds until the disk fails, or until `stop` returns and every write is durable.
     pub(crate) async fn run(mut self, stop: impl Future<Output = ()>) -> Ended {
         let mut stop = std::pin::pin!(stop);
         let mut stopping = false;
@@ -125,7 +125,7 @@ impl Driver<'_> {
                 Ok(ended_at) => ended_at,
                 Err(ended) => return ended,
             };
-            if stopping && self.requested == self.synced {
+            if stopping && self.is_all_durable() {
                 return Ended::Stopped;
             }
             let is_overdue = self.set(timer.as_mut()) <= ended_at;
@@ -192,6 +192,10 @@ impl Driver<'_> {
             timer.reset(wake_at);
         }
         deadline
+    }
+
+    fn is_all_durable(&self) -> bool {
+        self.requested == self.synced && !self.cell.node.borrow().has_acknowledged_staged()
     }
 
     /// Processes all inputs, commits their writes to the engine, and executes the effects. Returns when it has ended.

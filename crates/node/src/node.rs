@@ -442,11 +442,6 @@ impl Node {
         self.store.is_engine_damaged()
     }
 
-    /// Whether the node should be stopped gracefully and opened again, so that its engine reads its files. A change of the ring waits for that.
-    pub fn wants_reopening(&self) -> bool {
-        self.store.wants_reopening()
-    }
-
     /// The ring that this node uses. `None` if it knows no cluster yet.
     pub fn topology(&self) -> Option<&Topology> {
         self.cluster.topology()

@@ -37,7 +37,8 @@ struct State {
     write_error: bool,
     sync_error: bool,
     read_error: bool,
-    needs_reopening: bool,
+    /// So many more checks of the files fail.
+    failing_checks: u64,
 }
 
 /// A position in the sequence of batches. A sync covers all batches up to the mark taken when it began.
@@ -130,9 +131,9 @@ impl Disk {
         self.state().read_error = fails;
     }
 
-    /// From now on, the engine can check its files only by being opened again.
-    pub(crate) fn check_only_by_reopening(&self) {
-        self.state().needs_reopening = true;
+    /// Makes the next checks of the files fail, as if the engine needed a while to replace a damaged one.
+    pub(crate) fn fail_checks(&self, count: u64) {
+        self.state().failing_checks = count;
     }
 
     /// Ends all errors. Lost and damaged records stay as they are.
@@ -299,12 +300,12 @@ impl Engine for Disk {
     }
 
     fn check_files(&self) -> FileCheck {
-        let state = self.state();
-        FileCheck::finished(match state.check_read() {
-            Err(error) => Finding::Failed(error),
-            Ok(()) if state.needs_reopening => Finding::NeedsReopening,
-            Ok(()) => Finding::Whole,
-        })
+        let mut state = self.state();
+        if state.failing_checks == 0 && !state.read_error {
+            return FileCheck::finished(Finding::Whole);
+        }
+        state.failing_checks = state.failing_checks.saturating_sub(1);
+        FileCheck::finished(Finding::Failed(input_output_error("a check")))
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), EngineError> {

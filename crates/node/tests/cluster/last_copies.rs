@@ -5,7 +5,7 @@ use annulus_ring::NodeId;
 use annulus_storage::{EngineError, Finding};
 
 use crate::giving_back::{cancel, copied_in};
-use crate::ring_changes::{KEYS, add, await_state, begin, join, latest, read_all, remove, write_all};
+use crate::ring_changes::{KEYS, add, await_state, begin, join, latest, read_all, write_all};
 use crate::testbed::{MINUTE, SECOND, World, id, strict, values};
 
 /// The regular scrub would find the damage by luck.
@@ -122,52 +122,17 @@ fn a_cancellation_ends_when_the_engine_has_replaced_its_damaged_files() {
     assert_eq!(world.node(id("n2")).topology().unwrap().change(), None);
 }
 
-/// Stops each node that asks for it for five seconds, until the change has ended. Returns these nodes.
-fn reopen_on_request(world: &mut World) -> Vec<NodeId> {
-    let mut reopened = Vec::new();
-    for _ in 0..1000 {
-        let mut asking = world.nodes();
-        asking.retain(|node| world.is_running(*node) && world.node(*node).wants_reopening());
-        assert!(asking.len() <= 1, "{asking:?} would be away together");
-        for node in asking {
-            world.kill(node);
-            world.advance(5 * SECOND);
-            let wants_it = |other: &NodeId| world.is_running(*other) && world.node(*other).wants_reopening();
-            assert!(!world.nodes().iter().any(wants_it), "two nodes would be away together");
-            world.start(node);
-            reopened.push(node);
-        }
-        world.advance(SECOND / 10);
-    }
-    assert_eq!(world.node(id("n2")).topology().unwrap().change(), None);
-    reopened
-}
-
-fn needing_reopening(world: World) -> World {
-    for node in world.nodes() {
-        world.engine(node).set_finding(Finding::NeedsReopening);
-    }
+#[test]
+fn a_restart_replaces_a_check_that_has_no_room() {
+    let mut world = copied_in(unscrubbed(3, 1));
     world
-}
-
-#[test]
-fn owners_of_last_copies_reopen_their_engines_once_and_in_turn() {
-    let mut world = needing_reopening(copied_in(unscrubbed(3, 1)));
+        .engine(id("n4"))
+        .set_finding(Finding::NoRoom("1 byte is free".to_owned()));
     world.start(id("n5"));
-    let mut reopened = reopen_on_request(&mut world);
-    reopened.retain(|node| *node != id("n5"));
-    assert_eq!(reopened, [id("n4")]);
+    world.advance(MINUTE);
+    assert_eq!(latest(&mut world).state, "joint");
+    world.kill(id("n4"));
+    world.start(id("n4"));
+    await_state(&mut world, "settled");
     read_all(&mut world, "v");
-
-    begin(&mut world, &remove(&["n2"])).unwrap();
-    let mut reopened = reopen_on_request(&mut world);
-    reopened.sort_by_key(|node| *node != id("n4"));
-    assert_eq!(reopened, [id("n4"), id("n5")]);
-}
-
-#[test]
-fn owners_that_share_their_writes_do_not_reopen_after_a_cancellation() {
-    let mut world = needing_reopening(copied_in(unscrubbed(3, 3)));
-    cancel(&mut world).unwrap();
-    assert_eq!(reopen_on_request(&mut world), []);
 }

@@ -1,6 +1,6 @@
 //! Records of one node are damaged, and a bucket moves to one copy before the node has noticed. The other nodes must not delete the good copies.
 //!
-//! Sometimes the engines must be reopened to check their files, as sled must.
+//! The node's first checks of its engine's files may fail too.
 
 use annulus_storage::engine::Space;
 
@@ -38,10 +38,6 @@ impl Fault for DamagedMove {
             places.into_iter().for_each(|place| disk.lose(Space::Object, place))
         });
         move_to_one_copy(world, asked, &mut dice);
-        if dice.chance(30) {
-            for process in &world.processes {
-                process.disk.check_only_by_reopening();
-            }
-        }
+        world.processes[owner].disk.fail_checks(dice.below(4));
     }
 }

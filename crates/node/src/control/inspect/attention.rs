@@ -330,7 +330,7 @@ fn ring(overview: &api::Overview, facts: &Facts, items: &mut Items) {
                 "ring-changing",
                 &[],
                 what,
-                "No action is needed. The change finishes by itself.",
+                "The change finishes by itself, unless a node warns that it waits.",
             );
         } else {
             let what = format!("The change of the ring waits for {}.", and(&blockers));

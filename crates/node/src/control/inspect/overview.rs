@@ -167,6 +167,7 @@ impl Overviews {
             warnings: (measures.warnings.iter().cloned())
                 .chain(clock_warning(cluster))
                 .chain(disk_warning(control))
+                .chain(control.store.file_warning())
                 .chain(cluster.kept_out_warnings())
                 .collect(),
             copies: Some(own_copies(control)),

@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_ring::Topology;
 use annulus_storage::{FileCheck, Finding};
 
 use crate::cluster::Cluster;
 use crate::data::store::Store;
-use crate::io::Severity;
 use crate::outbox::Outbox;
 
 /// Time between two polls of a check.
@@ -18,13 +16,6 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// After a failed check, the node pauses for this many times its duration.
 const REST: u32 = 10;
-
-/// The node waits this long before it reopens its engine. The clocks of other owners often show by then that it need not.
-const REOPEN_AFTER: Duration = Duration::from_secs(5);
-/// Each member has a turn of this length. It may reopen only in the first third, so that the next member sees that it is down.
-const TURN_MILLIS: u64 = 3000;
-/// After waiting this long, a node reopens even if another member is down.
-const LONGEST_WAIT: Duration = Duration::from_secs(300);
 
 /// The progress of the check in the present stage.
 #[derive(Debug, Default)]
@@ -38,7 +29,6 @@ pub(super) enum FileCheckState {
     Failed {
         retry_at: Instant,
     },
-    WantsReopening,
     Whole,
 }
 
@@ -58,7 +48,7 @@ impl Store {
             FileCheckState::Checking { check, since } => self.poll_files(cluster, outbox, check, since),
             files => files,
         };
-        matches!(self.unchecked_copies.files, FileCheckState::Whole)
+        self.unchecked_copies.files.is_whole()
     }
 
     fn poll_files(
@@ -69,44 +59,36 @@ impl Store {
         since: Instant,
     ) -> FileCheckState {
         let took = cluster.now().saturating_duration_since(since);
-        match check.poll() {
-            Finding::Whole => FileCheckState::Whole,
-            Finding::NeedsReopening if self.opened_in == cluster.epoch() => FileCheckState::Whole,
-            Finding::NeedsReopening if may_reopen(cluster, took) => {
-                let text = "This node keeps the only copy of some writes after the change of the ring. It closes its engine and opens it \
-                            again now, because this engine cannot check its files otherwise.";
-                outbox.log(Severity::Info, text.to_owned());
-                FileCheckState::WantsReopening
-            }
-            Finding::NeedsReopening | Finding::Pending => FileCheckState::Checking { check, since },
+        let why = match check.poll() {
+            Finding::Pending => return FileCheckState::Checking { check, since },
+            Finding::Whole => return FileCheckState::Whole,
+            // The restart has read the files.
+            Finding::NoRoom(_) if self.opened_in == cluster.epoch() => return FileCheckState::Whole,
+            Finding::NoRoom(shortage) => format!("it has no room to check its files: {shortage}"),
             Finding::Failed(error) => {
-                let text = format!(
-                    "The change of the ring waits, because this node would keep the only copy of some writes, and {error}. The other \
-                     owners keep their copies. The check is repeated, and passes if the engine has replaced the file. If this warning \
-                     repeats, see \"Damaged files hold up a change\" in the runbook."
-                );
-                outbox.warn_once("files", text);
                 self.replica.request_batch();
-                let retry_at = cluster.now() + RETRY_AFTER.max(took * REST);
-                FileCheckState::Failed { retry_at }
+                error.to_string()
             }
-        }
+        };
+        let warning = format!(
+            "the change of the ring waits, because this node would keep the only copy of some writes, and {why}; the other owners keep \
+             their copies; see \"Damaged files hold up a change\" in docs/runbook.md"
+        );
+        outbox.warn_once("files", warning.clone());
+        self.unchecked_copies.warning = Some(warning);
+        let retry_at = cluster.now() + RETRY_AFTER.max(took * REST);
+        FileCheckState::Failed { retry_at }
     }
 
-    pub(crate) fn wants_reopening(&self) -> bool {
-        matches!(self.unchecked_copies.files, FileCheckState::WantsReopening)
+    /// Why the last check has failed, unless a later one has passed.
+    pub(crate) fn file_warning(&self) -> Option<String> {
+        let copies = &self.unchecked_copies;
+        copies.warning.clone().filter(|_| !copies.files.is_whole())
     }
 }
 
-/// Members reopen their engines one after the other, so that buckets with several copies keep their quorums.
-fn may_reopen(cluster: &Cluster, waited: Duration) -> bool {
-    let members = cluster.topology().map(Topology::lasting_members).unwrap_or_default();
-    let (turn, into_turn) = (cluster.wall_millis() / TURN_MILLIS, cluster.wall_millis() % TURN_MILLIS);
-    let in_turn = turn.checked_rem(members.len() as u64);
-    let in_turn = in_turn.and_then(|place| members.iter().nth(place as usize));
-    let are_all_up = members.iter().all(|member| cluster.is_reachable(*member));
-    waited >= REOPEN_AFTER
-        && in_turn.is_none_or(|member| *member == cluster.me())
-        && into_turn < TURN_MILLIS / 3
-        && (are_all_up || waited >= LONGEST_WAIT)
+impl FileCheckState {
+    fn is_whole(&self) -> bool {
+        matches!(self, FileCheckState::Whole)
+    }
 }

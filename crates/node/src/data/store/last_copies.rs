@@ -21,6 +21,7 @@ pub(crate) struct UncheckedCopies {
     /// The sub-range in which the last step has ended.
     at: Option<(PartitionId, u8)>,
     pub(super) files: FileCheckState,
+    pub(super) warning: Option<String>,
 }
 
 impl UncheckedCopies {
