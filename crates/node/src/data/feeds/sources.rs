@@ -202,13 +202,19 @@ fn no_source(cluster: &Cluster, topology: &Topology, work: &ChangesWork) -> Fail
 /// Whether some owner could not continue after this answer. The source has just started, and does not know yet from which place in its log
 /// that owner could go on. The client's token would be useless once the source has stopped, or its keys have moved to that owner.
 pub(super) fn lacks_successor(cluster: &Cluster, work: &ChangesWork, answer: &Pulled) -> bool {
-    let mut others = answer.covered.iter();
     // The place of a new owner can be unknown for as long as it copies.
-    let is_soon_known = !cluster.is_ring_changing() || answer.covered.iter().all(|(_, place)| place.is_none());
+    let is_copying = |node: NodeId| {
+        cluster.topology().is_some_and(|topology| {
+            let mut partitions = topology.ring().partitions().ids(work.placement);
+            partitions.any(|partition| topology.gains(node, partition))
+        })
+    };
+    let knows_none = answer.covered.iter().all(|(_, place)| place.is_none());
+    let is_soon_known = |node: NodeId| cluster.is_reachable(node) && (knows_none || !is_copying(node));
+    let mut others = answer.covered.iter();
     !work.sources.is_continued
         && !work.request.values.needs_all_owners()
-        && is_soon_known
-        && others.any(|(node, place)| place.is_none() && cluster.is_reachable(*node))
+        && others.any(|(node, place)| place.is_none() && is_soon_known(*node))
 }
 
 /// What each source is asked for.

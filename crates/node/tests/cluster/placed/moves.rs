@@ -1,8 +1,10 @@
 //! Buckets get their places, and their copies move to other regions.
 
 use annulus_causality::ConflictPolicy;
+use annulus_coordinator::{ChangesRequest, Since};
 
 use super::*;
+use crate::feeds;
 
 #[test]
 fn copies_move_to_other_regions_while_the_bucket_has_keys() {
@@ -44,6 +46,25 @@ fn copies_move_to_other_regions_while_the_bucket_has_keys() {
         panic!("no page")
     };
     assert_eq!(page.keys.len(), 30);
+}
+
+#[test]
+fn a_feed_token_from_just_after_the_declaration_survives_a_move() {
+    for pause in (0..12).map(|tenths| tenths * SECOND / 10) {
+        let mut world = two_regions();
+        world.advance(pause);
+        declare(&mut world, "carts", regions(&[("eu", 2)], None)).unwrap();
+        store(&mut world, "n1", "k", "apple", Options::default()).unwrap();
+        let changes = |since| ChangesRequest {
+            bucket: Bucket::parse("carts").unwrap(),
+            ..feeds::request(since)
+        };
+        let token = feeds::ask(&mut world, id("n1"), changes(Since::Now)).unwrap().token;
+        world.advance(5 * SECOND);
+        declare(&mut world, "carts", regions(&[("eu", 3)], None)).unwrap();
+        world.advance(20 * SECOND);
+        feeds::ask(&mut world, id("n1"), changes(Since::Token(token))).unwrap();
+    }
 }
 
 #[test]
