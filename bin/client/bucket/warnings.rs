@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use annulus_client::{ALL_BUCKETS, Bucket as Declaration, Client, Member};
+use annulus_client::{ALL_BUCKETS, Bucket as Declaration, Client, Member, RingChangeStatus};
 
 use crate::client::absent::PATIENCE;
 
@@ -24,11 +24,24 @@ pub(super) async fn warn_of_settings(client: &Client, declared: &Declaration, ch
 }
 
 pub(super) async fn warn_of_deletion(client: &Client, bucket: &str) {
-    if let Ok(Some(link)) = tokio::time::timeout(PATIENCE, standby_link(client)).await {
+    let both = async { tokio::join!(standby_link(client), running_change(client)) };
+    let (link, change) = tokio::time::timeout(PATIENCE, both).await.unwrap_or_default();
+    if let Some(link) = link {
         eprintln!(
             "warning: this cluster is a standby: link {link} declares {bucket} again if its source has declared it; delete it at the source"
         );
     }
+    // A bucket that has moved returns to the default shape.
+    if let Some(id) = change {
+        eprintln!(
+            "note: change {id} of the ring is running; before you declare {bucket} with another shape, run `annulus ring changes --wait`"
+        );
+    }
+}
+
+async fn running_change(client: &Client) -> Option<String> {
+    let mut changes = client.ring_changes().await.ok()?.into_iter();
+    Some(changes.find(RingChangeStatus::is_in_progress)?.id)
 }
 
 /// The name of the link that makes the whole cluster a standby.
