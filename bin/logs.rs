@@ -70,6 +70,9 @@ pub(crate) fn start(filter: &str, format: LogFormat) {
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
         let backtrace = std::backtrace::Backtrace::capture();
         let text = panic.payload_as_str().unwrap_or("panic without a message");
+        if std::thread::current().name() == Some(annulus_storage::FileCheck::THREAD) {
+            return tracing::warn!(place, "the engine could not read its files during a check: {text}");
+        }
         tracing::error!(place, %backtrace, "internal error, please report it: {text}");
         crate::runtime::note_panic();
     }));

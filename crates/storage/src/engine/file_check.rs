@@ -43,6 +43,9 @@ impl Abandoned {
 }
 
 impl FileCheck {
+    /// The name of the threads that check. An engine may panic there because its files are damaged.
+    pub const THREAD: &str = "annulus-check";
+
     /// A check that needs no thread.
     pub fn finished(finding: Finding) -> FileCheck {
         FileCheck {
@@ -56,7 +59,7 @@ impl FileCheck {
     pub(super) fn spawn(read: impl FnOnce(&Abandoned) -> Result<(), EngineError> + Send + 'static) -> FileCheck {
         let mut check = FileCheck::finished(Finding::Pending);
         let abandoned = check.abandoned.clone();
-        let thread = std::thread::Builder::new().name("annulus-check".to_owned());
+        let thread = std::thread::Builder::new().name(FileCheck::THREAD.to_owned());
         match thread.spawn(move || read(&abandoned)) {
             Ok(thread) => check.thread = Some(thread),
             Err(error) => check.finding = Finding::Failed(EngineError::from_io("starting a thread", &error)),

@@ -10,7 +10,7 @@
 //!   their directory. Finding them after power loss relies on file systems that sync a new file together with its name (ext4,
 //!   XFS, btrfs).
 //! - Journal recovery can drop synced batches, and fails on some torn ones. So `fjall/journal.rs` checks and repairs the journals
-//!   first.
+//!   first. It takes an emptied journal for a new one, which `fjall/first_batches.rs` prevents.
 //! - Opening deletes a keyspace whose manifest is missing, and creates a new database or journal if that is missing.
 //!   `fjall/files.rs` returns an error instead. A database that a crash left incomplete cannot be opened, so it is created
 //!   atomically.
@@ -27,6 +27,7 @@
 //! - A keyspace's options are stored when it is created. Later changes have no effect on it.
 
 mod files;
+mod first_batches;
 mod journal;
 mod memtables;
 
@@ -160,7 +161,7 @@ impl FjallEngine {
         File::open(path.join("lock"))
             .and_then(|lock| wait_for_release(&lock))
             .map_err(io)?;
-        journal::repair(path)?;
+        let last_batch = journal::repair(path)?;
         let (database, keyspaces) = open_database(path, options).map_err(|error| match error {
             // The files that fjall always needs were checked above. So a file that another one refers to is missing.
             EngineError::Io {
@@ -172,6 +173,7 @@ impl FjallEngine {
             },
             error => error,
         })?;
+        journal::check_end(last_batch, last_in_tables(&keyspaces))?;
         let shared = Shared {
             path: path.to_owned(),
             applied_bytes: AtomicU64::new(0),
@@ -419,6 +421,12 @@ impl Engine for FjallEngine {
     }
 }
 
+/// The number of the last batch of which a table has a record.
+fn last_in_tables(keyspaces: &[Keyspace]) -> Option<u64> {
+    let last = |keyspace: &Keyspace| keyspace.tree.get_highest_persisted_seqno();
+    keyspaces.iter().filter_map(last).max()
+}
+
 fn scan(
     keyspace: &Keyspace,
     times: &ReadTimes,
@@ -466,6 +474,8 @@ fn skim(mut bytes: usize) -> impl FnMut(&[u8], &[u8]) -> ControlFlow<()> {
 struct FjallSyncer {
     shared: Arc<Shared>,
     journal: Option<(u64, File)>,
+    /// The last journal whose first batch this syncer has marked.
+    marked: Option<u64>,
 }
 
 impl FjallSyncer {
@@ -473,10 +483,25 @@ impl FjallSyncer {
         FjallSyncer {
             shared: shared.clone(),
             journal: None,
+            marked: None,
         }
     }
 
-    fn newest_journal(&mut self) -> io::Result<&File> {
+    fn sync_newest_journal(&mut self) -> io::Result<()> {
+        let (shared, marked) = (self.shared.clone(), self.marked);
+        let (number, file) = self.newest_journal()?;
+        // Read it first, so that the sync covers it.
+        let first = (marked != Some(*number))
+            .then(|| journal::first_batch(file).ok()?)
+            .flatten();
+        file.sync_data()?;
+        if first.is_some_and(|first| first_batches::mark(&shared.path, *number, first).is_ok()) {
+            self.marked = Some(*number);
+        }
+        Ok(())
+    }
+
+    fn newest_journal(&mut self) -> io::Result<&(u64, File)> {
         loop {
             let Some((number, path)) = journal::newest(&self.shared.path)? else {
                 return Err(io::ErrorKind::NotFound.into());
@@ -488,7 +513,7 @@ impl FjallSyncer {
             match file {
                 // It was written to tables and deleted in the meantime, so there is a newer one.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                file => return Ok(&self.journal.insert((number, file?)).1),
+                file => return Ok(self.journal.insert((number, file?))),
             }
         }
     }
@@ -500,7 +525,7 @@ impl Syncer for FjallSyncer {
             return Err(EngineError::stopped());
         }
         let applied = self.shared.applied_bytes.load(Ordering::Acquire);
-        match self.newest_journal().and_then(File::sync_data) {
+        match self.sync_newest_journal() {
             Ok(()) => {
                 self.shared.synced_bytes.fetch_max(applied, Ordering::Release);
                 Ok(())

@@ -201,7 +201,7 @@ fn check_while_writing(mut engine: impl Engine) {
     let mut written = 0_u32;
     while written < 800 {
         let mut check = engine.check_files();
-        while check.poll() == Finding::Pending || written % 100 != 0 {
+        while check.poll() == Finding::Pending || !written.is_multiple_of(100) {
             let mut batch = Batch::new();
             batch.put(
                 Space::Object,

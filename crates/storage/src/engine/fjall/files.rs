@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use fjall::AbstractTree;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{FjallEngine, journal};
+use super::{FjallEngine, first_batches, journal, last_in_tables};
 use crate::engine::file_check::Abandoned;
 use crate::engine::{EngineError, Space};
 
@@ -35,6 +35,7 @@ impl FjallEngine {
     ) -> Result<impl FnOnce(&Abandoned) -> Result<(), EngineError> + use<>, EngineError> {
         let directory = self.shared.path.clone();
         check_required(&directory)?;
+        let last_in_tables = last_in_tables(&self.keyspaces);
         let journals = journal::open_all(&directory).map_err(reading)?;
         // After opening the journals, because fjall deletes one when its batches are in tables. Sealed memtables are about to be there.
         let memtables = self
@@ -44,6 +45,7 @@ impl FjallEngine {
         let (next, immutable) = (self.database.seqno(), self.immutable_files()?);
         Ok(move |abandoned: &Abandoned| {
             let stored = journal::check(&journals, next)?;
+            journal::check_end(stored.last().copied(), last_in_tables)?;
             let is_lost = |number: u64| number < next && stored.binary_search(&number).is_err();
             if memtables
                 .into_iter()
@@ -138,13 +140,14 @@ fn checksum_of(path: &Path, abandoned: &Abandoned) -> Result<Option<u128>, Engin
     }
 }
 
-/// Returns an error if a file is missing that fjall would silently replace by an empty one.
+/// Returns an error if a file is missing or emptied that fjall would silently replace by an empty one.
 pub(super) fn check_required(directory: &Path) -> Result<(), EngineError> {
     let keyspaces = (0..KEYSPACES).map(|number| keyspace_path(directory, number).join("current"));
     let mut required = keyspaces.chain([directory.join("version"), directory.join("lock")]);
     required.try_for_each(|path| check_exists(&path))?;
     check_version(&directory.join("version"))?;
-    // Without one, fjall numbers its batches from 0 again, and the next restart skips them as old ones.
+    first_batches::check(directory)?;
+    // Without a journal, fjall numbers its batches from 0 again, and the next restart skips them as old ones.
     let newest = journal::newest(directory).map_err(reading)?;
     newest
         .map(drop)

@@ -69,22 +69,26 @@ fn all(directory: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     Ok(found)
 }
 
-/// Checks all journals, and cuts the newest one after its last whole batch. The database must not be open.
-pub(super) fn repair(directory: &Path) -> Result<(), EngineError> {
+/// Checks all journals, and cuts the newest one after its last whole batch. Returns the number of the last batch. The database must not be open.
+pub(super) fn repair(directory: &Path) -> Result<Option<u64>, EngineError> {
     let doing = "reading the journals";
     let mut journals = all(directory).map_err(|error| EngineError::from_io(doing, &error))?;
     let newest = journals.pop();
+    let mut last = None;
     for (_, path) in journals {
-        match find_end(&path).map_err(|error| EngineError::from_io(doing, &error))?.1 {
+        match find_end(&path, &mut last)
+            .map_err(|error| EngineError::from_io(doing, &error))?
+            .1
+        {
             Tail::End => {}
             Tail::Damage { at, .. } => return Err(damaged(&path, at)),
         }
     }
-    let Some((_, path)) = newest else { return Ok(()) };
-    let (unsynced, tail) = find_end(&path).map_err(|error| EngineError::from_io(doing, &error))?;
+    let Some((_, path)) = newest else { return Ok(last) };
+    let (unsynced, tail) = find_end(&path, &mut last).map_err(|error| EngineError::from_io(doing, &error))?;
     write_again(&path, unsynced).map_err(|error| EngineError::from_io("writing the journal", &error))?;
     match tail {
-        Tail::End => Ok(()),
+        Tail::End => Ok(last),
         Tail::Damage { at, synced: true } => Err(damaged(&path, at)),
         Tail::Damage { at, synced: false } => {
             tracing::warn!(
@@ -93,7 +97,8 @@ pub(super) fn repair(directory: &Path) -> Result<(), EngineError> {
                 "The end of the journal is unreadable and was cut off. After a power failure, it held only writes that were \
                  not synced. Otherwise the disk has damaged it. Missing writes are fetched from other owners, if there are any."
             );
-            cut(&path, at).map_err(|error| EngineError::from_io("cutting the journal", &error))
+            cut(&path, at).map_err(|error| EngineError::from_io("cutting the journal", &error))?;
+            Ok(last)
         }
     }
 }
@@ -134,6 +139,21 @@ pub(super) fn check(journals: &[(PathBuf, File)], next: u64) -> Result<Vec<u64>,
     Ok(numbers)
 }
 
+/// The number of the first batch, if it is whole. This moves the file's position.
+pub(super) fn first_batch(mut file: &File) -> io::Result<Option<u64>> {
+    file.rewind()?;
+    Ok(read_batch(&mut BufReader::new(file))?.map(|batch| batch.number))
+}
+
+/// Fails if tables have a later batch than the journals. fjall syncs a batch in its journal first, so that is no torn tail.
+pub(super) fn check_end(last: Option<u64>, last_in_tables: Option<u64>) -> Result<(), EngineError> {
+    if last.is_some() && last < last_in_tables {
+        let detail = "the journals have lost their end".to_owned();
+        return Err(EngineError::Corrupt { detail });
+    }
+    Ok(())
+}
+
 /// The number of the batch that begins here, even if the rest of it is missing.
 fn number_at(file: &File, at: u64) -> Option<u64> {
     let mut start = [0; START_BYTES];
@@ -172,12 +192,12 @@ enum Tail {
     Damage { at: u64, synced: bool },
 }
 
-/// Returns the whole batches that may be unsynced, and what follows them.
-fn find_end(path: &Path) -> io::Result<(Range<u64>, Tail)> {
+/// Returns the whole batches that may be unsynced, and what follows them. Sets `number` to that of the last one.
+fn find_end(path: &Path, number: &mut Option<u64>) -> io::Result<(Range<u64>, Tail)> {
     let mut input = BufReader::with_capacity(BUFFER_BYTES, File::open(path)?);
     let (mut at, mut last) = (0, 0);
     while let Some(batch) = read_batch(&mut input)? {
-        (last, at) = (at, at + batch.length);
+        (last, at, *number) = (at, at + batch.length, Some(batch.number));
     }
     let unsynced = last.saturating_sub(UNSYNCED_BYTES)..at;
     input.seek(SeekFrom::Start(at))?;

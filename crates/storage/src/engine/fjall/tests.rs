@@ -122,6 +122,29 @@ fn damage_in_a_sealed_journal_is_an_error() {
     assert!(matches!(error, EngineError::Corrupt { .. }), "{error}");
 }
 
+/// Otherwise the log would have batches that the other spaces lack.
+#[test]
+fn a_journal_that_has_lost_synced_batches_is_an_error() {
+    for (kept, later) in [(0, 0), (0, 1), (1, 0)] {
+        let place = Directory::empty();
+        // After a restart, fjall appends to whatever the journal has.
+        drop(place.open());
+        let mut engine = place.open();
+        (1..=3).for_each(|number| apply(&mut engine, number, 100));
+        engine.syncer().sync().unwrap();
+        engine.write_tables(Space::Log);
+        let journal = place.newest_journal();
+        let length = batch_ends(&journal)[..kept].last().copied().unwrap_or(0);
+        let file = File::options().write(true).open(journal).unwrap();
+        file.set_len(length as u64).unwrap();
+        (0..later).for_each(|number| apply(&mut engine, 4 + number, 100));
+        assert!(matches!(engine.check_files().wait(), Finding::Failed(_)));
+        drop(engine);
+        let error = place.try_open().err().unwrap();
+        assert!(matches!(error, EngineError::Corrupt { .. }), "{error}");
+    }
+}
+
 #[test]
 fn missing_files_are_an_error() {
     for missing in ["version", "0.jnl", "keyspaces/0/current", "keyspaces/3/current"] {
