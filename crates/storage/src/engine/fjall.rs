@@ -143,6 +143,8 @@ struct Shared {
     applied_bytes: AtomicU64,
     synced_bytes: AtomicU64,
     failed: AtomicBool,
+    /// The first journal whose first batch is not known to be marked.
+    unmarked: AtomicU64,
 }
 
 impl FjallEngine {
@@ -179,6 +181,7 @@ impl FjallEngine {
             applied_bytes: AtomicU64::new(0),
             synced_bytes: AtomicU64::new(0),
             failed: AtomicBool::new(false),
+            unmarked: AtomicU64::new(0),
         };
         Ok(FjallEngine {
             own_keyspace: files::of_own_keyspace(path)?,
@@ -209,6 +212,14 @@ impl FjallEngine {
         // That does not wait if the worker has just sealed the memtable itself.
         while self.keyspace(space).sealed_memtable_count() > 0 {
             std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    /// Syncs if the newest journal has no [mark](first_batches) yet. For users that rarely sync otherwise.
+    pub(super) fn mark_journal(&self) -> Result<(), EngineError> {
+        match journal::newest(&self.shared.path) {
+            Ok(Some((number, _))) if number < self.shared.unmarked.load(Ordering::Relaxed) => Ok(()),
+            _ => self.syncer().sync(),
         }
     }
 
@@ -474,8 +485,6 @@ fn skim(mut bytes: usize) -> impl FnMut(&[u8], &[u8]) -> ControlFlow<()> {
 struct FjallSyncer {
     shared: Arc<Shared>,
     journal: Option<(u64, File)>,
-    /// The last journal whose first batch this syncer has marked.
-    marked: Option<u64>,
 }
 
 impl FjallSyncer {
@@ -483,20 +492,22 @@ impl FjallSyncer {
         FjallSyncer {
             shared: shared.clone(),
             journal: None,
-            marked: None,
         }
     }
 
     fn sync_newest_journal(&mut self) -> io::Result<()> {
-        let (shared, marked) = (self.shared.clone(), self.marked);
+        let shared = self.shared.clone();
         let (number, file) = self.newest_journal()?;
+        let is_marked = *number < shared.unmarked.load(Ordering::Relaxed);
         // Read it first, so that the sync covers it.
-        let first = (marked != Some(*number))
-            .then(|| journal::first_batch(file).ok()?)
-            .flatten();
+        let first = if is_marked {
+            None
+        } else {
+            journal::first_batch(file).unwrap_or(None)
+        };
         file.sync_data()?;
         if first.is_some_and(|first| first_batches::mark(&shared.path, *number, first).is_ok()) {
-            self.marked = Some(*number);
+            shared.unmarked.fetch_max(number + 1, Ordering::Relaxed);
         }
         Ok(())
     }

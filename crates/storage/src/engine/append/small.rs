@@ -223,7 +223,9 @@ impl Small {
         if batch.is_empty() {
             Ok(())
         } else {
-            self.database.apply(batch)
+            self.database.apply(batch)?;
+            // Otherwise `MOVED` could outlast the changes that it stands for, unnoticed.
+            self.database.mark_journal()
         }
     }
 

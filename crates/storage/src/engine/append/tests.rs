@@ -515,6 +515,20 @@ fn a_value_from_the_disk_is_checked_until_it_has_passed() {
 }
 
 #[test]
+fn small_records_that_were_lost_before_later_ones_are_an_error() {
+    let place = Directory::empty();
+    let mut engine = place.open();
+    for key in [b"a", b"b"] {
+        File::create(place.engine().join("small/0.jnl")).unwrap();
+        put(&mut engine, key, b"v");
+        engine.syncer().sync().unwrap();
+        engine.small.move_all(engine.log.end()).unwrap();
+    }
+    drop(engine);
+    assert!(matches!(place.try_open(), Err(EngineError::Corrupt { .. })));
+}
+
+#[test]
 fn missing_and_altered_files_are_errors() {
     for (name, is_removed) in [
         ("snapshot", true),
