@@ -125,7 +125,7 @@ pub struct AppendEngine {
     shares: CacheShares,
     /// The keys of cached records that a scan has found damaged on the disk.
     endangered: RefCell<BTreeSet<Bytes>>,
-    /// The snapshot is damaged, or the log since then. Without a new snapshot, the engine would not open again.
+    /// The snapshot or the log after it is damaged. Without a new snapshot, the engine would not open again.
     needs_snapshot: Arc<AtomicBool>,
     /// How long reads from the log take: of single keys, and in scans.
     times: ReadTimes,

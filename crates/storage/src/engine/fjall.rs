@@ -10,7 +10,7 @@
 //!   their directory. Finding them after power loss relies on file systems that sync a new file together with its name (ext4,
 //!   XFS, btrfs).
 //! - Journal recovery can drop synced batches, and fails on some torn ones. So `fjall/journal.rs` checks and repairs the journals
-//!   first. It takes an emptied journal for a new one, which `fjall/first_batches.rs` prevents.
+//!   first. fjall also treats an emptied journal as a new one, so `fjall/first_batches.rs` detects that.
 //! - Opening deletes a keyspace whose manifest is missing, and creates a new database or journal if that is missing.
 //!   `fjall/files.rs` returns an error instead. A database that a crash left incomplete cannot be opened, so it is created
 //!   atomically.
@@ -143,7 +143,7 @@ struct Shared {
     applied_bytes: AtomicU64,
     synced_bytes: AtomicU64,
     failed: AtomicBool,
-    /// The first journal whose first batch is not known to be marked.
+    /// Journals with this number or a higher one may still lack their [mark](first_batches).
     unmarked: AtomicU64,
 }
 
@@ -215,7 +215,7 @@ impl FjallEngine {
         }
     }
 
-    /// Syncs if the newest journal has no [mark](first_batches) yet. For users that rarely sync otherwise.
+    /// Syncs if the newest journal has no [mark](first_batches) yet. Callers that rarely sync need this.
     pub(super) fn mark_journal(&self) -> Result<(), EngineError> {
         match journal::newest(&self.shared.path) {
             Ok(Some((number, _))) if number < self.shared.unmarked.load(Ordering::Relaxed) => Ok(()),

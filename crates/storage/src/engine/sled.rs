@@ -468,7 +468,7 @@ fn last_changes(batch: Batch) -> Vec<Operation> {
     operations
 }
 
-/// Opens the file `db` for reading. sled would replace a missing one by an empty one.
+/// Opens the file `db` for reading. A missing file is damage, although sled would create an empty one.
 fn open_log(directory: &Path) -> Result<File, EngineError> {
     let path = directory.join("db");
     File::open(&path).map_err(|error| match error.kind() {

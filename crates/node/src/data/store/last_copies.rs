@@ -21,6 +21,7 @@ pub(crate) struct UncheckedCopies {
     /// The sub-range in which the last step has ended.
     at: Option<(PartitionId, u8)>,
     pub(super) files: FileCheckState,
+    /// Why the last check of the files has failed. It stays while the next one runs.
     pub(super) warning: Option<String>,
 }
 

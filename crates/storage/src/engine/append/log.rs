@@ -60,7 +60,7 @@ pub(super) struct Log {
     pending: Vec<u8>,
     /// Batches since this position are read after a restart, so their segments must stay.
     pinned: Position,
-    /// The same for the latest check of the files, while it reads the log.
+    /// A running check of the files reads the batches since this position, so their segments must stay too.
     checked: RefCell<Weak<Position>>,
     /// A segment that is being created, so that no batch has to wait for it.
     creating: Option<Creating>,

@@ -224,7 +224,7 @@ impl Small {
             Ok(())
         } else {
             self.database.apply(batch)?;
-            // Otherwise `MOVED` could outlast the changes that it stands for, unnoticed.
+            // Without the mark, an emptied journal could get a later `MOVED`, and a restart would skip the lost changes.
             self.database.mark_journal()
         }
     }

@@ -37,7 +37,8 @@ impl FjallEngine {
         check_required(&directory)?;
         let last_in_tables = last_in_tables(&self.keyspaces);
         let journals = journal::open_all(&directory).map_err(reading)?;
-        // After opening the journals, because fjall deletes one when its batches are in tables. Sealed memtables are about to be there.
+        // Take the memtables after opening the journals: fjall deletes a journal only when its batches are in tables.
+        // Sealed memtables are left out, because fjall is about to write them to tables.
         let memtables = self
             .keyspaces
             .each_ref()
@@ -117,7 +118,11 @@ fn check_manifest(keyspace: &Path, abandoned: &Abandoned) -> Result<(), EngineEr
         Ok(())
     } else {
         Err(EngineError::Corrupt {
-            detail: format!("{} does not fit to {}", manifest.display(), path.display()),
+            detail: format!(
+                "{} does not match the checksum in {}",
+                manifest.display(),
+                path.display()
+            ),
         })
     }
 }
@@ -140,7 +145,7 @@ fn checksum_of(path: &Path, abandoned: &Abandoned) -> Result<Option<u128>, Engin
     }
 }
 
-/// Returns an error if a file is missing or emptied that fjall would silently replace by an empty one.
+/// Fails if a file is missing or emptied. fjall would silently treat it as a new one.
 pub(super) fn check_required(directory: &Path) -> Result<(), EngineError> {
     let keyspaces = (0..KEYSPACES).map(|number| keyspace_path(directory, number).join("current"));
     let mut required = keyspaces.chain([directory.join("version"), directory.join("lock")]);

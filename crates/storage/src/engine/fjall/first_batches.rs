@@ -1,6 +1,6 @@
 //! Remembers the first batch of each journal, so that a journal that has lost its beginning does not pass for a new one.
 //!
-//! Keyspaces move to tables at different times. Without their journal, some would have a batch and others not.
+//! fjall writes each keyspace to tables at a different time. If the journal is lost, a batch survives in some keyspaces only.
 //!
 //! The mark is an empty file, named like `3.first-1042` for batch 1042 in `3.jnl`. A missing mark only means that nothing is checked.
 

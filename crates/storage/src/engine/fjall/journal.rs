@@ -115,7 +115,7 @@ pub(super) fn open_all(directory: &Path) -> io::Result<Vec<(PathBuf, File)>> {
     Ok(journals)
 }
 
-/// Checks the journals of an open database, and returns the numbers of their batches in ascending order. Those from `next` on may be half written.
+/// Checks the journals of an open database, and returns the numbers of their batches in ascending order. Batches from number `next` on may be half written.
 pub(super) fn check(journals: &[(PathBuf, File)], next: u64) -> Result<Vec<u64>, EngineError> {
     let reading = |error: io::Error| EngineError::from_io("reading the journals", &error);
     // The upper bound keeps garbage from passing for a later batch.
@@ -145,7 +145,7 @@ pub(super) fn first_batch(mut file: &File) -> io::Result<Option<u64>> {
     Ok(read_batch(&mut BufReader::new(file))?.map(|batch| batch.number))
 }
 
-/// Fails if tables have a later batch than the journals. fjall syncs a batch in its journal first, so that is no torn tail.
+/// Fails if tables have a later batch than the journals. A power loss cannot cause that, because fjall syncs the journal first.
 pub(super) fn check_end(last: Option<u64>, last_in_tables: Option<u64>) -> Result<(), EngineError> {
     if last.is_some() && last < last_in_tables {
         let detail = "the journals have lost their end".to_owned();
