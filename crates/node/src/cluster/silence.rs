@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_membership::Liveness;
+use annulus_membership::{Liveness, Timing};
 use annulus_ring::{NodeId, Topology};
 
 use crate::cluster::Cluster;
@@ -52,12 +52,24 @@ impl Cluster {
         node != self.me && self.membership.liveness(node) != Liveness::Alive
     }
 
-    /// Whether this topology gives up a member that may be alive. Its proposer has checked that before, but that may be long ago.
-    pub(crate) fn gives_up_a_live_member(&self, next: &Topology) -> bool {
-        let is_new = |node: &&NodeId| self.topology().is_none_or(|topology| !topology.is_lost(**node));
+    /// The members that a topology declares lost, and the present one does not.
+    pub(crate) fn given_up_by(&self, next: &Topology) -> BTreeSet<NodeId> {
         let lost = next.change().into_iter().flat_map(|change| &change.lost);
-        let mut lost = lost.filter(is_new).peekable();
-        lost.peek().is_some() && !(self.silence.is_known(self.now.monotonic) && lost.all(|node| self.is_silent(*node)))
+        lost.copied().filter(|node| !self.is_lost(*node)).collect()
+    }
+
+    /// Whether a member must not be given up. Its proposer has found it down, but that may be long ago. A member that has returned since
+    /// may be cut off for a moment, and take writes meanwhile.
+    ///
+    /// Half of the silence that makes a member down is enough, because voters find it down at different times.
+    pub(crate) fn may_be_alive(&self, node: NodeId) -> bool {
+        let (now, least) = (self.now.monotonic, Timing::of(self.settings().heartbeat).down_floor / 2);
+        let was_heard = match self.membership.liveness(node) {
+            Liveness::Alive => true,
+            Liveness::Suspect => self.membership.silence(node, now) < least,
+            Liveness::Down => false,
+        };
+        was_heard || !self.silence.is_known(now)
     }
 
     /// A reachable member that hears this node.

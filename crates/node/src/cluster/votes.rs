@@ -155,7 +155,7 @@ impl Cluster {
                         .accepted
                         .as_ref()
                         .is_some_and(|(_, accepted)| *accepted == topology);
-                    if !is_known && self.gives_up_a_live_member(&decoded) {
+                    if !is_known && self.given_up_by(&decoded).iter().any(|node| self.may_be_alive(*node)) {
                         return None;
                     }
                     self.votes.vote.accept(ballot, topology)

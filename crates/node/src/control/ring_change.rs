@@ -176,6 +176,14 @@ impl RingChanges {
         }
     }
 
+    /// Ends this node's proposal if it gives up a member that has returned. Otherwise the next silence of that member would let it pass.
+    fn withdraw_if_outdated(&mut self, control: &mut Control<'_>) {
+        let is_outdated = |attempt: &Attempt| attempt.returned_member(control.cluster).is_some();
+        if self.attempt.as_ref().is_some_and(is_outdated) {
+            self.give_up(control);
+        }
+    }
+
     fn propose(&mut self, control: &mut Control<'_>, wish: Wish, topology: &Topology) {
         let now = control.cluster.now();
         let topology = founding::without_abandoned_groups(control, topology.clone());
@@ -187,6 +195,7 @@ impl RingChanges {
             epoch: control.cluster.epoch() + 1,
             proposal: Proposal::new(Ballot::default(), BTreeSet::new(), encoded.clone()),
             topology: encoded,
+            given_up: control.cluster.given_up_by(&topology),
             forgetful: BTreeSet::new(),
             awaited: BTreeSet::new(),
             retry_at: now,
@@ -387,6 +396,7 @@ impl RingChanges {
             return;
         }
         self.end_if_decided(control);
+        self.withdraw_if_outdated(control);
         self.answer_cancellations(control);
         self.place_released(control);
         if self.attempt.is_none() && self.placed_in != control.cluster.epoch() {
@@ -461,6 +471,7 @@ impl RingChanges {
         control.cluster.note_absent();
         advertise(control);
         self.relearn(control);
+        self.withdraw_if_outdated(control);
         let now = control.cluster.now();
         if let Some(attempt) = self.attempt.take_if(|attempt| attempt.deadline <= now) {
             let failure = undecided(control.cluster, &attempt);
@@ -530,13 +541,7 @@ impl RingChanges {
             attempt.retry_at = now + patience(control.cluster);
             return self.ask_to_accept_or_drop(control, topology);
         }
-        let is_outdated =
-            Topology::decode(&attempt.topology).is_ok_and(|next| control.cluster.gives_up_a_live_member(&next));
-        if is_outdated && matches!(attempt.wish, Wish::Finish) {
-            self.attempt = None
-        } else {
-            self.begin_ballot(control)
-        }
+        self.begin_ballot(control);
     }
 }
 

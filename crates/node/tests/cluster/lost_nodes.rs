@@ -302,6 +302,55 @@ fn a_node_that_is_back_is_not_given_up_by_an_old_proposal() {
     assert!(ring.owners.iter().flatten().any(|owner| owner == "n4"));
 }
 
+/// Cuts n4 off for a while, and checks that it is still a member afterwards.
+fn assert_n4_outlasts_a_cut(world: &mut World, cut: Duration) {
+    for other in ["n1", "n2", "n3"] {
+        world.cut(id("n4"), id(other));
+    }
+    world.advance(cut);
+    world.heal();
+    world.advance(MINUTE);
+    assert!(world.node(id("n1")).topology().unwrap().member(id("n4")).is_some());
+}
+
+#[test]
+fn a_proposal_ends_once_its_node_has_heard_the_lost_one() {
+    let mut world = World::formed(4);
+    lose_without_a_decision(&mut world);
+    world.start(id("n4"));
+    world.advance(Duration::from_millis(100));
+    world.resume(id("n3"));
+    assert_n4_outlasts_a_cut(&mut world, 20 * SECOND);
+}
+
+#[test]
+fn voters_do_not_give_up_a_node_that_they_heard_a_moment_ago() {
+    let mut world = World::formed(4);
+    lose_without_a_decision(&mut world);
+    world.cut(id("n2"), id("n4"));
+    world.start(id("n4"));
+    world.resume(id("n3"));
+    world.advance(10 * SECOND);
+    assert_n4_outlasts_a_cut(&mut world, 4 * SECOND);
+}
+
+/// Without a decision of the voters, a recovery is decided alone.
+#[test]
+fn a_recovery_is_withdrawn_if_the_lost_node_returns_during_the_vote() {
+    let mut world = World::formed(4);
+    world.kill(id("n4"));
+    world.advance(20 * SECOND);
+    world.watch.lose = vec!["Ballot"];
+    let client = world.send(id("n2"), Request::ChangeRing(recover(&["n4"])));
+    world.advance(SECOND);
+    world.start(id("n4"));
+    world.advance(5 * SECOND);
+    let refusal = world.reply(client).unwrap().unwrap_err().to_string();
+    assert!(refusal.contains("n4 is back"), "{refusal}");
+    world.watch.lose.clear();
+    assert_n4_outlasts_a_cut(&mut world, 20 * SECOND);
+}
+
 /// The new owners have taken the hints for the lost nodes. If they deleted them after the cancellation, nobody would have these writes.
 #[test]
 fn cancelling_the_removal_of_lost_nodes_loses_no_write() {

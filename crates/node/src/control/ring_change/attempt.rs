@@ -48,6 +48,8 @@ pub(super) struct Attempt {
     pub(super) wish: Wish,
     pub(super) epoch: u64,
     pub(super) topology: Bytes,
+    /// The members that `topology` declares lost.
+    pub(super) given_up: BTreeSet<NodeId>,
     pub(super) proposal: Proposal<Bytes>,
     /// Voters that have lost their votes, and cannot vote yet.
     pub(super) forgetful: BTreeSet<NodeId>,
@@ -60,6 +62,11 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
+    /// A member that the attempt would give up, but that may be alive by now. The attempt must not go on then.
+    pub(super) fn returned_member(&self, cluster: &Cluster) -> Option<NodeId> {
+        self.given_up.iter().copied().find(|node| cluster.may_be_alive(*node))
+    }
+
     /// Processes a voter's answer. The attempt does not wait for voters that cannot be reached.
     pub(super) fn on_answer(&mut self, cluster: &Cluster, from: NodeId, answer: Answer<Bytes>) -> Progress<Bytes> {
         self.forgetful.remove(&from);
@@ -132,8 +139,15 @@ pub(super) fn outranking(control: &mut Control<'_>, topology: Topology) -> Topol
     }
 }
 
-/// Why there was no decision before the deadline. The change may still be decided.
+/// Why an attempt ends without a decision. The change may still be decided.
 pub(super) fn undecided(cluster: &Cluster, attempt: &Attempt) -> Failure {
+    if let Some(returned) = attempt.returned_member(cluster) {
+        return busy(&format!(
+            "{} is back, or may be, so this node no longer asks the voters to give it up; `annulus ring changes` shows whether they have \
+             decided that already; if it is down after all, try again",
+            cluster.name_of(returned)
+        ));
+    }
     if !attempt.awaited.is_empty() {
         let command = if cluster.majority_accepts_skipped_epochs() {
             "remove --lost"
