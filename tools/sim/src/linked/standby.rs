@@ -84,6 +84,10 @@ impl Run<'_> {
 
     /// The operator's commands may have failed, and a restore may have taken a declaration back.
     fn set_up_again(&mut self) -> Stage {
+        // A removal may take effect until it is answered.
+        self.wait_until("the operator's commands are answered", |run| {
+            !run.clusters.world(1).is_operator_waiting()
+        })?;
         for (bucket, conflicts) in self.clients.buckets {
             let patch = BucketPatch {
                 conflicts: Patch::Set(conflicts),

@@ -54,6 +54,12 @@ impl World {
         }
     }
 
+    /// Whether a request of [`World::operate`] has no answer yet.
+    pub(crate) fn is_operator_waiting(&self) -> bool {
+        let asked = OPERATOR_NUMBERS + 1..=OPERATOR_NUMBERS + self.operations;
+        self.waiting.iter().any(|(number, _)| asked.contains(number))
+    }
+
     /// Unanswered requests, each with the node that received it.
     pub(crate) fn unanswered(&self) -> &[(u64, usize)] {
         &self.waiting
