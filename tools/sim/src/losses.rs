@@ -3,7 +3,7 @@
 //! Whenever a fault empties, replaces or damages a disk, all disks are read. A write is lost if only that disk held it durably. The disk of
 //! a node that is declared lost counts as emptied at that moment, although the node keeps its data.
 //!
-//! When a node notices damage, it reduces the partition's clock. The values that it has stored since the damage stay, but may forget what they have replaced.
+//! When a node notices damage, it reduces the partition's clock. Its other values stay, but may forget what they have replaced until it has recovered.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ type Dots = BTreeMap<PartitionId, CausalContext>;
 pub(crate) enum Left {
     /// At least one owner has always had it.
     AtAnOwner,
-    /// Only a disk with unnoticed damage had it. The write must survive, but what it has replaced or deleted may return.
+    /// Only disks with damage in its partition had it. The write must survive, but what it has replaced or deleted may return.
     WithoutContext,
     /// Only owners in other regions have it. Reads that count regions miss it until it is passed on.
     InOtherRegions,
@@ -51,7 +51,9 @@ pub(crate) struct Losses {
     forwarded: BTreeMap<u64, Dot>,
     /// The partitions whose damage a node has not noticed yet, with the dots that they had when they were damaged.
     unnoticed: BTreeMap<NodeId, Dots>,
-    /// Dots that a disk got after it was damaged, and that no other disk had when that was noticed.
+    /// The partitions in which a node has noticed damage.
+    noticed: BTreeMap<NodeId, BTreeSet<PartitionId>>,
+    /// Dots that at some time only disks with damage in their partition held.
     without_context: Dots,
 }
 
@@ -62,6 +64,10 @@ struct Held {
     /// What the node owns in another region than the lost disk.
     far: Dots,
     hinted: Dots,
+    /// The partitions that are recovering.
+    recovering: BTreeSet<PartitionId>,
+    /// Those of them whose clocks were reduced after damage.
+    reduced: BTreeSet<PartitionId>,
 }
 
 impl Losses {
@@ -94,6 +100,7 @@ impl Losses {
         left.push(Held::on(disk.copy(), layout, Damage::Excluded));
         self.count += 1;
         self.record(&before, &left);
+        self.record_contexts(before.owned, &left);
     }
 
     /// Call this after a fault has changed single records.
@@ -109,7 +116,9 @@ impl Losses {
         let Some(unnoticed) = self.unnoticed.get_mut(&node) else {
             return Dots::new();
         };
-        unnoticed.extract_if(.., |part, _| is_recovering(*part)).collect()
+        let noticed: Dots = unnoticed.extract_if(.., |part, _| is_recovering(*part)).collect();
+        self.noticed.entry(node).or_default().extend(noticed.keys());
+        noticed
     }
 
     /// Records the writes that only this disk holds, and that it has stored in these partitions since they were damaged.
@@ -121,10 +130,17 @@ impl Losses {
         noticed: &Dots,
     ) {
         let left = self.held_by(others, disk.owner(), (layout, topology));
-        for (part, dots) in Held::on(disk.copy(), layout, Damage::Ignored).owned {
-            let Some(earlier) = noticed.get(&part) else { continue };
-            let elsewhere = left.iter().flat_map(|held| [&held.owned, &held.far, &held.hinted]);
-            let alone = elsewhere.fold(dots.difference(earlier), |dots, held| without(&dots, held.get(&part)));
+        let owned = Held::on(disk.copy(), layout, Damage::Ignored).owned.into_iter();
+        let since = owned.filter_map(|(part, dots)| Some((part, dots.difference(noticed.get(&part)?))));
+        self.record_contexts(since.collect(), &left);
+    }
+
+    /// Records those of these writes of which no disk that is left knows what they have replaced.
+    fn record_contexts(&mut self, writes: Dots, left: &[Held]) {
+        for (part, dots) in writes {
+            let whole = left.iter().filter(|held| !held.reduced.contains(&part));
+            let elsewhere = whole.flat_map(|held| [&held.owned, &held.far, &held.hinted]);
+            let alone = elsewhere.fold(dots, |dots, held| without(&dots, held.get(&part)));
             self.without_context.entry(part).or_default().union(&alone);
         }
     }
@@ -145,6 +161,8 @@ impl Losses {
             if let Some(topology) = topology {
                 held.stand_in((layout, topology), other.owner(), lost);
             }
+            let noticed = self.noticed.get(&other.owner()).into_iter().flatten();
+            held.reduced = noticed.filter(|part| held.recovering.contains(part)).copied().collect();
             held
         };
         others.map(of_other).collect()
@@ -272,6 +290,9 @@ impl Held {
             let clock = replica.clock(partition);
             let parts = smallest.parts_of(partition);
             held.owned.extend(parts.map(|part| (part, clock.clone())));
+            if replica.is_recovering(partition) {
+                held.recovering.extend(smallest.parts_of(partition));
+            }
         }
         for owner in replica.hint_summary().into_keys() {
             for mut hint in replica.hints(owner, 0, usize::MAX).unwrap_or_default() {

@@ -89,6 +89,8 @@ impl World {
         self.losses.note_damage(&self.processes[node].disk, &self.layout);
         let after = self.processes[node].disk.records(Space::Object);
         for (key, _) in before.iter().filter(|(key, value)| after.get(*key) != Some(*value)) {
+            let text = || format!("n{} has damage at {}", node + 1, key.escape_ascii());
+            self.trace.line(self.now, text);
             self.harm
                 .damaged
                 .push((key.clone(), self.now, !after.contains_key(key)));
