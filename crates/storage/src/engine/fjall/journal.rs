@@ -71,24 +71,24 @@ fn all(directory: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
 
 /// Checks all journals, and cuts the newest one after its last whole batch. Returns the number of the last batch. The database must not be open.
 pub(super) fn repair(directory: &Path) -> Result<Option<u64>, EngineError> {
-    let doing = "reading the journals";
-    let mut journals = all(directory).map_err(|error| EngineError::from_io(doing, &error))?;
-    let newest = journals.pop();
+    let reading = |error: io::Error| EngineError::from_io("reading the journals", &error);
+    let mut journals = all(directory).map_err(reading)?;
+    let Some((_, path)) = journals.pop() else {
+        return Ok(None);
+    };
     let mut last = None;
-    for (_, path) in journals {
-        match find_end(&path, &mut last)
-            .map_err(|error| EngineError::from_io(doing, &error))?
-            .1
-        {
-            Tail::End => {}
-            Tail::Damage { at, .. } => return Err(damaged(&path, at)),
+    for (_, sealed) in journals {
+        let end = find_end(&sealed).map_err(reading)?;
+        if let Tail::Damage { at, .. } = end.tail {
+            return Err(damaged(&sealed, at));
         }
+        last = end.last_batch.or(last);
     }
-    let Some((_, path)) = newest else { return Ok(last) };
-    let (unsynced, tail) = find_end(&path, &mut last).map_err(|error| EngineError::from_io(doing, &error))?;
-    write_again(&path, unsynced).map_err(|error| EngineError::from_io("writing the journal", &error))?;
-    match tail {
-        Tail::End => Ok(last),
+    let end = find_end(&path).map_err(reading)?;
+    let last = end.last_batch.or(last);
+    write_again(&path, end.unsynced).map_err(|error| EngineError::from_io("writing the journal", &error))?;
+    match end.tail {
+        Tail::Zeros => Ok(last),
         Tail::Damage { at, synced: true } => Err(damaged(&path, at)),
         Tail::Damage { at, synced: false } => {
             tracing::warn!(
@@ -187,28 +187,41 @@ fn cut(path: &Path, at: u64) -> io::Result<()> {
 
 enum Tail {
     /// Only zeros follow the last whole batch.
-    End,
+    Zeros,
     /// Something else follows. `synced` if a later batch proves that it had been synced.
     Damage { at: u64, synced: bool },
 }
 
-/// Returns the whole batches that may be unsynced, and what follows them. Sets `number` to that of the last one.
-fn find_end(path: &Path, number: &mut Option<u64>) -> io::Result<(Range<u64>, Tail)> {
+/// How a journal ends.
+struct End {
+    /// The number of the last whole batch.
+    last_batch: Option<u64>,
+    /// The bytes of the whole batches that may be unsynced.
+    unsynced: Range<u64>,
+    tail: Tail,
+}
+
+fn find_end(path: &Path) -> io::Result<End> {
     let mut input = BufReader::with_capacity(BUFFER_BYTES, File::open(path)?);
-    let (mut at, mut last) = (0, 0);
+    let (mut at, mut last, mut last_batch) = (0, 0, None);
     while let Some(batch) = read_batch(&mut input)? {
-        (last, at, *number) = (at, at + batch.length, Some(batch.number));
-    }
-    let unsynced = last.saturating_sub(UNSYNCED_BYTES)..at;
-    input.seek(SeekFrom::Start(at))?;
-    if has_only_zeros(&mut input)? {
-        return Ok((unsynced, Tail::End));
+        (last, at, last_batch) = (at, at + batch.length, Some(batch.number));
     }
     input.seek(SeekFrom::Start(at))?;
-    let mut rest = Vec::new();
-    input.read_to_end(&mut rest)?;
-    let synced = has_batch(&rest[..used_length(&rest)], UNSYNCED_BYTES as usize + 1);
-    Ok((unsynced, Tail::Damage { at, synced }))
+    let tail = if has_only_zeros(&mut input)? {
+        Tail::Zeros
+    } else {
+        input.seek(SeekFrom::Start(at))?;
+        let mut rest = Vec::new();
+        input.read_to_end(&mut rest)?;
+        let synced = has_batch(&rest[..used_length(&rest)], UNSYNCED_BYTES as usize + 1);
+        Tail::Damage { at, synced }
+    };
+    Ok(End {
+        last_batch,
+        unsynced: last.saturating_sub(UNSYNCED_BYTES)..at,
+        tail,
+    })
 }
 
 fn has_only_zeros(input: &mut impl BufRead) -> io::Result<bool> {
