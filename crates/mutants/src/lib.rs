@@ -139,6 +139,8 @@ mutants! {
     CopiesNotGivenBack,
     /// A change ends because voters have accepted that, although the only owner that stays has lost its disk since.
     EndedWithoutOwner,
+    /// A node goes on asking the voters to give up a member, although it has heard that member again.
+    ReturnedMemberGivenUp,
     /// The only owner that stays does not check its records before the others delete theirs.
     LastCopyTrusted,
     /// When a partition loses copies, the owners that stay do not ask those that leave.

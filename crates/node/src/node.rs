@@ -15,7 +15,7 @@ use annulus_causality::Instant;
 use annulus_coordinator::{Access, Recording};
 use annulus_membership::{Action, Contact, Hello, HelloError, MemberRecord, Membership, WallClock};
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::Topology;
+use annulus_ring::{NodeId, Topology};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -445,6 +445,11 @@ impl Node {
     /// The ring that this node uses. `None` if it knows no cluster yet.
     pub fn topology(&self) -> Option<&Topology> {
         self.cluster.topology()
+    }
+
+    /// Whether this node hears a peer, and is connected to it.
+    pub fn reaches(&self, peer: NodeId) -> bool {
+        self.cluster.is_reachable(peer)
     }
 
     /// The node's data, for checks that look at its log.

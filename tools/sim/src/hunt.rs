@@ -98,6 +98,10 @@ fn can_show(mutant: Mutant, plan: &Plan) -> bool {
         Mutant::OldEpochAccepted => pauses_joiner_during_change(plan),
         Mutant::OldEpochTrusted => copies_disk_during_halving(plan),
         Mutant::RecoveryPutOff => changes_ring_during_loss(plan),
+        // Clients must still write when the node is cut off.
+        Mutant::ReturnedMemberGivenUp => {
+            named(plan, "late-return").any(|fault| fault.at + fault.lasts / 2 < plan.length)
+        }
         Mutant::UnboundedLanes => plan.has_cold_reads && plan.max_tasks < 100,
         Mutant::FallbackOnSameMachine => plan.has_machines && plan.nodes > 4,
         Mutant::AlarmIgnored => plan.has_quiet_nodes && plan.nodes > 6,
@@ -193,6 +197,7 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::NothingTakenBack => (&["undone"], &["registers", "own-keys"], Some(7)),
         Mutant::CopiesNotGivenBack => (&["last-copies"], &["registers", "own-keys"], Some(5)),
         Mutant::EndedWithoutOwner => (&["late-end"], &["registers", "own-keys"], Some(3)),
+        Mutant::ReturnedMemberGivenUp => (&["late-return"], &["registers", "cycles"], Some(4)),
         Mutant::LastCopyTrusted => (&["damaged-move"], &["own-keys"], Some(3)),
         Mutant::StayingTrusted => (&["fewer-copies"], &["own-keys", "registers"], Some(6)),
         Mutant::GainedTrusted => (

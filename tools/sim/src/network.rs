@@ -8,7 +8,7 @@ use annulus_protocol::{HEARTBEATS_SINCE, Heartbeat, Message, PROTOCOL_MAX};
 use rand::RngExt;
 
 use crate::connection::{self, Connection, Generation};
-use crate::faults::late_end;
+use crate::faults::{late_end, late_return};
 use crate::oracles::{hints, machines};
 use crate::queue::{MILLISECOND, Nanos, SECOND};
 use crate::world::{Event, World};
@@ -235,7 +235,8 @@ impl World {
         };
         let loss = self.network.lost_per_million;
         let is_lost = !self.is_calm && loss > 0 && self.rng.random_ratio(loss, 1_000_000);
-        let is_lost = is_lost || late_end::withholds(self, to, &message);
+        let is_lost =
+            is_lost || late_end::withholds(self, to, &message) || late_return::withholds(self, from, &message);
         let connection = self.connection_mut(from, to);
         if !connection.is_up || is_lost || connection.withholds(&message) {
             return;

@@ -15,7 +15,7 @@ use rand::{RngExt, SeedableRng};
 
 use serde::{Deserialize, Serialize};
 
-use crate::faults::{self, Bursts, Weakens};
+use crate::faults::{self, Bursts, Weakens, late_return};
 use crate::queue::{MICROSECOND, MILLISECOND, Nanos, SECOND};
 use crate::workloads::{self, Style};
 use backup::PlannedBackup;
@@ -291,7 +291,25 @@ impl Plan {
             }
         }
         plan.draw_moves(scope);
+        if scope.faults.is_empty() && seed % 3 == 1 {
+            plan.let_lost_node_return();
+        }
         plan
+    }
+
+    /// Turns the first fault `declared-lost` into `late-return`. Plans with an upgrade stay, because old nodes do not withdraw a proposal.
+    fn let_lost_node_return(&mut self) {
+        let first = self
+            .faults
+            .iter()
+            .position(|fault| fault.fault == fault_named("declared-lost"));
+        if let Some(first) = first.filter(|_| !self.has_fault("upgrade")) {
+            let planned = &mut self.faults[first];
+            planned.fault = fault_named(late_return::NAME);
+            planned.lasts = faults::ALL[planned.fault].least();
+            // Clients should still write when the node is cut off.
+            planned.at = planned.at.min(self.length.saturating_sub(planned.lasts / 2));
+        }
     }
 
     /// Lets clients pause after a quarter of their time, so that nodes become quiet. All faults come later, the first ones near the end of the pause.
@@ -511,6 +529,12 @@ impl Plan {
     }
 }
 
+/// The index of a fault in [`faults::ALL`].
+fn fault_named(name: &str) -> usize {
+    let fault = faults::ALL.iter().position(|fault| fault.name() == name);
+    fault.expect("it is one of all")
+}
+
 /// Whether a fault loses a disk or some of its records.
 fn loses(fault: usize) -> bool {
     matches!(faults::ALL[fault].weakens(), Weakens::OneRecord | Weakens::OneDisk)
@@ -530,7 +554,7 @@ impl Scope {
     fn allows_fault(&self, fault: usize) -> bool {
         let fault = faults::ALL[fault];
         if self.faults.is_empty() {
-            // [`Plan::draw_regions`], [`Plan::draw_strong`] and [`Plan::draw_moves`] draw the others.
+            // [`Plan::draw_regions`], [`Plan::draw_strong`], [`Plan::draw_moves`] and [`Plan::let_lost_node_return`] draw the others.
             !fault.needs_regions() && !fault.needs_strong() && !fault.is_drawn_apart()
         } else {
             self.faults.iter().any(|name| name == fault.name())

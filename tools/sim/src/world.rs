@@ -4,6 +4,7 @@ mod fetches;
 mod requests;
 mod settings;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use annulus_coordinator::Reply;
@@ -166,6 +167,8 @@ pub(crate) struct World {
     pub(crate) movable: Vec<Bucket>,
     /// Number of active faults that keep changes of the ring from ending.
     pub(crate) delayed_ends: u32,
+    /// Nodes whose ballots are lost, each with the member that it was asked to give up.
+    pub(crate) unheard_losses: BTreeSet<(usize, usize)>,
     /// The smallest number of copies in any ring so far.
     pub(crate) fewest_copies: u8,
     /// The smallest number of copies of a bucket in any region so far.
@@ -209,6 +212,7 @@ impl World {
             layout: Layout::from(partitions),
             movable: plan.movable(),
             delayed_ends: 0,
+            unheard_losses: BTreeSet::new(),
             fewest_copies: u8::MAX,
             fewest_in_region: u8::MAX,
             resized_at: None,

@@ -179,7 +179,7 @@ impl RingChanges {
     /// Ends this node's proposal if it gives up a member that has returned. Otherwise the next silence of that member would let it pass.
     fn withdraw_if_outdated(&mut self, control: &mut Control<'_>) {
         let is_outdated = |attempt: &Attempt| attempt.returned_member(control.cluster).is_some();
-        if self.attempt.as_ref().is_some_and(is_outdated) {
+        if self.attempt.as_ref().is_some_and(is_outdated) && !planted(Mutant::ReturnedMemberGivenUp) {
             self.give_up(control);
         }
     }

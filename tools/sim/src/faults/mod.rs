@@ -21,6 +21,7 @@ mod group_rot;
 mod isolate;
 mod last_copies;
 pub(crate) mod late_end;
+pub(crate) mod late_return;
 mod lone_hints;
 mod lone_writes;
 mod lost_answer;
@@ -132,7 +133,7 @@ pub(crate) trait Fault: Sync {
     fn end(&self, _world: &mut World, _dice: Dice) {}
 }
 
-pub(crate) const ALL: [&dyn Fault; 59] = [
+pub(crate) const ALL: [&dyn Fault; 60] = [
     &administrators::Administrators,
     &astray::Astray,
     &bit_rot::BitRot,
@@ -155,6 +156,7 @@ pub(crate) const ALL: [&dyn Fault; 59] = [
     &isolate::ISOLATE,
     &last_copies::LastCopies,
     &late_end::LateEnd,
+    &late_return::LateReturn,
     &lone_hints::LoneHints,
     &lone_writes::LoneWrites,
     &lost_answer::LostAnswer,

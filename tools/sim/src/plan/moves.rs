@@ -4,7 +4,7 @@ use annulus_ring::Bucket;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::{Plan, PlannedFault, Scope, loses};
+use super::{Plan, PlannedFault, Scope, fault_named, loses};
 use crate::faults::{self, MOVED_BUCKET, damaged_move, late_end};
 use crate::workloads;
 
@@ -37,8 +37,7 @@ impl Plan {
     }
 
     fn add_move(&mut self, rng: &mut StdRng, name: &str) {
-        let fault = faults::ALL.iter().position(|fault| fault.name() == name);
-        let fault = fault.expect("it is one of all");
+        let fault = fault_named(name);
         let least = faults::ALL[fault].least();
         self.faults.push(PlannedFault {
             at: rng.random_range(0..self.length),

@@ -9,7 +9,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
 
-use super::{Plan, PlannedFault, Scope};
+use super::{Plan, PlannedFault, Scope, fault_named};
 use crate::faults;
 use crate::queue::{MILLISECOND, Nanos, SECOND};
 use crate::workloads;
@@ -165,8 +165,8 @@ impl Plan {
             return self.be_quiet();
         }
         let mut add = |name: &str, chance, most: Nanos| {
-            let fault = faults::ALL.iter().position(|fault| fault.name() == name);
-            if let Some(fault) = fault.filter(|_| rng.random_bool(chance)) {
+            let fault = fault_named(name);
+            if rng.random_bool(chance) {
                 let least = faults::ALL[fault].least();
                 self.faults.push(PlannedFault {
                     at: rng.random_range(0..self.length),
@@ -231,6 +231,7 @@ impl Plan {
                     | "fewer-copies"
                     | "moved-node"
                     | "declared-lost"
+                    | "late-return"
             )
         })
     }
