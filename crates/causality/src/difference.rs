@@ -305,9 +305,10 @@ impl<'a> Sides<'a> {
                 return Some(Stray { birth, version, why });
             }
             let applies_there = deducted.is_some_and(|deleted| self.applies_there(deleted));
-            // It would appear if the source's delete of the winner came before this bucket's own.
-            let is_hidden_stray =
-                caution.demand == Demand::Equal && birth.origin == own && !version.is_expired(receiver.wall_ms);
+            // The source's delete of an expired winner leaves this version, so it would appear if that came before this bucket's own.
+            let is_hidden_stray = caution.demand == Demand::Equal
+                && (birth.origin == own || !there.has_dead(own, birth))
+                && !version.is_expired(receiver.wall_ms);
             let may_matter = applies_there || (is_hidden_stray && receiver.policy == ConflictPolicy::LastWriteWins);
             let is_harmless = expired.contains(dot) && !may_matter && (!is_hiding || there.has_dead(own, birth));
             let is_settled = is_harmless || there.has_live(own, birth) || there.has_copy_of(birth);

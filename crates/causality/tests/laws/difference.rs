@@ -249,6 +249,40 @@ fn an_expired_write_that_hides_the_value_of_the_source_is_a_difference() {
     assert_eq!(repaired.visible(9, policy).len(), 1);
 }
 
+/// The lost write would appear when the source deletes the expired one.
+#[test]
+fn a_lost_write_behind_an_expired_one_is_a_difference() {
+    let (mut source, mut follower) = (Side::new(SOURCE), Side::new(FOLLOWER));
+    source.write(1, 1);
+    follower.follow(&source, Demand::Equal, None).unwrap();
+    let (policy, mut brief) = (ConflictPolicy::LastWriteWins, version("test", 2));
+    brief.expires = Some(5);
+    let there = Object::default().write(crate::dot(9, 1), Some(brief), None, policy);
+    let receiver = Receiver {
+        origin: FOLLOWER,
+        policy,
+        wall_ms: 9,
+        before_loss_ms: 0,
+        has_old_nodes: false,
+    };
+    let admit = |here: &Object, demand| {
+        let export = there.clone().export(policy, SOURCE, Origin::NOBODY);
+        let caution = Caution {
+            source: Some(SOURCE),
+            demand,
+            ..Caution::default()
+        };
+        here.admit(export, &caution, receiver)
+    };
+    let admitted = admit(&follower.object, Demand::Nothing).unwrap();
+    let here = follower
+        .object
+        .clone()
+        .merge(FOLLOWER, admitted, || follower.next_dot())
+        .object;
+    assert_eq!(admit(&here, Demand::Equal).err(), Some(Difference::LostThere));
+}
+
 #[test]
 fn a_copy_from_a_follower_that_was_behind_ends_at_the_one_that_has_seen_the_delete() {
     let (mut source, mut behind, mut ahead) = (Side::new(SOURCE), Side::new(FOLLOWER), Side::new(THIRD));
