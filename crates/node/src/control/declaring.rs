@@ -155,6 +155,10 @@ impl Declaring {
         control.reply(self.requester, reply);
     }
 
+    pub(super) fn is_patch(&self) -> bool {
+        matches!(self.asked, Asked::Patch(_))
+    }
+
     /// The whole declaration that the client wants, given what this node knows now. `None` if it wants none.
     pub(super) fn spec(&mut self, cluster: &Cluster, catalog: &Catalog) -> Result<Option<BucketSpec>, Failure> {
         let own = catalog.authored(&self.bucket);
@@ -239,7 +243,7 @@ impl Declaring {
     /// Whether it is a patch, and another declaration has arrived since it was applied.
     pub(super) fn is_outdated(&self, catalog: &Catalog) -> bool {
         let is_older = |edit: &Edit| edit.base != catalog.declared_by(&self.bucket);
-        matches!(self.asked, Asked::Patch(_)) && self.edit.as_ref().is_some_and(is_older)
+        self.is_patch() && self.edit.as_ref().is_some_and(is_older)
     }
 }
 
@@ -295,7 +299,7 @@ pub(super) fn on_replicated(
     if let (Step::Learning, Err(Failure::QuorumUnreachable { outcome, .. })) = (declaring.step, &mut reply) {
         *outcome = Outcome::None;
     }
-    if reply.is_err() || !matches!(declaring.asked, Asked::Patch(_)) {
+    if reply.is_err() || !declaring.is_patch() {
         return declaring.end(control, reply);
     }
     declaring.step = match declaring.step {

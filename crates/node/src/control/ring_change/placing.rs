@@ -176,7 +176,7 @@ fn needs_of_shape(
     // A program's old declaration must not undo a move by what it leaves out.
     let has_regions = present.is_none_or(|present| present.regions().is_some());
     let is_named = spec.regions.is_some()
-        || spec.gives_up_regions
+        || (spec.gives_up_regions && (has_regions || declaring.is_patch()))
         || (spec.n.is_some() && !has_regions)
         || planted(Mutant::DefaultsUndoMove);
     let undoes_move = is_same_kind && !is_named && (placement.branch() > 0 || (is_strong && placement.is_definable()));

@@ -99,6 +99,20 @@ fn a_bucket_that_was_never_declared_goes_through_all_shapes() {
 }
 
 #[test]
+fn giving_up_regions_that_a_bucket_lacks_does_not_reset_its_n() {
+    let mut world = with_keys(World::formed(3));
+    declare(&mut world, "carts", copies(1)).unwrap();
+    settle(&mut world);
+    let without_regions = BucketSpec {
+        gives_up_regions: true,
+        ..BucketSpec::default()
+    };
+    let refusal = declare(&mut world, "carts", without_regions).unwrap_err().to_string();
+    assert!(refusal.contains("name `n`"), "{refusal}");
+    assert_eq!(view(&mut world).n, 1);
+}
+
+#[test]
 fn the_answer_names_a_move_that_keeps_all_owners() {
     let mut world = with_keys(World::formed(3));
     let anywhere = BucketSpec {
