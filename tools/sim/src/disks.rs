@@ -7,6 +7,7 @@ use annulus_storage::Replica;
 use bytes::Bytes;
 
 use crate::disk::Disk;
+use crate::losses::LastCheck;
 use crate::oracles::moves;
 use crate::process::{Process, WITNESSED_WITHIN};
 use crate::world::{Death, World};
@@ -22,6 +23,21 @@ impl World {
     /// Empties, replaces or damages a disk. The promises no longer cover writes that no other disk has. Does nothing if no other disk has the
     /// cluster's latest ring.
     pub(crate) fn lose(&mut self, node: usize, change: impl FnOnce(&Disk)) {
+        self.change_disk(node, LastCheck::Ahead, change);
+    }
+
+    /// Like [`World::lose`], for damage that the node notices only when it reads a record.
+    pub(crate) fn lose_unnoticed(&mut self, node: usize, change: impl FnOnce(&Disk)) {
+        let own = self.processes[node].node.as_ref().and_then(Node::topology);
+        let check = if own.map(Topology::epoch) == latest_topology(&self.processes).map(Topology::epoch) {
+            LastCheck::Begun
+        } else {
+            LastCheck::Ahead
+        };
+        self.change_disk(node, check, change);
+    }
+
+    fn change_disk(&mut self, node: usize, check: LastCheck, change: impl FnOnce(&Disk)) {
         let latest = ring_epoch(&self.processes[node].disk, self.partitions);
         let knows_ring = |disk: &Disk| {
             let epoch = ring_epoch(disk, self.partitions);
@@ -33,7 +49,8 @@ impl World {
         }
         let others = disks_in_use(&self.processes, disk.owner());
         let topology = latest_topology(&self.processes);
-        self.losses.change(&disk, others, (&self.layout, topology), change);
+        self.losses
+            .change(&disk, others, (&self.layout, topology), check, change);
         self.harm.nodes.insert(disk.owner());
     }
 

@@ -34,6 +34,15 @@ pub(crate) enum Left {
     Nowhere,
 }
 
+/// In the last stage of a change, an owner checks once the records that it alone will keep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LastCheck {
+    /// The node will notice the loss before other owners delete their copies.
+    Ahead,
+    /// If this is the last stage, the node may have checked the record already. The owners that leave then delete theirs.
+    Begun,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Losses {
     count: usize,
@@ -91,12 +100,21 @@ impl Losses {
         disk: &Disk,
         others: impl Iterator<Item = &'a Disk>,
         (layout, topology): (&Layout, Option<&Topology>),
+        check: LastCheck,
         change: impl FnOnce(&Disk),
     ) {
         let before = Held::on(disk.copy(), layout, Damage::Ignored);
         change(disk);
         self.unnoticed.remove(&disk.owner());
         let mut left = self.held_by(others, disk.owner(), (layout, topology));
+        if let Some(topology) = topology.filter(|_| check == LastCheck::Begun) {
+            let is_kept = |part: &PartitionId| {
+                let partition = layout.whole_in(topology.ring().partitions(), *part);
+                topology.gives_back() || !topology.may_keep_last_copies(disk.owner(), partition)
+            };
+            left.iter_mut()
+                .for_each(|held| held.owned.retain(|part, _| is_kept(part)));
+        }
         left.push(Held::on(disk.copy(), layout, Damage::Excluded));
         self.count += 1;
         self.record(&before, &left);

@@ -85,7 +85,7 @@ impl World {
     /// Like [`World::lose`], for faults that change single objects.
     pub(crate) fn damage(&mut self, node: usize, change: impl FnOnce(&Disk)) {
         let before = self.processes[node].disk.records(Space::Object);
-        self.lose(node, change);
+        self.lose_unnoticed(node, change);
         self.losses.note_damage(&self.processes[node].disk, &self.layout);
         let after = self.processes[node].disk.records(Space::Object);
         for (key, _) in before.iter().filter(|(key, value)| after.get(*key) != Some(*value)) {
