@@ -142,6 +142,29 @@ fn each_region_answers_for_itself_and_a_write_crosses_regions_once() {
 }
 
 #[test]
+fn another_region_answers_while_the_only_owner_here_recovers() {
+    let mut world = two_regions();
+    declare(&mut world, "carts", regions(&[("eu", 3), ("us", 1)], None)).unwrap();
+    store(&mut world, "n1", "eve", "apple", Options::default()).unwrap();
+    world.advance(5 * SECOND);
+    world.watch.lose = vec!["CaughtUp"];
+    for node in US {
+        world.kill(id(node));
+        world.wipe(id(node));
+        world.start(id(node));
+    }
+    world.advance(5 * SECOND);
+    for node in US {
+        let found = read(&mut world, node, "eve", Options::default()).unwrap();
+        assert_eq!(
+            (values(&found), found.region.as_deref()),
+            (vec!["apple".to_owned()], Some("eu"))
+        );
+        read(&mut world, node, "eve", strict()).unwrap_err();
+    }
+}
+
+#[test]
 fn a_dark_region_costs_the_other_one_nothing_and_catches_up() {
     let mut world = with_carts();
     store(&mut world, "n1", "eve", "apple", Options::default()).unwrap();

@@ -233,6 +233,17 @@ impl<'a> Judge<'a> {
         with_quorum.or_else(any).unwrap_or(first)
     }
 
+    /// The same, or the next region if the only owner there is recovering.
+    fn near_for_reads(&self) -> &'a str {
+        let (ring, near) = (self.topology.ring(), self.near());
+        let may_read_elsewhere = self.is_sloppy() && self.level_in(ring, self.rules.r).counted() == Counted::Region;
+        if !may_read_elsewhere || !matches!(self.owners_in(ring, near)[..], [only] if !self.answers(only)) {
+            return near;
+        }
+        let can_answer = |region: &&str| self.owners_in(ring, region).iter().any(|owner| self.answers(*owner));
+        self.regions(ring).into_iter().find(can_answer).unwrap_or(near)
+    }
+
     fn level_in(&self, ring: &Ring, level: Level) -> Level {
         if self.is_regional(ring) {
             level
@@ -272,7 +283,7 @@ impl<'a> Judge<'a> {
             return Read::Fails;
         }
         let counts_all = self.level_in(ring, level).counted() == Counted::All;
-        let quorums = self.quorums(ring, level, self.near());
+        let quorums = self.quorums(ring, level, self.near_for_reads());
         // An owner in the region that serves the read coordinates it, unless the client has reached an owner.
         let own = (self.state.me).filter(|me| quorums.iter().any(|quorum| quorum.owners.contains(me)));
         if !quorums[0].owners.iter().chain(&own).any(|owner| self.answers(*owner)) {

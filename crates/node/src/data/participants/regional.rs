@@ -171,6 +171,21 @@ pub(crate) fn regional_coordinators(
     all
 }
 
+/// The reachable owners outside the region of `near`, the nearest first.
+pub(crate) fn owners_elsewhere(cluster: &Cluster, partition: PartitionId, near: NodeId) -> Vec<NodeId> {
+    let Some(topology) = cluster.topology() else {
+        return Vec::new();
+    };
+    let mut owners = topology.preference_list(partition).owners.to_vec();
+    owners.retain(|owner| {
+        cluster.region_of(*owner) != cluster.region_of(near)
+            && cluster.is_reachable(*owner)
+            && !topology.is_lost(*owner)
+    });
+    owners.sort_by_key(|owner| cluster.round_trip_to(cluster.region_of(*owner)));
+    owners
+}
+
 /// Fails if a level that counts each region cannot be met in one of them. A region that was added lately may have no copies yet.
 pub(crate) fn check_each_region(
     cluster: &Cluster,

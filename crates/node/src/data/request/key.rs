@@ -13,7 +13,7 @@ use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
 use crate::cluster::members::NO_DEADLINE;
 use crate::data::Context;
-use crate::data::participants::regional::{check_each_region, regional_coordinators};
+use crate::data::participants::regional::{check_each_region, owners_elsewhere, regional_coordinators};
 use crate::data::participants::{RequestNodes, participants, readers, reading_order, shuffled};
 use crate::data::request::Requests;
 use crate::data::request::change::{NewChange, check_operation_is_known};
@@ -105,7 +105,12 @@ impl Requests {
         let candidates = if reads_here {
             Vec::new()
         } else if is_read {
-            read_coordinators(cx, &who)
+            let mut candidates = read_coordinators(cx, &who);
+            if is_regional && options.may_read_elsewhere() && who.n() == 1 {
+                // If the only owner is recovering, nobody else in its region can coordinate.
+                candidates.extend(owners_elsewhere(cluster, address.partition, options.near));
+            }
+            candidates
         } else {
             write_coordinators(cluster, cx.store, &who, &address, options.mode, stores)?
         };
@@ -165,6 +170,15 @@ impl Requests {
         let address = cluster.address(&request.bucket, &request.key, config.placement)?;
         let client = requester.reached(cluster.me());
         let mut options = resolve_options(cluster, &config, &request.options, address.partition, client)?;
+        let me = cluster.me();
+        let is_elsewhere =
+            || cluster.region_of(options.near) != cluster.region_of(me) && cluster.owns(address.partition);
+        if request.operation == Operation::Get && options.may_read_elsewhere() && is_elsewhere() {
+            // The forwarding node has found that the nearer region cannot answer.
+            let regional = Regional::of(cluster, config.placement);
+            let owners = |counted| cluster.counted_owners(address.partition, me, counted);
+            options = ResolvedOptions::new(&config, &request.options, regional, me, owners, options.deadline)?;
+        }
         if deadline != NO_DEADLINE {
             options.deadline = deadline;
         }

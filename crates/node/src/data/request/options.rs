@@ -116,6 +116,11 @@ impl ResolvedOptions {
         })
     }
 
+    /// Whether another region may answer a read if the nearest one cannot.
+    pub(super) fn may_read_elsewhere(&self) -> bool {
+        self.reads == Counted::Region && self.mode == Mode::Sloppy
+    }
+
     /// The options of a write that begins now. If it has read its key first, the ring may have changed meanwhile.
     pub(super) fn for_present_rings(self, cluster: &Cluster, partition: PartitionId) -> ResolvedOptions {
         if self.epoch == cluster.epoch() {
