@@ -191,7 +191,7 @@ fn no_splits_left() -> Failure {
         detail: format!(
             "buckets have left a shared placement {MAX_SPLITS} times, and that is the limit; those that have moved alone before can move again; for this \
              one, declare another bucket while all nodes are up, and copy any keys with `annulus bucket copy`; a new bucket with `regions` \
-             needs a free placement, so you may have to delete another such bucket first"
+             needs a free placement, so you may first have to delete a bucket with `regions`, and any others with the same `regions` and `home`"
         ),
     }
 }
