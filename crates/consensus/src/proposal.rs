@@ -23,6 +23,7 @@ pub struct Proposal<V> {
     /// What the voters that have promised had accepted last, and in which ballot.
     accepted: BTreeMap<u64, (Ballot, V)>,
     contenders: Vec<V>,
+    unheard: BTreeSet<u64>,
     phase: Phase,
     /// The voters that have agreed in this phase.
     agreed: BTreeSet<u64>,
@@ -57,6 +58,7 @@ impl<V: Clone> Proposal<V> {
             value,
             accepted: BTreeMap::new(),
             contenders: Vec::new(),
+            unheard: BTreeSet::new(),
             phase: Phase::Preparing,
             agreed: BTreeSet::new(),
         }
@@ -117,6 +119,7 @@ impl<V: Clone> Proposal<V> {
         if let Some(value) = self.contenders.last() {
             self.value = value.clone();
         }
+        self.unheard = self.unanswered().collect();
         self.phase = Phase::Accepting;
         self.agreed.clear();
         Progress::Accept(self.value.clone())
@@ -130,6 +133,19 @@ impl<V: Clone> Proposal<V> {
     /// After [`Progress::Accept`]: the votes back to the adopted one, the latest first. Empty if the proposer has kept its own value.
     pub fn contenders(&self) -> &[V] {
         &self.contenders
+    }
+
+    /// After [`Progress::Accept`]: whether a majority has said that it accepted this value last. It needs no other voter then.
+    pub fn is_held_by_majority(&self, value: &V) -> bool
+    where
+        V: PartialEq,
+    {
+        self.accepted.values().filter(|(_, held)| held == value).count() >= majority(self.voters.len())
+    }
+
+    /// After [`Progress::Accept`]: the voters whose promises are missing. They may have accepted anything.
+    pub fn unheard(&self) -> &BTreeSet<u64> {
+        &self.unheard
     }
 
     /// Replaces the value of [`Progress::Accept`], before any voter has been asked to accept it.

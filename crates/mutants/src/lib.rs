@@ -141,6 +141,8 @@ mutants! {
     EndedWithoutOwner,
     /// A node goes on asking the voters to give up a member, although it has heard that member again.
     ReturnedMemberGivenUp,
+    /// A proposer adopts the loss of a member from an old vote, although nobody asks for that loss any more.
+    StaleVoteAdopted,
     /// The only owner that stays does not check its records before the others delete theirs.
     LastCopyTrusted,
     /// When a partition loses copies, the owners that stay do not ask those that leave.

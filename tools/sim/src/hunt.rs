@@ -99,7 +99,7 @@ fn can_show(mutant: Mutant, plan: &Plan) -> bool {
         Mutant::OldEpochTrusted => copies_disk_during_halving(plan),
         Mutant::RecoveryPutOff => changes_ring_during_loss(plan),
         // Clients must still write when the node is cut off.
-        Mutant::ReturnedMemberGivenUp => {
+        Mutant::ReturnedMemberGivenUp | Mutant::StaleVoteAdopted => {
             named(plan, "late-return").any(|fault| fault.at + fault.lasts / 2 < plan.length)
         }
         Mutant::UnboundedLanes => plan.has_cold_reads && plan.max_tasks < 100,
@@ -198,6 +198,7 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::CopiesNotGivenBack => (&["last-copies"], &["registers", "own-keys"], Some(5)),
         Mutant::EndedWithoutOwner => (&["late-end"], &["registers", "own-keys"], Some(3)),
         Mutant::ReturnedMemberGivenUp => (&["late-return"], &["registers", "cycles"], Some(4)),
+        Mutant::StaleVoteAdopted => (&["late-return"], &["registers", "cycles"], Some(3)),
         Mutant::LastCopyTrusted => (&["damaged-move"], &["own-keys"], Some(3)),
         Mutant::StayingTrusted => (&["fewer-copies"], &["own-keys", "registers"], Some(6)),
         Mutant::GainedTrusted => (

@@ -60,16 +60,18 @@ impl Cluster {
 
     /// Whether a member must not be given up. Its proposer has found it down, but that may be long ago. A member that has returned since
     /// may be cut off for a moment, and take writes meanwhile.
-    ///
-    /// Half of the silence that makes a member down is enough, because voters find it down at different times.
     pub(crate) fn may_be_alive(&self, node: NodeId) -> bool {
-        let (now, least) = (self.now.monotonic, Timing::of(self.settings().heartbeat).down_floor / 2);
-        let was_heard = match self.membership.liveness(node) {
+        self.was_heard_lately(node) || !self.silence.is_known(self.now.monotonic)
+    }
+
+    /// Whether a member has been silent for less than half of the time that makes it down. Voters find it down at different times.
+    pub(crate) fn was_heard_lately(&self, node: NodeId) -> bool {
+        let least = Timing::of(self.settings().heartbeat).down_floor / 2;
+        match self.membership.liveness(node) {
             Liveness::Alive => true,
-            Liveness::Suspect => self.membership.silence(node, now) < least,
+            Liveness::Suspect => self.membership.silence(node, self.now.monotonic) < least,
             Liveness::Down => false,
-        };
-        was_heard || !self.silence.is_known(now)
+        }
     }
 
     /// A reachable member that hears this node.

@@ -184,6 +184,14 @@ impl Cluster {
         Some(number)
     }
 
+    /// Whether this node has accepted the loss of a member that is back, and the voters have not decided since.
+    pub(crate) fn has_stale_vote(&self) -> bool {
+        let accepted = self.votes.vote.accepted.as_ref();
+        let undecided = accepted.filter(|_| self.is_voter_for(self.votes.epoch));
+        let next = undecided.and_then(|(_, encoded)| Topology::decode(encoded).ok());
+        next.is_some_and(|next| self.given_up_by(&next).iter().any(|node| self.is_reachable(*node)))
+    }
+
     /// The answer to send, now that its vote is durable.
     pub(crate) fn take_due_answer(&mut self, number: u64) -> Option<DueAnswer> {
         self.votes.due.remove(&number)

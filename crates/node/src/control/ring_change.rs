@@ -14,7 +14,7 @@ pub(crate) mod plan;
 mod rename;
 pub(crate) mod view;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_api as api;
@@ -28,7 +28,7 @@ use bytes::Bytes;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use self::attempt::{Attempt, Next, Wish, outranking, undecided};
+use self::attempt::{Attempt, Next, Obstacle, Wish, Withdrawn, is_back, outranking, undecided};
 use self::awaited::awaited;
 use self::plan::plan_change;
 use self::view::change_view;
@@ -120,12 +120,7 @@ impl RingChanges {
     fn give_up(&mut self, control: &mut Control<'_>) {
         let Some(attempt) = self.attempt.take() else { return };
         let failure = undecided(control.cluster, &attempt);
-        let requester = match attempt.wish {
-            Wish::Begin(requester, _) | Wish::Recover(requester, _) | Wish::Cancel(requester, _) => requester,
-            Wish::Place(declaring) => declaring.requester,
-            Wish::Advance(_) | Wish::Finish => return,
-        };
-        control.reply(requester, Err(failure));
+        attempt.wish.fail(control, failure);
     }
 
     /// Cancels a change for a client.
@@ -177,31 +172,36 @@ impl RingChanges {
     }
 
     /// Ends this node's proposal if it gives up a member that has returned. Otherwise the next silence of that member would let it pass.
+    ///
+    /// If voters may have accepted it, they must decide on the same ring instead. Only then can the client be told that nothing has changed.
     fn withdraw_if_outdated(&mut self, control: &mut Control<'_>) {
-        let is_outdated = |attempt: &Attempt| attempt.returned_member(control.cluster).is_some();
-        if self.attempt.as_ref().is_some_and(is_outdated) && !planted(Mutant::ReturnedMemberGivenUp) {
-            self.give_up(control);
-        }
+        let attempt = self
+            .attempt
+            .as_ref()
+            .filter(|_| !planted(Mutant::ReturnedMemberGivenUp));
+        let Some(returned) = attempt.and_then(|attempt| attempt.returned_member(control.cluster)) else {
+            return;
+        };
+        let Some(outdated) = self.attempt.take() else { return };
+        let Some(same) = same_ring(control.cluster).filter(|_| outdated.is_offered) else {
+            return outdated.wish.fail(control, is_back(control.cluster, returned));
+        };
+        let wish = match outdated.wish {
+            Wish::Recover(requester, view) => Wish::Begin(requester, view),
+            wish => wish,
+        };
+        let topology = outdated.topology;
+        self.attempt = Some(Attempt {
+            may_overrule_end: false,
+            withdrawn: Some(Withdrawn { returned, topology }),
+            deadline: outdated.deadline,
+            ..Attempt::new(control, wish, &same)
+        });
+        self.begin_ballot(control);
     }
 
     fn propose(&mut self, control: &mut Control<'_>, wish: Wish, topology: &Topology) {
-        let now = control.cluster.now();
-        let topology = founding::without_abandoned_groups(control, topology.clone());
-        let encoded = Bytes::from(stored::encoded(|out| topology.encode(out)));
-        let timeout = control.cluster.settings().timeout;
-        self.attempt = Some(Attempt {
-            may_overrule_end: matches!(wish, Wish::Begin(..) | Wish::Recover(..)) && control.cluster.is_ring_changing(),
-            wish,
-            epoch: control.cluster.epoch() + 1,
-            proposal: Proposal::new(Ballot::default(), BTreeSet::new(), encoded.clone()),
-            topology: encoded,
-            given_up: control.cluster.given_up_by(&topology),
-            forgetful: BTreeSet::new(),
-            awaited: BTreeSet::new(),
-            retry_at: now,
-            // It is looked at once a second, and the client must learn the reason before it gives up.
-            deadline: now + timeout.saturating_sub(Duration::from_millis(1100)).max(timeout / 2),
-        });
+        self.attempt = Some(Attempt::new(control, wish, topology));
         self.begin_ballot(control);
     }
 
@@ -240,13 +240,15 @@ impl RingChanges {
                 && !is_stage_done(control)
         });
         let Some(attempt) = &mut self.attempt else { return };
-        attempt.note_awaited(control, &topology);
-        let topology = if attempt.awaited.is_empty() {
+        attempt.obstacle = Obstacle::last_copies(control, &topology)
+            .or_else(|| attempt.find_unwanted_loss(control.cluster, &topology));
+        let topology = if attempt.obstacle.is_none() {
             Some(topology)
         } else {
-            attempt.overrule_end(control)
+            attempt.overrule(control)
         };
         let Some(topology) = topology else { return };
+        attempt.is_offered = true;
         let (epoch, ballot) = (attempt.epoch, attempt.proposal.ballot());
         let voters = attempt.proposal.voters().iter().map(|voter| NodeId(*voter)).collect();
         self.ask(control, &voters, epoch, ballot, &BallotStep::Accept { topology });
@@ -363,8 +365,8 @@ impl RingChanges {
             Progress::Accept(topology) => self.ask_to_accept_or_drop(control, topology),
             Progress::Outbid(promised) => self.highest_round = self.highest_round.max(promised.round),
             Progress::Decided(topology) => {
-                attempt.note_awaited(control, &topology);
-                if attempt.awaited.is_empty() {
+                attempt.obstacle = Obstacle::last_copies(control, &topology);
+                if attempt.obstacle.is_none() {
                     on_decided(control, &topology);
                 }
             }
@@ -428,7 +430,11 @@ impl RingChanges {
         let Some(attempt) = self.attempt.take_if(is_decided) else {
             return;
         };
-        let is_mine = has_decided(control.cluster, attempt.epoch, &attempt.topology);
+        let asked = attempt
+            .withdrawn
+            .as_ref()
+            .map_or(&attempt.topology, |withdrawn| &withdrawn.topology);
+        let is_mine = has_decided(control.cluster, attempt.epoch, asked);
         match attempt.wish {
             Wish::Advance(_) | Wish::Finish => {}
             Wish::Place(placing) => {
@@ -442,6 +448,8 @@ impl RingChanges {
                     // Accepting a loss moves nothing, so it has no progress to ask for.
                     view.id = change_view(control.cluster, control.catalog, control.store, &id).map(|status| status.id);
                     Ok(Answer::RingPlan(*view))
+                } else if let Some(withdrawn) = attempt.withdrawn {
+                    Err(is_back(control.cluster, withdrawn.returned))
                 } else {
                     Err(busy(
                         "another change began at the same time; when it has settled, make a new plan",
@@ -484,8 +492,8 @@ impl RingChanges {
                 }
                 (Wish::Begin(requester, _) | Wish::Recover(requester, _) | Wish::Cancel(requester, _), _) => {
                     control.reply(requester, Err(failure));
-                    // If an accepted end has blocked the client's proposal, there is nothing to finish.
-                    self.attempt = attempt.awaited.is_empty().then(|| Attempt {
+                    // If an obstacle has blocked the client's proposal, there is nothing to finish.
+                    self.attempt = attempt.obstacle.is_none().then(|| Attempt {
                         wish: Wish::Finish,
                         deadline: now + FINISH,
                         ..attempt
@@ -504,6 +512,13 @@ impl RingChanges {
             self.propose(control, Wish::Advance(Next::Generation), &next);
         }
         self.advance_if_done(control);
+        // Once the member is silent again, nobody can tell that the vote is stale.
+        if self.attempt.is_none()
+            && control.cluster.has_stale_vote()
+            && let Some(same) = same_ring(control.cluster)
+        {
+            self.propose(control, Wish::Advance(Next::Epoch), &same);
+        }
     }
 
     /// Proposes the next stage of a change if all members have finished their work, and it is this node's turn.
@@ -543,6 +558,11 @@ impl RingChanges {
         }
         self.begin_ballot(control);
     }
+}
+
+/// The next epoch, with nothing else changed.
+fn same_ring(cluster: &Cluster) -> Option<Topology> {
+    Some(cluster.topology()?.founding(BTreeMap::new()))
 }
 
 fn is_stage_done(control: &Control<'_>) -> bool {

@@ -43,6 +43,7 @@ mod sessions;
 mod shelf;
 mod sizes;
 mod slow_reads;
+mod stale_votes;
 mod streams;
 mod strong;
 mod testbed;

@@ -33,6 +33,8 @@ pub(crate) struct Traffic {
     pub(crate) deaf: Vec<(NodeId, &'static str)>,
     /// Voters promise, but are never asked to accept a topology.
     pub(crate) loses_proposals: bool,
+    /// Voters accept a topology, but its proposer never hears that.
+    pub(crate) loses_acceptances: bool,
     /// The number of messages sent, by kind.
     pub(crate) sent: BTreeMap<&'static str, usize>,
     /// The kind and request number of each write, forward and request for changes that was sent.
@@ -80,16 +82,15 @@ impl Watch for Traffic {
 
     fn loses(&mut self, flight: &Flight) -> bool {
         let kind = flight.message.kind();
-        let is_proposal = matches!(
-            flight.message,
-            Message::Ballot {
-                step: BallotStep::Accept { .. },
-                ..
-            }
-        );
-        (self.loses_proposals && is_proposal)
-            || self.lose.contains(&kind)
-            || self.deaf.contains(&(flight.connection.1, kind))
+        let loses_step = match &flight.message {
+            Message::Ballot { step, .. } => match step {
+                BallotStep::Accept { .. } => self.loses_proposals,
+                BallotStep::Accepted => self.loses_acceptances,
+                _ => false,
+            },
+            _ => false,
+        };
+        loses_step || self.lose.contains(&kind) || self.deaf.contains(&(flight.connection.1, kind))
     }
 }
 

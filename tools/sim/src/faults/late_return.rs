@@ -1,5 +1,5 @@
-//! An operator declares a node lost, but the voters do not hear of it. The node returns, and is then cut off and takes writes. The old
-//! proposal must not give it up.
+//! An operator declares a node lost, but only the proposer accepts that. The node returns, and is then cut off and takes writes. Neither the
+//! old proposal nor the old vote may give it up.
 
 use annulus_api as api;
 use annulus_coordinator::Request;
@@ -89,12 +89,14 @@ fn hears(world: &World, node: usize, other: usize) -> bool {
 
 /// Whether this fault loses a message from a node.
 pub(crate) fn withholds(world: &World, from: usize, message: &Message) -> bool {
-    let begins_ballot = matches!(
-        message,
-        Message::Ballot {
-            step: BallotStep::Prepare,
-            ..
-        }
-    );
-    begins_ballot && world.unheard_losses.iter().any(|&(asked, _)| asked == from)
+    let Message::Ballot { step, .. } = message else {
+        return false;
+    };
+    let mut proposed = world.unheard_losses.iter().filter(|(asked, _)| *asked == from);
+    proposed.any(|&(_, lost)| match step {
+        BallotStep::Accept { .. } => true,
+        // Otherwise the proposer would replace its vote.
+        BallotStep::Prepare => world.processes[lost].node.is_some(),
+        _ => false,
+    })
 }

@@ -1,17 +1,19 @@
 //! One proposal of this node: what it is for, what holds it up, and what its client is told if there is no decision.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use annulus_api as api;
 use annulus_causality::Instant;
-use annulus_consensus::{Answer, Progress, Proposal};
+use annulus_consensus::{Answer, Ballot, Progress, Proposal};
 use annulus_coordinator::{Failure, Outcome};
+use annulus_mutants::{Mutant, planted};
 use annulus_ring::{NodeId, Topology};
 use bytes::Bytes;
 use rand::RngExt;
 
 use super::awaited::awaited_to_end;
-use super::{busy, is_stage_done};
+use super::{busy, founding, is_stage_done};
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::declaring::Declaring;
@@ -29,17 +31,84 @@ pub(super) enum Wish {
     Cancel(Requester, u64),
     /// The places that a bucket's declaration asks for.
     Place(Box<Declaring>),
-    /// The next stage of the change in progress, or the next generation.
+    /// What no client has asked for.
     Advance(Next),
     /// What a client has asked for, although it has already been told that there was no decision in time. Voters may have accepted it. If
     /// nobody went on with it, it could be decided much later, by somebody else's change.
     Finish,
 }
 
+impl Wish {
+    /// Tells the client, if one waits.
+    pub(super) fn fail(self, control: &mut Control<'_>, failure: Failure) {
+        let requester = match self {
+            Wish::Begin(requester, _) | Wish::Recover(requester, _) | Wish::Cancel(requester, _) => requester,
+            Wish::Place(declaring) => declaring.requester,
+            Wish::Advance(_) | Wish::Finish => return,
+        };
+        control.reply(requester, Err(failure));
+    }
+}
+
 #[derive(Debug)]
 pub(super) enum Next {
     Stage,
     Generation,
+    /// The same ring in the next epoch, in which old votes count for nothing.
+    Epoch,
+}
+
+/// Why this node neither proposes nor announces a topology that voters have accepted.
+#[derive(Debug)]
+pub(super) enum Obstacle {
+    /// It ends the change, and would delete the last copies unless these owners have finished their work.
+    LastCopies(BTreeSet<NodeId>),
+    /// It gives up members that this attempt does not name. They may have been back since, and taken writes.
+    UnwantedLoss {
+        lost: BTreeSet<NodeId>,
+        /// The members that may know whether it was decided, and do not answer.
+        away: BTreeSet<NodeId>,
+    },
+}
+
+impl Obstacle {
+    /// The obstacle of a topology that ends the change too early.
+    pub(super) fn last_copies(control: &Control<'_>, topology: &Bytes) -> Option<Obstacle> {
+        let next = Topology::decode(topology).ok().filter(|_| !is_stage_done(control))?;
+        let awaited = awaited_to_end(control.cluster, control.store, &next);
+        (!awaited.is_empty()).then_some(Obstacle::LastCopies(awaited))
+    }
+
+    fn explain(&self, cluster: &Cluster) -> String {
+        let why = match self {
+            Obstacle::LastCopies(owners) => format!(
+                "voters have accepted the end of the change in progress, and that end waits for {}, because it could otherwise delete the last copies",
+                cluster.names_of(owners)
+            ),
+            Obstacle::UnwantedLoss { lost, away } => format!(
+                "an earlier request to give up {} has ended without a decision, and the voters can drop it only with an answer from {}",
+                cluster.names_of(lost),
+                cluster.names_of(away)
+            ),
+        };
+        let command = if cluster.majority_accepts_skipped_epochs() {
+            "remove --lost"
+        } else {
+            "recover"
+        };
+        format!(
+            "this request cannot be decided yet: {why}; start all nodes that are down, and let them catch up; only if these nodes will never \
+             return, name them all in one `annulus ring {command}`"
+        )
+    }
+}
+
+/// A request to give up a member that has returned since.
+#[derive(Debug)]
+pub(super) struct Withdrawn {
+    pub(super) returned: NodeId,
+    /// What the client has asked for. It is decided after all if a majority has accepted it.
+    pub(super) topology: Bytes,
 }
 
 /// A proposal of this node.
@@ -55,16 +124,46 @@ pub(super) struct Attempt {
     pub(super) forgetful: BTreeSet<NodeId>,
     /// True if an operator declares nodes or groups lost during a change. Every other new change is refused at that time.
     pub(super) may_overrule_end: bool,
-    /// The owners that the accepted end of the change waits for. Empty if it need not wait.
-    pub(super) awaited: BTreeSet<NodeId>,
+    pub(super) obstacle: Option<Obstacle>,
+    /// Whether any voter has been asked to accept something.
+    pub(super) is_offered: bool,
+    /// The request that this attempt makes void.
+    pub(super) withdrawn: Option<Withdrawn>,
     pub(super) retry_at: Instant,
     pub(super) deadline: Instant,
 }
 
 impl Attempt {
-    /// A member that the attempt would give up, but that may be alive by now. The attempt must not go on then.
+    /// It has no ballot yet.
+    pub(super) fn new(control: &Control<'_>, wish: Wish, topology: &Topology) -> Attempt {
+        let now = control.cluster.now();
+        let topology = founding::without_abandoned_groups(control, topology.clone());
+        let encoded = Bytes::from(stored::encoded(|out| topology.encode(out)));
+        let timeout = control.cluster.settings().timeout;
+        Attempt {
+            may_overrule_end: matches!(wish, Wish::Begin(..) | Wish::Recover(..)) && control.cluster.is_ring_changing(),
+            wish,
+            epoch: control.cluster.epoch() + 1,
+            proposal: Proposal::new(Ballot::default(), BTreeSet::new(), encoded.clone()),
+            topology: encoded,
+            given_up: control.cluster.given_up_by(&topology),
+            forgetful: BTreeSet::new(),
+            obstacle: None,
+            is_offered: false,
+            withdrawn: None,
+            retry_at: now,
+            // It is looked at once a second, and the client must learn the reason before it gives up.
+            deadline: now + timeout.saturating_sub(Duration::from_millis(1100)).max(timeout / 2),
+        }
+    }
+
+    /// A member that the attempt would give up, but that is back. The attempt must not go on then.
     pub(super) fn returned_member(&self, cluster: &Cluster) -> Option<NodeId> {
-        self.given_up.iter().copied().find(|node| cluster.may_be_alive(*node))
+        // A node that is about to decide alone has no voters that could refuse.
+        let decides_alone = matches!(self.wish, Wish::Recover(..)) && self.deadline <= cluster.now();
+        let is_doubtful = |node| cluster.may_be_alive(node) || cluster.still_hears(node).is_some();
+        let is_back = |node: &NodeId| cluster.was_heard_lately(*node) || (decides_alone && is_doubtful(*node));
+        self.given_up.iter().copied().find(is_back)
     }
 
     /// Processes a voter's answer. The attempt does not wait for voters that cannot be reached.
@@ -81,53 +180,73 @@ impl Attempt {
     /// The attempt's own topology if the voters' answers prove that `adopted` was not decided, and otherwise `adopted`.
     pub(super) fn choose_topology(&mut self, cluster: &Cluster, adopted: Bytes) -> Bytes {
         let differ = self.proposal.contenders().iter().any(|other| *other != adopted);
-        if !differ || self.may_hide_decided_end(cluster) {
+        if !differ || self.may_hide_decision(cluster) {
             return adopted;
         }
         self.proposal.overrule(self.topology.clone());
         self.topology.clone()
     }
 
-    /// Whether the contenders could differ only because a decided end of the change was [overruled](Attempt::overrule_end). Then each of them is
-    /// that end, or skips epochs. If all skip epochs, only a member that cannot be reached could have adopted the end.
-    fn may_hide_decided_end(&self, cluster: &Cluster) -> bool {
-        let Some(present) = cluster.topology().filter(|present| present.change().is_some()) else {
-            return false;
-        };
+    /// Whether the contenders could differ only because a decided topology was [overruled](Attempt::overrule). Then each of them is that
+    /// topology, or skips epochs. Unless it is an end among them, only a member that cannot be reached could have adopted it.
+    fn may_hide_decision(&self, cluster: &Cluster) -> bool {
         let contenders = self.proposal.contenders().iter();
         let contenders = contenders.filter_map(|encoded| Topology::decode(encoded).ok());
         let (skipping, others): (Vec<_>, Vec<_>) = contenders.partition(|next| next.epoch() > self.epoch);
-        let is_end = |next: &Topology| next.change().is_none();
-        let is_any_away = || !present.members().iter().all(|member| cluster.is_reachable(*member));
-        !skipping.is_empty() && others.iter().all(is_end) && (!others.is_empty() || is_any_away())
+        let is_end = |next: &Topology| cluster.is_ring_changing() && next.change().is_none();
+        let is_loss = |next: &Topology| !cluster.given_up_by(next).is_empty();
+        let hides_end = !others.is_empty() && others.iter().all(is_end);
+        let hides_from_us = others.iter().all(is_loss) && !members_away(cluster).is_empty();
+        !skipping.is_empty() && (hides_end || hides_from_us)
     }
 
-    /// Records the owners that `topology` must wait for. While there are any, this node neither proposes nor announces it.
-    pub(super) fn note_awaited(&mut self, control: &Control<'_>, topology: &Bytes) {
-        self.awaited = match Topology::decode(topology) {
-            Ok(next) if !is_stage_done(control) => awaited_to_end(control.cluster, control.store, &next),
-            _ => BTreeSet::new(),
-        };
+    /// The obstacle of a loss that another attempt has asked for. There is none if a majority has accepted it.
+    pub(super) fn find_unwanted_loss(&self, cluster: &Cluster, adopted: &Bytes) -> Option<Obstacle> {
+        let lost = &cluster.given_up_by(&Topology::decode(adopted).ok()?) - &self.given_up;
+        let unheard = self.proposal.unheard().iter().map(|voter| NodeId(*voter));
+        let mut away = members_away(cluster);
+        away.extend(unheard.filter(|voter| !cluster.is_lost(*voter)));
+        let is_in_doubt = !away.is_empty() && !self.proposal.is_held_by_majority(adopted);
+        (is_in_doubt && !lost.is_empty() && !planted(Mutant::StaleVoteAdopted))
+            .then_some(Obstacle::UnwantedLoss { lost, away })
     }
 
-    /// Proposes the attempt's own topology instead of an end that waits for owners, and returns that topology.
+    /// Proposes the attempt's own topology instead of one with an obstacle, and returns it.
     ///
-    /// Returns `None` unless an operator has declared all unreachable members lost, because any of them may have adopted the end. The topology
-    /// skips epochs, so it outranks the end if they return. Also returns `None` unless most voters accept skipped epochs. Otherwise a voter
+    /// Returns `None` unless an operator has declared all unreachable members lost, because any of them may have adopted the other one. The topology
+    /// skips epochs, so it outranks that one if they return. Also returns `None` unless most voters accept skipped epochs. Otherwise a voter
     /// that has lost its disk could relearn the proposal, and force it on the others.
-    pub(super) fn overrule_end(&mut self, control: &mut Control<'_>) -> Option<Bytes> {
+    pub(super) fn overrule(&mut self, control: &mut Control<'_>) -> Option<Bytes> {
+        let may_overrule = match self.obstacle.as_ref()? {
+            Obstacle::LastCopies(_) => self.may_overrule_end,
+            Obstacle::UnwantedLoss { away, .. } => away.is_subset(&self.given_up),
+        };
         let own = Topology::decode(&self.topology)
             .ok()
-            .filter(|_| self.may_overrule_end && control.cluster.majority_accepts_skipped_epochs())?;
+            .filter(|_| may_overrule && control.cluster.majority_accepts_skipped_epochs())?;
         if !own.members().iter().all(|member| control.cluster.is_reachable(*member)) {
             return None;
         }
         let own = outranking(control, own);
         self.topology = stored::encoded(|out| own.encode(out)).into();
-        self.awaited.clear();
+        self.obstacle = None;
         self.proposal.overrule(self.topology.clone());
         Some(self.topology.clone())
     }
+}
+
+fn members_away(cluster: &Cluster) -> BTreeSet<NodeId> {
+    let mut members = cluster.topology().map(Topology::members).unwrap_or_default();
+    members.retain(|member| !cluster.is_reachable(*member));
+    members
+}
+
+/// The answer to a request that will never be decided, because its member has returned.
+pub(super) fn is_back(cluster: &Cluster, returned: NodeId) -> Failure {
+    busy(&format!(
+        "{} is back, or may be, so it was not given up; if it is down after all, try again",
+        cluster.name_of(returned)
+    ))
 }
 
 /// Lets a topology skip epochs, unless it does already. If it skipped twice, no later recovery could outrank it.
@@ -141,25 +260,9 @@ pub(super) fn outranking(control: &mut Control<'_>, topology: Topology) -> Topol
 
 /// Why an attempt ends without a decision. The change may still be decided.
 pub(super) fn undecided(cluster: &Cluster, attempt: &Attempt) -> Failure {
-    if let Some(returned) = attempt.returned_member(cluster) {
-        return busy(&format!(
-            "{} is back, or may be, so this node no longer asks the voters to give it up; `annulus ring changes` shows whether they have \
-             decided that already; if it is down after all, try again",
-            cluster.name_of(returned)
-        ));
-    }
-    if !attempt.awaited.is_empty() {
-        let command = if cluster.majority_accepts_skipped_epochs() {
-            "remove --lost"
-        } else {
-            "recover"
-        };
-        return busy(&format!(
-            "this request cannot be decided yet: voters have accepted the end of the change in progress, and that end waits for {}, because it \
-             could otherwise delete the last copies; start all nodes that are down, and let them catch up; only if these nodes will never \
-             return, name them all in one `annulus ring {command}`",
-            cluster.names_of(&attempt.awaited)
-        ));
+    // A request that was offered before its withdrawal may still be decided, and an obstacle must not be taken for a refusal then.
+    if let Some(obstacle) = attempt.obstacle.as_ref().filter(|_| attempt.withdrawn.is_none()) {
+        return busy(&obstacle.explain(cluster));
     }
     let (voters, forgetful) = (cluster.voters(), &attempt.forgetful);
     let (present, absent): (Vec<NodeId>, Vec<NodeId>) = voters.iter().partition(|voter| cluster.is_reachable(**voter));
