@@ -305,7 +305,7 @@ impl<'a> Sides<'a> {
                 return Some(Stray { birth, version, why });
             }
             let applies_there = deducted.is_some_and(|deleted| self.applies_there(deleted));
-            // The source's delete of an expired winner leaves this version, so it would appear if that came before this bucket's own.
+            // This version would become visible if the source deleted the expired winner before this bucket does.
             let is_hidden_stray = caution.demand == Demand::Equal
                 && (birth.origin == own || !there.has_dead(own, birth))
                 && !version.is_expired(receiver.wall_ms);

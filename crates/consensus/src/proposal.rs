@@ -135,14 +135,6 @@ impl<V: Clone> Proposal<V> {
         &self.contenders
     }
 
-    /// After [`Progress::Accept`]: whether a majority has said that it accepted this value last. It needs no other voter then.
-    pub fn is_held_by_majority(&self, value: &V) -> bool
-    where
-        V: PartialEq,
-    {
-        self.accepted.values().filter(|(_, held)| held == value).count() >= majority(self.voters.len())
-    }
-
     /// After [`Progress::Accept`]: the voters whose promises are missing. They may have accepted anything.
     pub fn unheard(&self) -> &BTreeSet<u64> {
         &self.unheard

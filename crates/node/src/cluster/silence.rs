@@ -64,7 +64,7 @@ impl Cluster {
         self.was_heard_lately(node) || !self.silence.is_known(self.now.monotonic)
     }
 
-    /// Whether a member has been silent for less than half of the time that makes it down. Voters find it down at different times.
+    /// Whether a member has been silent for less than half of the time that makes it down. Half is enough, because voters find it down at different times.
     pub(crate) fn was_heard_lately(&self, node: NodeId) -> bool {
         let least = Timing::of(self.settings().heartbeat).down_floor / 2;
         match self.membership.liveness(node) {

@@ -192,6 +192,11 @@ impl Cluster {
         next.is_some_and(|next| self.given_up_by(&next).iter().any(|node| self.is_reachable(*node)))
     }
 
+    /// Whether this node has promised a later ballot for the next epoch.
+    pub(crate) fn has_promised_after(&self, ballot: Ballot) -> bool {
+        self.is_voter_for(self.votes.epoch) && self.votes.vote.promised > ballot
+    }
+
     /// The answer to send, now that its vote is durable.
     pub(crate) fn take_due_answer(&mut self, number: u64) -> Option<DueAnswer> {
         self.votes.due.remove(&number)

@@ -14,7 +14,7 @@ pub(crate) mod plan;
 mod rename;
 pub(crate) mod view;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use annulus_api as api;
@@ -28,7 +28,9 @@ use bytes::Bytes;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use self::attempt::{Attempt, Next, Obstacle, Wish, Withdrawn, is_back, outranking, undecided};
+use self::attempt::{
+    Attempt, Next, Obstacle, Wish, Withdrawn, members_away, outranking, refusal_after_return, undecided,
+};
 use self::awaited::awaited;
 use self::plan::plan_change;
 use self::view::change_view;
@@ -183,8 +185,15 @@ impl RingChanges {
             return;
         };
         let Some(outdated) = self.attempt.take() else { return };
-        let Some(same) = same_ring(control.cluster).filter(|_| outdated.is_offered) else {
-            return outdated.wish.fail(control, is_back(control.cluster, returned));
+        let Some(same) = control
+            .cluster
+            .topology()
+            .map(Topology::next_epoch)
+            .filter(|_| outdated.is_offered)
+        else {
+            return outdated
+                .wish
+                .fail(control, refusal_after_return(control.cluster, returned));
         };
         let wish = match outdated.wish {
             Wish::Recover(requester, view) => Wish::Begin(requester, view),
@@ -240,8 +249,8 @@ impl RingChanges {
                 && !is_stage_done(control)
         });
         let Some(attempt) = &mut self.attempt else { return };
-        attempt.obstacle = Obstacle::last_copies(control, &topology)
-            .or_else(|| attempt.find_unwanted_loss(control.cluster, &topology));
+        attempt.obstacle =
+            Obstacle::last_copies(control, &topology).or_else(|| attempt.unwanted_loss(control.cluster, &topology));
         let topology = if attempt.obstacle.is_none() {
             Some(topology)
         } else {
@@ -366,7 +375,9 @@ impl RingChanges {
             Progress::Outbid(promised) => self.highest_round = self.highest_round.max(promised.round),
             Progress::Decided(topology) => {
                 attempt.obstacle = Obstacle::last_copies(control, &topology);
-                if attempt.obstacle.is_none() {
+                // The proposer of a later ballot takes this node's promise as proof that it has not acted on a loss.
+                let is_outbid = !attempt.given_up.is_empty() && control.cluster.has_promised_after(ballot);
+                if attempt.obstacle.is_none() && !is_outbid {
                     on_decided(control, &topology);
                 }
             }
@@ -449,7 +460,7 @@ impl RingChanges {
                     view.id = change_view(control.cluster, control.catalog, control.store, &id).map(|status| status.id);
                     Ok(Answer::RingPlan(*view))
                 } else if let Some(withdrawn) = attempt.withdrawn {
-                    Err(is_back(control.cluster, withdrawn.returned))
+                    Err(refusal_after_return(control.cluster, withdrawn.returned))
                 } else {
                     Err(busy(
                         "another change began at the same time; when it has settled, make a new plan",
@@ -512,10 +523,11 @@ impl RingChanges {
             self.propose(control, Wish::Advance(Next::Generation), &next);
         }
         self.advance_if_done(control);
-        // Once the member is silent again, nobody can tell that the vote is stale.
+        // Make a stale vote void now. It would hold up all changes as soon as a member is away.
         if self.attempt.is_none()
             && control.cluster.has_stale_vote()
-            && let Some(same) = same_ring(control.cluster)
+            && members_away(control.cluster).is_empty()
+            && let Some(same) = control.cluster.topology().map(Topology::next_epoch)
         {
             self.propose(control, Wish::Advance(Next::Epoch), &same);
         }
@@ -558,11 +570,6 @@ impl RingChanges {
         }
         self.begin_ballot(control);
     }
-}
-
-/// The next epoch, with nothing else changed.
-fn same_ring(cluster: &Cluster) -> Option<Topology> {
-    Some(cluster.topology()?.founding(BTreeMap::new()))
 }
 
 fn is_stage_done(control: &Control<'_>) -> bool {

@@ -104,20 +104,63 @@ fn a_client_hears_that_nothing_has_changed_only_when_that_is_decided() {
     assert!(is_member(&world, "n3"));
 }
 
-/// Otherwise the member would serve until some later change gave it up.
-#[test]
-fn a_loss_that_a_majority_has_accepted_takes_effect_when_its_member_returns() {
-    let mut world = World::formed(4);
-    world.kill(id("n4"));
+/// All voters that run accept the loss of n3, but its proposer never hears that.
+fn accept_unnoticed(world: &mut World) {
+    world.kill(id("n3"));
     world.advance(20 * SECOND);
     world.watch.loses_acceptances = true;
-    world.send(id("n1"), Request::ChangeRing(lose(&["n4"])));
+    world.send(id("n1"), Request::ChangeRing(lose(&["n3"])));
     world.advance(MINUTE);
     world.watch.loses_acceptances = false;
-    assert!(is_member(&world, "n4"));
-    world.start(id("n4"));
-    world.advance(3 * SECOND);
-    assert!(!is_member(&world, "n4"));
+}
+
+#[test]
+fn a_loss_that_no_node_has_acted_on_is_dropped_when_its_member_returns() {
+    let mut world = World::formed(3);
+    write_all(&mut world, id("n1"), "v");
+    accept_unnoticed(&mut world);
+    world.start(id("n3"));
+    world.advance(10 * SECOND);
+    assert!(is_member(&world, "n3") && world.node(id("n3")).topology().unwrap().epoch() > 1);
+    read_all(&mut world, "v");
+}
+
+/// A voter with an empty disk relearns the vote of another one, so that a majority has it.
+#[test]
+fn a_voter_that_returns_much_later_does_not_complete_a_loss() {
+    for loses_disk in [false, true] {
+        let mut world = World::formed(3);
+        if loses_disk {
+            leave_a_vote(&mut world, &["n3"]);
+        } else {
+            accept_unnoticed(&mut world);
+        }
+        world.kill(id("n2"));
+        world.start(id("n3"));
+        world.advance(MINUTE);
+        if loses_disk {
+            world.wipe(id("n2"));
+        }
+        world.start(id("n2"));
+        world.advance(20 * SECOND);
+        assert!(is_member(&world, "n3") && world.node(id("n3")).topology().unwrap().epoch() > 1);
+    }
+}
+
+#[test]
+fn a_change_goes_on_after_a_loss_was_dropped() {
+    let mut world = World::formed(3);
+    write_all(&mut world, id("n1"), "v");
+    join(&mut world, &["n4"]);
+    world.watch.lose = vec!["CaughtUp"];
+    begin(&mut world, &add(&["n4"])).unwrap();
+    accept_unnoticed(&mut world);
+    world.start(id("n3"));
+    world.advance(10 * SECOND);
+    world.watch.lose.clear();
+    await_state(&mut world, "settled");
+    assert!(is_member(&world, "n3") && is_member(&world, "n4"));
+    read_all(&mut world, "v");
 }
 
 #[test]

@@ -55,6 +55,12 @@ impl Topology {
         self.ring().placements().chain(founded)
     }
 
+    /// The same topology in the next epoch.
+    #[must_use]
+    pub fn next_epoch(&self) -> Topology {
+        self.founding(BTreeMap::new())
+    }
+
     /// The next topology, with these groups and the same ring.
     #[must_use]
     pub fn founding(&self, groups: BTreeMap<Group, Founding>) -> Topology {

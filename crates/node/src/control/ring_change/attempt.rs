@@ -31,7 +31,7 @@ pub(super) enum Wish {
     Cancel(Requester, u64),
     /// The places that a bucket's declaration asks for.
     Place(Box<Declaring>),
-    /// What no client has asked for.
+    /// A step that this node proposes by itself.
     Advance(Next),
     /// What a client has asked for, although it has already been told that there was no decision in time. Voters may have accepted it. If
     /// nobody went on with it, it could be decided much later, by somebody else's change.
@@ -66,7 +66,7 @@ pub(super) enum Obstacle {
     /// It gives up members that this attempt does not name. They may have been back since, and taken writes.
     UnwantedLoss {
         lost: BTreeSet<NodeId>,
-        /// The members that may know whether it was decided, and do not answer.
+        /// The members that do not answer, and may have acted on it.
         away: BTreeSet<NodeId>,
     },
 }
@@ -86,7 +86,7 @@ impl Obstacle {
                 cluster.names_of(owners)
             ),
             Obstacle::UnwantedLoss { lost, away } => format!(
-                "an earlier request to give up {} has ended without a decision, and the voters can drop it only with an answer from {}",
+                "an earlier request to give up {} has an unknown outcome, and can be dropped only when {} can be reached",
                 cluster.names_of(lost),
                 cluster.names_of(away)
             ),
@@ -187,31 +187,30 @@ impl Attempt {
         self.topology.clone()
     }
 
-    /// Whether the contenders could differ only because a decided topology was [overruled](Attempt::overrule). Then each of them is that
-    /// topology, or skips epochs. Unless it is an end among them, only a member that cannot be reached could have adopted it.
+    /// Whether the contenders could differ only because a decided topology was [overruled](Attempt::overrule). Then each of them
+    /// skips epochs, or is that topology: the end of a change, or a loss.
     fn may_hide_decision(&self, cluster: &Cluster) -> bool {
         let contenders = self.proposal.contenders().iter();
         let contenders = contenders.filter_map(|encoded| Topology::decode(encoded).ok());
         let (skipping, others): (Vec<_>, Vec<_>) = contenders.partition(|next| next.epoch() > self.epoch);
         let is_end = |next: &Topology| cluster.is_ring_changing() && next.change().is_none();
         let is_loss = |next: &Topology| !cluster.given_up_by(next).is_empty();
-        let hides_end = !others.is_empty() && others.iter().all(is_end);
-        let hides_from_us = others.iter().all(is_loss) && !members_away(cluster).is_empty();
-        !skipping.is_empty() && (hides_end || hides_from_us)
+        !skipping.is_empty() && (others.iter().all(is_end) || others.iter().all(is_loss))
     }
 
-    /// The obstacle of a loss that another attempt has asked for. There is none if a majority has accepted it.
-    pub(super) fn find_unwanted_loss(&self, cluster: &Cluster, adopted: &Bytes) -> Option<Obstacle> {
+    /// The obstacle of a loss that another attempt has asked for.
+    pub(super) fn unwanted_loss(&self, cluster: &Cluster, adopted: &Bytes) -> Option<Obstacle> {
         let lost = &cluster.given_up_by(&Topology::decode(adopted).ok()?) - &self.given_up;
         let unheard = self.proposal.unheard().iter().map(|voter| NodeId(*voter));
         let mut away = members_away(cluster);
         away.extend(unheard.filter(|voter| !cluster.is_lost(*voter)));
-        let is_in_doubt = !away.is_empty() && !self.proposal.is_held_by_majority(adopted);
-        (is_in_doubt && !lost.is_empty() && !planted(Mutant::StaleVoteAdopted))
+        // Old voters let nobody overrule it. If all answer, they refuse it or have decided it.
+        let must_adopt = away.is_empty() && !cluster.majority_accepts_skipped_epochs();
+        (!lost.is_empty() && !must_adopt && !planted(Mutant::StaleVoteAdopted))
             .then_some(Obstacle::UnwantedLoss { lost, away })
     }
 
-    /// Proposes the attempt's own topology instead of one with an obstacle, and returns it.
+    /// Proposes another topology instead of one with an obstacle, and returns it. It is the attempt's own, or the same ring if that is enough.
     ///
     /// Returns `None` unless an operator has declared all unreachable members lost, because any of them may have adopted the other one. The topology
     /// skips epochs, so it outranks that one if they return. Also returns `None` unless most voters accept skipped epochs. Otherwise a voter
@@ -219,6 +218,7 @@ impl Attempt {
     pub(super) fn overrule(&mut self, control: &mut Control<'_>) -> Option<Bytes> {
         let may_overrule = match self.obstacle.as_ref()? {
             Obstacle::LastCopies(_) => self.may_overrule_end,
+            Obstacle::UnwantedLoss { away, .. } if away.is_empty() => return self.drop_loss(control),
             Obstacle::UnwantedLoss { away, .. } => away.is_subset(&self.given_up),
         };
         let own = Topology::decode(&self.topology)
@@ -233,18 +233,27 @@ impl Attempt {
         self.proposal.overrule(self.topology.clone());
         Some(self.topology.clone())
     }
+
+    /// All members answer, so none has acted on the loss, even if a majority has accepted it. A node outside the ring may have, and must be outranked.
+    fn drop_loss(&mut self, control: &mut Control<'_>) -> Option<Bytes> {
+        let same = outranking(control, control.cluster.topology()?.next_epoch());
+        let same = Bytes::from(stored::encoded(|out| same.encode(out)));
+        self.obstacle = None;
+        self.proposal.overrule(same.clone());
+        Some(same)
+    }
 }
 
-fn members_away(cluster: &Cluster) -> BTreeSet<NodeId> {
+pub(super) fn members_away(cluster: &Cluster) -> BTreeSet<NodeId> {
     let mut members = cluster.topology().map(Topology::members).unwrap_or_default();
     members.retain(|member| !cluster.is_reachable(*member));
     members
 }
 
 /// The answer to a request that will never be decided, because its member has returned.
-pub(super) fn is_back(cluster: &Cluster, returned: NodeId) -> Failure {
+pub(super) fn refusal_after_return(cluster: &Cluster, returned: NodeId) -> Failure {
     busy(&format!(
-        "{} is back, or may be, so it was not given up; if it is down after all, try again",
+        "{} is back, or may be, so this request has not given it up; if it is down after all, try again",
         cluster.name_of(returned)
     ))
 }
@@ -260,7 +269,7 @@ pub(super) fn outranking(control: &mut Control<'_>, topology: Topology) -> Topol
 
 /// Why an attempt ends without a decision. The change may still be decided.
 pub(super) fn undecided(cluster: &Cluster, attempt: &Attempt) -> Failure {
-    // A request that was offered before its withdrawal may still be decided, and an obstacle must not be taken for a refusal then.
+    // A withdrawn request may still be decided, so its outcome is unknown.
     if let Some(obstacle) = attempt.obstacle.as_ref().filter(|_| attempt.withdrawn.is_none()) {
         return busy(&obstacle.explain(cluster));
     }

@@ -63,7 +63,7 @@ pub(super) fn plan_accepting_loss(
         };
     let (next, mut view) = if is_alone {
         let view = describe_plan(cluster, control.store, topology, topology.ring(), Vec::new());
-        (topology.founding(BTreeMap::new()), view)
+        (topology.next_epoch(), view)
     } else {
         plan_change(control, &rest)?
     };
@@ -97,7 +97,7 @@ pub(super) fn plan_reuse(control: &Control<'_>, placement: Placement) -> Option<
     let topology = cluster.topology().filter(|_| !is_used)?;
     let mut closed = control.data.requests.groups.closed_in(cluster, control.store, topology);
     closed.retain(|group, _| group.placement == placement);
-    (!closed.is_empty()).then(|| founded_again(cluster, topology.founding(BTreeMap::new()), closed))
+    (!closed.is_empty()).then(|| founded_again(cluster, topology.next_epoch(), closed))
 }
 
 /// Ends the groups that have neither a bucket nor an owner. If they got owners again, they would count as closed.
