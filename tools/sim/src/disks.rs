@@ -92,7 +92,14 @@ impl World {
         let backup = process.backup.take().filter(|_| process.disk.open(process.id).is_ok());
         if let Some((_, backup)) = backup.filter(|(at, _)| at + WITNESSED_WITHIN <= now) {
             self.kill(node, Death::Killed);
+            let latest = ring_epoch(&self.processes[node].disk, self.partitions);
             self.lose(node, |disk| disk.become_copy_of(&backup));
+            let process = &self.processes[node];
+            if let Some((old, latest)) = topology_on(&process.disk, self.partitions).zip(latest)
+                && !process.is_restored()
+            {
+                self.watch.epochs.put_back(process.id, &old, latest);
+            }
             self.losses.note_restore(self.processes[node].id);
             self.watch.noted_hints.retain(|(keeper, _), _| *keeper != node);
             self.note_old_disk(node);

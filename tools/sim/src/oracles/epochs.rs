@@ -1,14 +1,17 @@
 //! Checks that no two different topologies have the same epoch, and that nodes refuse requests from epochs that all members have left.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use annulus_protocol::{Message, PeerList, PeerRead, PeerWrite, Refusal};
-use annulus_ring::Topology;
+use annulus_ring::{NodeId, Topology};
 
 #[derive(Debug, Default)]
 pub(crate) struct Epochs {
     /// The fingerprint of each topology that was sent, by epoch.
     seen: BTreeMap<u64, u64>,
+    /// Epochs that may be decided a second time, because their only voter has forgotten them.
+    forgotten: Vec<RangeInclusive<u64>>,
     /// Requests that must be refused: the sender, the receiver and the number.
     outdated: BTreeSet<(usize, usize, u64)>,
 }
@@ -24,10 +27,19 @@ impl Epochs {
         }
         let topology = Topology::decode(bytes).map_err(|error| format!("an invalid topology was sent: {error}"))?;
         let (epoch, fingerprint) = (topology.epoch(), topology.fingerprint());
-        if *self.seen.entry(epoch).or_insert(fingerprint) == fingerprint {
+        let is_forgotten = self.forgotten.iter().any(|epochs| epochs.contains(&epoch));
+        if *self.seen.entry(epoch).or_insert(fingerprint) == fingerprint || is_forgotten {
             Ok(())
         } else {
             Err(format!("two different topologies have epoch {epoch}"))
+        }
+    }
+
+    /// A node that knew epoch `latest` has got a disk with the ring `old`, and was not told so. If it is the only voter there, it can
+    /// decide the later epochs again before any peer tells it of them.
+    pub(crate) fn put_back(&mut self, node: NodeId, old: &Topology, latest: u64) {
+        if old.voters() == BTreeSet::from([node]) {
+            self.forgotten.push(old.epoch() + 1..=latest);
         }
     }
 
