@@ -249,7 +249,7 @@ impl Add {
         }
         if is_new && let Ok(Some(bucket)) = hub_of_counters(&client, &link).await {
             eprintln!(
-                "annulus: bucket {bucket} has several sources now; a counter may count twice if a program or an earlier version of this command has copied it between them; see \"A hub\" in docs/links.md"
+                "annulus: bucket {bucket} has several sources now; a counter may count twice if a program or an earlier version of this command has copied it between them; see \"Copied counters\" in docs/link-repair.md"
             );
         }
         let has_no_answer = (self.check && link.source_cluster.is_none()).then_some("its source has not answered");

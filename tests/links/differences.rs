@@ -480,7 +480,7 @@ pub(super) fn proxy(cluster: &Cluster, passes: impl Fn(&[u8]) -> bool + Clone + 
     address
 }
 
-/// Set `ANNULUS_KEYS=50000` and pass `--nocapture` for the figure in `docs/links.md`.
+/// Set `ANNULUS_KEYS=50000` and pass `--nocapture` for the figure in `docs/benchmarks.md`.
 #[test]
 fn verifying_equal_keys_sends_few_bytes_for_each() {
     let keys: usize = std::env::var("ANNULUS_KEYS").map_or(5000, |keys| keys.parse().unwrap());

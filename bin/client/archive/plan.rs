@@ -200,7 +200,7 @@ impl Archived<'_> {
         if self.needs.is_some_and(|needs| needs.lacks_lineage) && is_linked(client, self.name).await.unwrap_or(true) {
             eprintln!(
                 "warning: bucket {}: the archive does not say where its counters were counted, so a link stops before it adds them to \
-                 those of another cluster; see \"Counters of unknown origin\" in docs/links.md",
+                 those of another cluster; see \"Counters of unknown origin\" in docs/link-repair.md",
                 self.name
             );
         }

@@ -16,10 +16,10 @@ use crate::catalog::origins::origins_in;
 
 const MAY_DIFFER: &str = "the source is a standby of this cluster and may differ from it, so nothing is merged; if its link shows a difference, run \
     `annulus link repair NAME` there: `--keep source` drops its own writes and deletes, and `--keep both` brings them here; of two links \
-    for one bucket, remove the older one first; if the source has other sources, see \"A link from your own standby\" in docs/links.md";
+    for one bucket, remove the older one first; if the source has other sources, see \"A link from your own standby\" in docs/link-repair.md";
 const HUB_MAY_DIFFER: &str = "the source is a standby of this cluster and may differ from it, so nothing is merged; it has other sources too, so no \
     comparison shows whether its clients have deleted keys; if this lasts after its link is following, see \"A link from your own standby\" in \
-    docs/links.md";
+    docs/link-repair.md";
 const SOURCE_UNSURE: &str = "the source may be a standby of this cluster that differs from it, and too few of its nodes can be reached to know, \
     so nothing is merged; it needs a majority, and a node in each region; `annulus status` at the source names the nodes to start";
 const SOURCE_UNKNOWN: &str = "the source is a standby that has not yet reached the cluster that it follows; that may be this one, and it may differ \

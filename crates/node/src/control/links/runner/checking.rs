@@ -171,16 +171,16 @@ impl Runner {
                 Difference::Unproven => "the source has lost or deleted a value that this bucket has, and cannot prove which",
             };
             let (keep, effect) = match why {
-                Difference::Uncountable | Difference::Withdrawn if is_hub && !can_keep_both => ("source", "drops what was counted in them here or by the sources of removed links, but cannot choose between two present sources; first see \"A hub\" in docs/links.md"),
+                Difference::Uncountable | Difference::Withdrawn if is_hub && !can_keep_both => ("source", "drops what was counted in them here or by the sources of removed links, but cannot choose between two present sources; first see \"Copied counters\" in docs/link-repair.md"),
                 Difference::Uncountable => ("source", "resolves them"),
                 Difference::LostThere if can_keep_both => ("both", "brings them back to the source; `--keep source` would drop their last copies"),
                 Difference::Withdrawn => ("source", "brings such values back all the same; a link from the third cluster brings those that are not deleted"),
-                Difference::Undroppable => ("source", "cannot drop such values; see \"Values of a third cluster\" in docs/links.md"),
+                Difference::Undroppable => ("source", "cannot drop such values; see \"Values of a third cluster\" in docs/link-repair.md"),
                 Difference::OfThirdCluster => ("…", "resolves them; after a loss at the source, `--keep source` may drop their last copies"),
                 _ => ("…", "resolves them"),
             };
             let advice = if *why == Difference::UnknownCopy {
-                format!("`annulus link add {name} … --trust-imports` adds up both sides; first see \"Counters of unknown origin\" in docs/links.md")
+                format!("`annulus link add {name} … --trust-imports` adds up both sides; first see \"Counters of unknown origin\" in docs/link-repair.md")
             } else {
                 format!("`annulus link repair {name} --keep {keep}` {effect}")
             };
