@@ -174,6 +174,21 @@ fn set_keeps_other_settings_and_declare_says_what_it_has_reset() {
 }
 
 #[test]
+fn set_says_which_levels_follow_new_regions() {
+    let cluster = Cluster::start_with(1, &["--region", "eu"]);
+    annulus(&cluster, "bucket declare b --r quorum --w quorum");
+    let said = annulus(&cluster, "bucket set b --regions eu=1 --w quorum --wait");
+    assert!(said.contains("the default of r is local_quorum"), "{said}");
+    let levels = || json!(["r", "w"].map(|name| cluster.get(0, "/v1/buckets/b").json()[name].clone()));
+    assert_eq!(levels(), json!(["local_quorum", "quorum"]));
+
+    annulus(&cluster, "bucket set b --r quorum");
+    let said = annulus(&cluster, "bucket set b --regions eu=1 --wait");
+    assert!(!said.contains("local_quorum"), "{said}");
+    assert_eq!(levels(), json!(["quorum", "quorum"]));
+}
+
+#[test]
 fn listings_batches_and_feeds_of_a_region_that_is_cut_off_say_that_it_is_behind() {
     let mut cluster = Cluster::start_in_regions(tempfile::tempdir().unwrap(), &["eu", "us"]);
     annulus(&cluster, "bucket declare b --regions eu=1,us=1 --wait");

@@ -10,7 +10,7 @@ use annulus_client::{
     RingChange, Survives,
 };
 
-use self::warnings::{warn_of_deletion, warn_of_settings};
+use self::warnings::{warn_of_deletion, warn_of_local_levels, warn_of_settings};
 use super::{failure::Failure, output, ring_change, table::Table, target::Target};
 
 // Not a doc comment: clap would show it instead of the command's description.
@@ -352,7 +352,15 @@ impl Set {
             return Err(Failure::Usage(text.to_owned()));
         }
         let client = self.target.client()?;
+        let before = match patch.regions {
+            // If this fails, the patch says why.
+            Patch::Set(_) => declaration_of(&client, &self.name).await.ok().flatten(),
+            Patch::Keep | Patch::Reset => None,
+        };
         let declared = client.set_bucket(&self.name, &patch).await?;
+        if let Some(before) = before {
+            warn_of_local_levels(&before, &declared, &changed);
+        }
         warn_of_settings(&client, &declared, &changed).await;
         show_declared(&client, declared, self.wait, &self.target).await
     }
