@@ -446,10 +446,10 @@ async fn look(client: &Client, id: &str) -> Result<RingChangeStatus, Failure> {
 }
 
 fn describe(status: &RingChangeStatus) -> String {
-    let mut text = format!(
-        "change {}: {}, {} of {} copies moved",
-        status.id, status.state, status.copies_moved, status.copies
-    );
+    let mut text = format!("change {}: {}", status.id, status.state);
+    if status.copies > 0 {
+        text.push_str(&format!(", {} of {} copies moved", status.copies_moved, status.copies));
+    }
     // The numbers already show the progress of nodes that can be reached.
     for waiting in status.waiting_for.iter().filter(|waiting| !waiting.reachable) {
         text.push_str(&format!("\n  waiting for {}: {}", waiting.node, waiting.why));

@@ -24,8 +24,7 @@ use crate::client::{
 /// Pause before nodes are asked again for their buckets. Restarted nodes catch up within seconds.
 const PAUSE: Duration = Duration::from_millis(500);
 
-const ABSENT: &str =
-    "Start the nodes that are down, or add --sloppy true. The archive may then lack the latest writes.";
+const ABSENT: &str = "Start the nodes that are down, or add --sloppy true, which may miss the latest writes.";
 
 const NEEDS_MAJORITY: &str = "a strong bucket needs a majority, also with --sloppy true; export the others with --bucket, or read stopped nodes with --data-dir";
 

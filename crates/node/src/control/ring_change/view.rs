@@ -112,7 +112,7 @@ fn why_waiting(cluster: &Cluster, store: &Store, outdated: &BTreeSet<NodeId>, me
             format!("it must still read its data before a bucket can leave its placement ({left} partitions left)")
         }
         Some(left) if change.is_some_and(|change| change.stage > Stage::Copying) => format!(
-            "it must still copy data, check its records or deliver hints ({left} left); if this number does not fall, look at its log"
+            "it must still copy data, check its records or deliver hints ({left} left); if this number does not fall, see `annulus overview` and its log"
         ),
         Some(left) => format!(
             "it must still copy data or deliver hints ({left} left); if this number does not fall, look at its log"
