@@ -33,6 +33,7 @@ mod generation;
 mod giving_back;
 mod last_copies;
 mod removal;
+mod skipping;
 mod voters;
 
 use crate::group::Group;
@@ -50,12 +51,6 @@ use crate::preference::PreferenceList;
 use crate::regions::Regions;
 use crate::ring::{Ring, RingError};
 
-/// A recovery skips at least this many epochs, so that lost nodes cannot have reached a later one.
-const RECOVERY_EPOCHS: u64 = 1_000_000;
-/// A recovery skips this many more epochs for each lost node, up to 99 nodes. So the total stays below twice [`RECOVERY_EPOCHS`].
-const EPOCHS_PER_LOST_NODE: u64 = 10_000;
-/// Epochs kept free for the stages of a recovery, so that it cannot reach the epochs of one with more lost nodes.
-const ROOM_FOR_STAGES: u64 = 100;
 /// The number of ended changes to remember.
 const MAX_PAST: usize = 64;
 
@@ -513,21 +508,6 @@ impl Topology {
     pub fn needs(&self, node: NodeId) -> bool {
         let change = self.change.as_ref().filter(|change| !change.is_cancelled);
         change.is_some_and(|change| change.next.member(node).is_some())
-    }
-
-    /// This topology with an epoch that is later than all that lost nodes may know. Otherwise they would overthrow it if they return. `random`
-    /// makes the epoch differ from that of another recovery that begins at the same time, so that one of the two wins everywhere.
-    ///
-    /// A node may decide a recovery, and be lost before it has told anybody. The next recovery names that node too, so it skips more epochs and wins.
-    pub fn outranking(self, random: u64) -> Topology {
-        let lost = self.change.as_ref().map_or(0, |change| change.lost.len() as u64);
-        let for_lost = (lost * EPOCHS_PER_LOST_NODE).min(RECOVERY_EPOCHS - EPOCHS_PER_LOST_NODE);
-        let epoch = self.epoch + RECOVERY_EPOCHS + for_lost + random % (EPOCHS_PER_LOST_NODE - ROOM_FOR_STAGES);
-        let change = self.change.map(|change| RingChange {
-            id: if change.id == self.epoch { epoch } else { change.id },
-            ..change
-        });
-        Topology { epoch, change, ..self }
     }
 
     /// The next stage of the change, or its end. Use it only when all members have stored this topology and finished their work in
