@@ -148,14 +148,10 @@ impl Cluster {
             BallotStep::Accept { topology } => match Topology::decode(&topology) {
                 // A new generation, a recovery and a topology that overrules the end of a change all skip epochs.
                 Ok(decoded) if decoded.epoch() >= epoch => {
-                    // If it was accepted before, it may have been decided.
-                    let is_known = self
-                        .votes
-                        .vote
-                        .accepted
-                        .as_ref()
-                        .is_some_and(|(_, accepted)| *accepted == topology);
-                    if !is_known && self.given_up_by(&decoded).iter().any(|node| self.may_be_alive(*node)) {
+                    // A loss that was accepted before may have been decided, and voters of protocol 10 cannot drop it.
+                    let must_repeat =
+                        self.undecided_vote() == Some(&topology) && !self.majority_accepts_skipped_epochs();
+                    if !must_repeat && self.given_up_by(&decoded).iter().any(|node| self.may_be_alive(*node)) {
                         return None;
                     }
                     self.votes.vote.accept(ballot, topology)
@@ -184,11 +180,15 @@ impl Cluster {
         Some(number)
     }
 
+    /// The topology that this node has accepted for the next epoch.
+    pub(crate) fn undecided_vote(&self) -> Option<&Bytes> {
+        let (_, topology) = self.votes.vote.accepted.as_ref()?;
+        self.is_voter_for(self.votes.epoch).then_some(topology)
+    }
+
     /// Whether this node has accepted the loss of a member that is back, and the voters have not decided since.
     pub(crate) fn has_stale_vote(&self) -> bool {
-        let accepted = self.votes.vote.accepted.as_ref();
-        let undecided = accepted.filter(|_| self.is_voter_for(self.votes.epoch));
-        let next = undecided.and_then(|(_, encoded)| Topology::decode(encoded).ok());
+        let next = self.undecided_vote().and_then(|vote| Topology::decode(vote).ok());
         next.is_some_and(|next| self.given_up_by(&next).iter().any(|node| self.is_reachable(*node)))
     }
 

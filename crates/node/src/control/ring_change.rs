@@ -29,7 +29,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use self::attempt::{
-    Attempt, Next, Obstacle, Wish, Withdrawn, members_away, outranking, refusal_after_return, undecided,
+    Attempt, Next, Obstacle, Wish, Withdrawn, encode, members_away, outranking, refusal_after_return, undecided,
 };
 use self::awaited::awaited;
 use self::plan::plan_change;
@@ -41,7 +41,6 @@ use crate::control::declaring::Declaring;
 use crate::control::topology::{advertise, on_decided};
 use crate::data::store::durable::Completion;
 use crate::requester::Requester;
-use crate::stored;
 
 /// An attempt without a decision begins again after at least this time, with a later ballot.
 const RETRY: Duration = Duration::from_secs(1);
@@ -99,8 +98,13 @@ impl RingChanges {
             Ok(planned) => planned,
             Err(failure) => return control.reply(requester, Err(failure)),
         };
+        let votes = self
+            .attempt
+            .as_ref()
+            .map(|attempt| attempt.votes.clone())
+            .unwrap_or_default();
         if spec.recover {
-            self.give_up(control);
+            self.abandon(control);
         }
         match check_voters(control.cluster) {
             Ok(()) if spec.recover && spec.lost.is_empty() => {
@@ -108,18 +112,18 @@ impl RingChanges {
             }
             // This must outrank a recovery that a lost node has decided, but never announced.
             Ok(()) if spec.recover && control.cluster.majority_accepts_skipped_epochs() => {
-                let topology = outranking(control, topology);
+                let topology = outranking(control, topology, &votes);
                 self.propose(control, Wish::Recover(requester, Box::new(view)), &topology);
             }
             // Too few voters can be reached, or old ones would ignore skipped epochs.
-            _ if spec.recover => decide_alone(control, requester, topology, view),
+            _ if spec.recover => decide_alone(control, requester, topology, &votes, view),
             Ok(()) => self.propose(control, Wish::Begin(requester, Box::new(view)), &topology),
             Err(failure) => control.reply(requester, Err(failure)),
         }
     }
 
     /// Ends this node's proposal. A client that waits for it is told that there was no decision.
-    fn give_up(&mut self, control: &mut Control<'_>) {
+    fn abandon(&mut self, control: &mut Control<'_>) {
         let Some(attempt) = self.attempt.take() else { return };
         let failure = undecided(control.cluster, &attempt);
         attempt.wish.fail(control, failure);
@@ -175,7 +179,7 @@ impl RingChanges {
 
     /// Ends this node's proposal if it gives up a member that has returned. Otherwise the next silence of that member would let it pass.
     ///
-    /// If voters may have accepted it, they must decide on the same ring instead. Only then can the client be told that nothing has changed.
+    /// If voters may have accepted it, they must decide to keep the present ring. Only then can the client be told that nothing has changed.
     fn withdraw_if_outdated(&mut self, control: &mut Control<'_>) {
         let attempt = self
             .attempt
@@ -240,7 +244,7 @@ impl RingChanges {
 
     /// Asks the voters to accept a topology, unless it is the next stage and a member is no longer ready for that. A new owner may have lost
     /// its disk, and need the old owners' copies.
-    fn ask_to_accept_or_drop(&mut self, control: &mut Control<'_>, topology: Bytes) {
+    fn offer(&mut self, control: &mut Control<'_>, topology: Bytes) {
         let Some(attempt) = &mut self.attempt else { return };
         let topology = attempt.choose_topology(control.cluster, topology);
         self.attempt.take_if(|attempt| {
@@ -256,7 +260,18 @@ impl RingChanges {
         } else {
             attempt.overrule(control)
         };
-        let Some(topology) = topology else { return };
+        let Some(topology) = topology else {
+            // No client is told why a change does not go on.
+            if let (Wish::Advance(Next::Stage | Next::Generation), Some(obstacle)) = (&attempt.wish, &attempt.obstacle)
+            {
+                let text = format!(
+                    "The ring cannot go on to its next epoch: {}.",
+                    obstacle.explain(control.cluster)
+                );
+                control.outbox.warn_once("obstacle", text);
+            }
+            return;
+        };
         attempt.is_offered = true;
         let (epoch, ballot) = (attempt.epoch, attempt.proposal.ballot());
         let voters = attempt.proposal.voters().iter().map(|voter| NodeId(*voter)).collect();
@@ -371,13 +386,13 @@ impl RingChanges {
         };
         match attempt.on_answer(control.cluster, from, answer) {
             Progress::Waiting => {}
-            Progress::Accept(topology) => self.ask_to_accept_or_drop(control, topology),
+            Progress::Accept(topology) => self.offer(control, topology),
             Progress::Outbid(promised) => self.highest_round = self.highest_round.max(promised.round),
             Progress::Decided(topology) => {
                 attempt.obstacle = Obstacle::last_copies(control, &topology);
                 // The proposer of a later ballot takes this node's promise as proof that it has not acted on a loss.
-                let is_outbid = !attempt.given_up.is_empty() && control.cluster.has_promised_after(ballot);
-                if attempt.obstacle.is_none() && !is_outbid {
+                let has_promised_later = !attempt.given_up.is_empty() && control.cluster.has_promised_after(ballot);
+                if attempt.obstacle.is_none() && !has_promised_later {
                     on_decided(control, &topology);
                 }
             }
@@ -463,7 +478,7 @@ impl RingChanges {
                     Err(refusal_after_return(control.cluster, withdrawn.returned))
                 } else {
                     Err(busy(
-                        "another change began at the same time; when it has settled, make a new plan",
+                        "the voters have decided something else instead; if another change began at the same time, let it settle; then make a new plan",
                     ))
                 };
                 control.reply(requester, reply);
@@ -496,7 +511,7 @@ impl RingChanges {
             let failure = undecided(control.cluster, &attempt);
             match (attempt.wish, Topology::decode(&attempt.topology)) {
                 (Wish::Recover(requester, view), Ok(topology)) => {
-                    decide_alone(control, requester, topology, *view);
+                    decide_alone(control, requester, topology, &attempt.votes, *view);
                 }
                 (Wish::Place(placing), _) => {
                     control.reply(placing.requester, Err(failure));
@@ -566,7 +581,7 @@ impl RingChanges {
         };
         if let Progress::Accept(topology) = attempt.proposal.stop_waiting() {
             attempt.retry_at = now + patience(control.cluster);
-            return self.ask_to_accept_or_drop(control, topology);
+            return self.offer(control, topology);
         }
         self.begin_ballot(control);
     }
@@ -586,9 +601,15 @@ fn patience(cluster: &Cluster) -> Duration {
 }
 
 /// Begins a change without the voters, because most of them are lost.
-fn decide_alone(control: &mut Control<'_>, requester: Requester, topology: Topology, mut view: api::RingPlan) {
-    let topology = outranking(control, topology);
-    on_decided(control, &stored::encoded(|out| topology.encode(out)));
+fn decide_alone(
+    control: &mut Control<'_>,
+    requester: Requester,
+    topology: Topology,
+    votes: &BTreeSet<Bytes>,
+    mut view: api::RingPlan,
+) {
+    let topology = outranking(control, topology, votes);
+    on_decided(control, &encode(&topology));
     view.id = topology.change().map(|change| change.id.to_string());
     control.reply(requester, Ok(Answer::RingPlan(view)));
 }
@@ -633,7 +654,7 @@ fn has_decided(cluster: &Cluster, epoch: u64, encoded: &Bytes) -> bool {
     let Some(topology) = cluster.topology() else {
         return false;
     };
-    let is_current = stored::encoded(|out| topology.encode(out)) == encoded[..];
+    let is_current = encode(topology) == encoded;
     if is_current || topology.epoch() == epoch {
         return is_current;
     }

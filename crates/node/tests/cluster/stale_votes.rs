@@ -1,5 +1,6 @@
 //! A member returns after voters have accepted its loss. Their votes must neither give it up later, nor keep the ring from changing.
 
+use annulus_api as api;
 use annulus_coordinator::{Failure, Request};
 
 use crate::lost_nodes::{lose, recover};
@@ -176,4 +177,141 @@ fn a_recovery_is_not_decided_alone_while_a_peer_hears_the_lost_node() {
     let refusal = world.reply(client).unwrap().unwrap_err().to_string();
     assert!(refusal.contains("n4 is back"), "{refusal}");
     assert!(is_member(&world, "n4"));
+}
+
+/// `decider` learns that the voters have given up these members, and is killed before it has told anybody. The members return.
+fn recover_unannounced(world: &mut World, decider: &str, lost: &[&str]) {
+    lost.iter().for_each(|name| world.kill(id(name)));
+    world.advance(20 * SECOND);
+    world.watch.lose = vec!["Topology"];
+    world.ask(id(decider), Request::ChangeRing(recover(lost))).unwrap();
+    world.advance(SECOND);
+    world.kill(id(decider));
+    world.watch.lose.clear();
+    lost.iter().for_each(|name| world.start(id(name)));
+    world.advance(20 * SECOND);
+}
+
+#[test]
+fn a_loss_outranks_the_greater_recovery_that_it_overrules() {
+    for (request, decides_alone) in [
+        (lose(&["n5"]), false),
+        (recover(&["n5"]), false),
+        (recover(&["n5"]), true),
+    ] {
+        let mut world = World::formed(5);
+        recover_unannounced(&mut world, "n5", &["n3", "n4"]);
+        if decides_alone {
+            world.watch.lose = vec!["Ballot"];
+        }
+        begin(&mut world, &request).unwrap();
+        world.watch.lose.clear();
+        await_state(&mut world, "settled");
+        write_all(&mut world, id("n1"), "v");
+        world.start(id("n5"));
+        world.advance(20 * SECOND);
+        assert!(is_member(&world, "n3") && is_member(&world, "n4") && !is_member(&world, "n5"));
+        read_all(&mut world, "v");
+    }
+}
+
+/// n1 was given up, so it knows the recovery only from the promises of the others.
+#[test]
+fn a_node_that_decides_alone_outranks_the_votes_that_it_has_heard_of() {
+    let mut world = World::formed(5);
+    recover_unannounced(&mut world, "n5", &["n1", "n4"]);
+    world.watch.loses_proposals = true;
+    begin(&mut world, &recover(&["n5"])).unwrap();
+    world.watch.loses_proposals = false;
+    await_state(&mut world, "settled");
+    world.start(id("n5"));
+    world.advance(20 * SECOND);
+    assert!(is_member(&world, "n1") && is_member(&world, "n4") && !is_member(&world, "n5"));
+}
+
+#[test]
+fn a_dropped_recovery_does_not_return_with_a_node_outside_the_ring() {
+    let mut world = World::formed(3);
+    join(&mut world, &["n4"]);
+    recover_unannounced(&mut world, "n4", &["n3"]);
+    write_all(&mut world, id("n1"), "v");
+    world.start(id("n4"));
+    world.advance(20 * SECOND);
+    assert!(is_member(&world, "n3"));
+    read_all(&mut world, "v");
+}
+
+#[test]
+fn a_loss_is_not_dropped_while_a_member_that_does_not_vote_uses_it() {
+    let mut world = World::formed(8);
+    let topology = world.node(id("n1")).topology().unwrap().clone();
+    let name_of = |node| topology.member(node).unwrap().name.to_string();
+    let decider = name_of((&topology.members() - &topology.voters()).pop_first().unwrap());
+    let lost = name_of(topology.voters().into_iter().find(|node| *node != id("n1")).unwrap());
+    world.kill(id(&lost));
+    world.advance(20 * SECOND);
+    world.watch.lose = vec!["Topology"];
+    world.ask(id(&decider), Request::ChangeRing(lose(&[&lost]))).unwrap();
+    world.advance(5 * SECOND);
+    world.start(id(&lost));
+    world.advance(20 * SECOND);
+    world.watch.lose.clear();
+    world.advance(MINUTE);
+    assert!(!is_member(&world, &lost));
+}
+
+#[test]
+fn a_voter_does_not_repeat_its_vote_against_a_member_that_it_hears() {
+    let mut world = World::formed(5);
+    ["n3", "n4"].into_iter().for_each(|name| world.kill(id(name)));
+    world.advance(20 * SECOND);
+    world.watch.loses_acceptances = true;
+    world.send(id("n1"), Request::ChangeRing(lose(&["n3"])));
+    world.advance(SECOND);
+    // n1 goes on proposing the loss, and nobody makes the votes void while n4 is away.
+    world.cut(id("n1"), id("n3"));
+    world.start(id("n3"));
+    world.advance(5 * SECOND);
+    world.watch.loses_acceptances = false;
+    world.advance(MINUTE);
+    assert!(is_member(&world, "n3"));
+}
+
+#[test]
+fn a_request_that_voters_may_have_accepted_is_not_refused() {
+    let mut world = World::formed(5);
+    join(&mut world, &["n6"]);
+    world.kill(id("n5"));
+    world.advance(20 * SECOND);
+    world.watch.loses_proposals = true;
+    let client = world.send(id("n2"), Request::ChangeRing(add(&["n6"])));
+    world.advance(SECOND / 10);
+    // A later ballot leaves a vote for the loss of n5 in its way.
+    world.watch.loses_proposals = false;
+    world.watch.loses_acceptances = true;
+    world.send(id("n1"), Request::ChangeRing(lose(&["n5"])));
+    world.advance(10 * SECOND);
+    let reply = world.reply(client).unwrap();
+    assert!(matches!(reply, Err(Failure::TimedOut { .. })), "{reply:?}");
+}
+
+#[test]
+fn a_change_that_a_vote_holds_up_says_so_in_the_log() {
+    let mut world = World::formed(3);
+    world.kill(id("n3"));
+    world.advance(20 * SECOND);
+    let settings = api::MemberSettings {
+        capacity: Some(2.0),
+        ..api::MemberSettings::default()
+    };
+    let spec = api::RingChange {
+        set: [("n1".to_owned(), settings)].into(),
+        ..api::RingChange::default()
+    };
+    begin(&mut world, &spec).unwrap();
+    world.watch.loses_acceptances = true;
+    world.send(id("n1"), Request::ChangeRing(lose(&["n3"])));
+    world.advance(MINUTE);
+    let says_why = |line: &String| line.contains("cannot go on to its next epoch: an earlier request to give up n3");
+    assert!(world.watch.log.iter().any(says_why), "{:#?}", world.watch.log);
 }

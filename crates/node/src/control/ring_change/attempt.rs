@@ -79,7 +79,7 @@ impl Obstacle {
         (!awaited.is_empty()).then_some(Obstacle::LastCopies(awaited))
     }
 
-    fn explain(&self, cluster: &Cluster) -> String {
+    pub(super) fn explain(&self, cluster: &Cluster) -> String {
         let why = match self {
             Obstacle::LastCopies(owners) => format!(
                 "voters have accepted the end of the change in progress, and that end waits for {}, because it could otherwise delete the last copies",
@@ -97,7 +97,7 @@ impl Obstacle {
             "recover"
         };
         format!(
-            "this request cannot be decided yet: {why}; start all nodes that are down, and let them catch up; only if these nodes will never \
+            "{why}; start all nodes that are down, and let them catch up; only if they will never \
              return, name them all in one `annulus ring {command}`"
         )
     }
@@ -107,7 +107,7 @@ impl Obstacle {
 #[derive(Debug)]
 pub(super) struct Withdrawn {
     pub(super) returned: NodeId,
-    /// What the client has asked for. It is decided after all if a majority has accepted it.
+    /// What the client has asked for. Another proposer may still get it decided.
     pub(super) topology: Bytes,
 }
 
@@ -120,6 +120,8 @@ pub(super) struct Attempt {
     /// The members that `topology` declares lost.
     pub(super) given_up: BTreeSet<NodeId>,
     pub(super) proposal: Proposal<Bytes>,
+    /// What voters have said that they had accepted, in any ballot of this attempt.
+    pub(super) votes: BTreeSet<Bytes>,
     /// Voters that have lost their votes, and cannot vote yet.
     pub(super) forgetful: BTreeSet<NodeId>,
     /// True if an operator declares nodes or groups lost during a change. Every other new change is refused at that time.
@@ -138,7 +140,7 @@ impl Attempt {
     pub(super) fn new(control: &Control<'_>, wish: Wish, topology: &Topology) -> Attempt {
         let now = control.cluster.now();
         let topology = founding::without_abandoned_groups(control, topology.clone());
-        let encoded = Bytes::from(stored::encoded(|out| topology.encode(out)));
+        let encoded = encode(&topology);
         let timeout = control.cluster.settings().timeout;
         Attempt {
             may_overrule_end: matches!(wish, Wish::Begin(..) | Wish::Recover(..)) && control.cluster.is_ring_changing(),
@@ -147,12 +149,13 @@ impl Attempt {
             proposal: Proposal::new(Ballot::default(), BTreeSet::new(), encoded.clone()),
             topology: encoded,
             given_up: control.cluster.given_up_by(&topology),
+            votes: BTreeSet::new(),
             forgetful: BTreeSet::new(),
             obstacle: None,
             is_offered: false,
             withdrawn: None,
             retry_at: now,
-            // It is looked at once a second, and the client must learn the reason before it gives up.
+            // The client must learn the reason before its own timeout, and deadlines are checked only once a second.
             deadline: now + timeout.saturating_sub(Duration::from_millis(1100)).max(timeout / 2),
         }
     }
@@ -169,6 +172,12 @@ impl Attempt {
     /// Processes a voter's answer. The attempt does not wait for voters that cannot be reached.
     pub(super) fn on_answer(&mut self, cluster: &Cluster, from: NodeId, answer: Answer<Bytes>) -> Progress<Bytes> {
         self.forgetful.remove(&from);
+        if let Answer::Promised {
+            accepted: Some((_, vote)),
+        } = &answer
+        {
+            self.votes.insert(vote.clone());
+        }
         let progress = self.proposal.on_answer(from.0, answer);
         let may_answer = |voter| cluster.is_reachable(NodeId(voter));
         if progress == Progress::Waiting && !self.proposal.unanswered().any(may_answer) {
@@ -180,16 +189,16 @@ impl Attempt {
     /// The attempt's own topology if the voters' answers prove that `adopted` was not decided, and otherwise `adopted`.
     pub(super) fn choose_topology(&mut self, cluster: &Cluster, adopted: Bytes) -> Bytes {
         let differ = self.proposal.contenders().iter().any(|other| *other != adopted);
-        if !differ || self.may_hide_decision(cluster) {
+        if !differ || self.may_have_been_overruled(cluster) {
             return adopted;
         }
         self.proposal.overrule(self.topology.clone());
         self.topology.clone()
     }
 
-    /// Whether the contenders could differ only because a decided topology was [overruled](Attempt::overrule). Then each of them
-    /// skips epochs, or is that topology: the end of a change, or a loss.
-    fn may_hide_decision(&self, cluster: &Cluster) -> bool {
+    /// Whether the contenders may differ because a decided topology was [overruled](Attempt::overrule). Only the end of a change or a loss can be
+    /// overruled, and only by a topology that skips epochs.
+    fn may_have_been_overruled(&self, cluster: &Cluster) -> bool {
         let contenders = self.proposal.contenders().iter();
         let contenders = contenders.filter_map(|encoded| Topology::decode(encoded).ok());
         let (skipping, others): (Vec<_>, Vec<_>) = contenders.partition(|next| next.epoch() > self.epoch);
@@ -204,49 +213,59 @@ impl Attempt {
         let unheard = self.proposal.unheard().iter().map(|voter| NodeId(*voter));
         let mut away = members_away(cluster);
         away.extend(unheard.filter(|voter| !cluster.is_lost(*voter)));
-        // Old voters let nobody overrule it. If all answer, they refuse it or have decided it.
+        // Voters of protocol 10 ignore skipped epochs, so nothing can overrule the loss. If all members answer, Paxos must run its course.
         let must_adopt = away.is_empty() && !cluster.majority_accepts_skipped_epochs();
         (!lost.is_empty() && !must_adopt && !planted(Mutant::StaleVoteAdopted))
             .then_some(Obstacle::UnwantedLoss { lost, away })
     }
 
-    /// Proposes another topology instead of one with an obstacle, and returns it. It is the attempt's own, or the same ring if that is enough.
+    /// Replaces a topology that has an obstacle, and returns the replacement. `None` if the attempt must wait.
     ///
-    /// Returns `None` unless an operator has declared all unreachable members lost, because any of them may have adopted the other one. The topology
-    /// skips epochs, so it outranks that one if they return. Also returns `None` unless most voters accept skipped epochs. Otherwise a voter
-    /// that has lost its disk could relearn the proposal, and force it on the others.
+    /// A member that is away may have adopted the replaced topology, so an operator must have declared all such members lost. Most voters must
+    /// also accept skipped epochs. Otherwise a voter that has lost its disk could relearn the replaced topology, and force it on the others.
     pub(super) fn overrule(&mut self, control: &mut Control<'_>) -> Option<Bytes> {
-        let may_overrule = match self.obstacle.as_ref()? {
-            Obstacle::LastCopies(_) => self.may_overrule_end,
-            Obstacle::UnwantedLoss { away, .. } if away.is_empty() => return self.drop_loss(control),
-            Obstacle::UnwantedLoss { away, .. } => away.is_subset(&self.given_up),
+        let replacement = match self.obstacle.as_ref()? {
+            // No member has acted on the loss, even if a majority has accepted it. So the same ring is enough.
+            Obstacle::UnwantedLoss { away, .. } if away.is_empty() => {
+                let same = control.cluster.topology()?.next_epoch();
+                encode(&outranking(control, same, &self.votes))
+            }
+            Obstacle::UnwantedLoss { away, .. } if away.is_subset(&self.given_up) => self.raise_own(control)?,
+            Obstacle::LastCopies(_) if self.may_overrule_end => self.raise_own(control)?,
+            Obstacle::UnwantedLoss { .. } | Obstacle::LastCopies(_) => return None,
         };
-        let own = Topology::decode(&self.topology)
-            .ok()
-            .filter(|_| may_overrule && control.cluster.majority_accepts_skipped_epochs())?;
-        if !own.members().iter().all(|member| control.cluster.is_reachable(*member)) {
-            return None;
-        }
-        let own = outranking(control, own);
-        self.topology = stored::encoded(|out| own.encode(out)).into();
         self.obstacle = None;
-        self.proposal.overrule(self.topology.clone());
-        Some(self.topology.clone())
+        self.proposal.overrule(replacement.clone());
+        Some(replacement)
     }
 
-    /// All members answer, so none has acted on the loss, even if a majority has accepted it. A node outside the ring may have, and must be outranked.
-    fn drop_loss(&mut self, control: &mut Control<'_>) -> Option<Bytes> {
-        let same = outranking(control, control.cluster.topology()?.next_epoch());
-        let same = Bytes::from(stored::encoded(|out| same.encode(out)));
-        self.obstacle = None;
-        self.proposal.overrule(same.clone());
-        Some(same)
+    /// Lets the attempt's own topology outrank all votes. `None` if it keeps a member that cannot be reached, or most voters would ignore it.
+    fn raise_own(&mut self, control: &mut Control<'_>) -> Option<Bytes> {
+        let own = Topology::decode(&self.topology).ok()?;
+        let cluster = &*control.cluster;
+        if !cluster.majority_accepts_skipped_epochs()
+            || !own.members().iter().all(|member| cluster.is_reachable(*member))
+        {
+            return None;
+        }
+        self.topology = encode(&outranking(control, own, &self.votes));
+        Some(self.topology.clone())
     }
 }
 
+pub(super) fn encode(topology: &Topology) -> Bytes {
+    stored::encoded(|out| topology.encode(out)).into()
+}
+
+/// The members that do not answer in this epoch: they cannot be reached, or know a later one.
 pub(super) fn members_away(cluster: &Cluster) -> BTreeSet<NodeId> {
+    let is_ahead = |member| {
+        cluster
+            .advertised_now(member)
+            .is_some_and(|said| said.epoch > cluster.epoch())
+    };
     let mut members = cluster.topology().map(Topology::members).unwrap_or_default();
-    members.retain(|member| !cluster.is_reachable(*member));
+    members.retain(|member| !cluster.is_reachable(*member) || is_ahead(*member));
     members
 }
 
@@ -258,25 +277,38 @@ pub(super) fn refusal_after_return(cluster: &Cluster, returned: NodeId) -> Failu
     ))
 }
 
-/// Lets a topology skip epochs, unless it does already. If it skipped twice, no later recovery could outrank it.
-pub(super) fn outranking(control: &mut Control<'_>, topology: Topology) -> Topology {
-    if topology.epoch() == control.cluster.epoch() + 1 {
+/// Lets a topology outrank all that other nodes may have decided instead: these votes, this node's own vote, and what lost nodes may have decided since.
+///
+/// It makes the skip of a recovery only once. Otherwise no later recovery could outrank it.
+pub(super) fn outranking(control: &mut Control<'_>, topology: Topology, votes: &BTreeSet<Bytes>) -> Topology {
+    let topology = if topology.epoch() == control.cluster.epoch() + 1 {
         topology.outranking(control.rng.random())
     } else {
         topology
-    }
+    };
+    let votes = votes.iter().chain(control.cluster.undecided_vote());
+    let rivals = votes.filter_map(|vote| Topology::decode(vote).ok());
+    let rivals: Vec<u64> = rivals
+        .filter(|rival| *rival != topology)
+        .map(|rival| rival.epoch())
+        .collect();
+    topology.above(rivals)
 }
 
 /// Why an attempt ends without a decision. The change may still be decided.
 pub(super) fn undecided(cluster: &Cluster, attempt: &Attempt) -> Failure {
-    // A withdrawn request may still be decided, so its outcome is unknown.
-    if let Some(obstacle) = attempt.obstacle.as_ref().filter(|_| attempt.withdrawn.is_none()) {
-        return busy(&obstacle.explain(cluster));
+    // A refusal says that nothing has changed. That is unknown once a voter may have accepted the request.
+    let may_refuse = !attempt.is_offered && attempt.withdrawn.is_none();
+    if let Some(obstacle) = attempt.obstacle.as_ref().filter(|_| may_refuse) {
+        return busy(&format!(
+            "this request cannot be decided yet: {}",
+            obstacle.explain(cluster)
+        ));
     }
     let (voters, forgetful) = (cluster.voters(), &attempt.forgetful);
     let (present, absent): (Vec<NodeId>, Vec<NodeId>) = voters.iter().partition(|voter| cluster.is_reachable(**voter));
     let able = present.iter().filter(|voter| !forgetful.contains(voter)).count();
-    if !forgetful.is_empty() && able <= voters.len() / 2 && !absent.is_empty() {
+    if may_refuse && !forgetful.is_empty() && able <= voters.len() / 2 && !absent.is_empty() {
         return busy(&format!(
             "the votes of {} were lost with a disk or given up by `--restored`, and come back only when {} can be reached; start {1}; only if that will never be \
              possible, use `annulus ring recover`",
