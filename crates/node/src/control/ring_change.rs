@@ -12,6 +12,7 @@ mod pin;
 mod placing;
 pub(crate) mod plan;
 mod rename;
+mod same_ring;
 pub(crate) mod view;
 
 use std::collections::BTreeSet;
@@ -28,9 +29,7 @@ use bytes::Bytes;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use self::attempt::{
-    Attempt, Next, Obstacle, Wish, Withdrawn, encode, members_away, outranking, refusal_after_return, undecided,
-};
+use self::attempt::{Attempt, Next, Obstacle, Wish, Withdrawn, encode, outranking, refusal_after_return, undecided};
 use self::awaited::awaited;
 use self::plan::plan_change;
 use self::view::change_view;
@@ -538,14 +537,7 @@ impl RingChanges {
             self.propose(control, Wish::Advance(Next::Generation), &next);
         }
         self.advance_if_done(control);
-        // Make a stale vote void now. It would hold up all changes as soon as a member is away.
-        if self.attempt.is_none()
-            && control.cluster.has_stale_vote()
-            && members_away(control.cluster).is_empty()
-            && let Some(same) = control.cluster.topology().map(Topology::next_epoch)
-        {
-            self.propose(control, Wish::Advance(Next::Epoch), &same);
-        }
+        self.void_stale_vote(control);
     }
 
     /// Proposes the next stage of a change if all members have finished their work, and it is this node's turn.

@@ -16,28 +16,29 @@ use crate::io::{Effect, Severity};
 use crate::outbox::Outbox;
 
 /// A topology was decided, or a peer sent its own. This node adopts it if its epoch is later.
-pub(crate) fn on_topology(control: &mut Control<'_>, bytes: &[u8]) {
+///
+/// Returns it if it is a rival: it has the epoch of this node's topology, but differs.
+pub(crate) fn on_topology(control: &mut Control<'_>, bytes: &[u8]) -> Option<Topology> {
     let topology = match Topology::decode(bytes) {
         Ok(topology) => topology,
         Err(error) => {
-            return control.outbox.warn_once(
-                "ring",
-                format!("A peer sent an invalid ring, which was ignored: {error}."),
-            );
+            let text = format!("A peer sent an invalid ring, which was ignored: {error}.");
+            control.outbox.warn_once("ring", text);
+            return None;
         }
     };
-    let (Some(id), Some(key)) = (
-        control.cluster.membership().cluster(),
-        control.cluster.membership().key(),
-    ) else {
-        return;
-    };
+    if control.cluster.epoch() == topology.epoch() {
+        return (control.cluster.topology_fingerprint() != topology.fingerprint()).then_some(topology);
+    }
+    let membership = control.cluster.membership();
+    let (id, key) = membership.cluster().zip(membership.key())?;
     if control.cluster.epoch() < topology.epoch()
         && topology.epoch() <= ceiling(control.cluster)
         && control.cluster.screen_ring(control.store, control.outbox, &topology)
     {
         adopt(control, (id, key), topology);
     }
+    None
 }
 
 /// Adopts a topology that has just been decided, and sends it to all members.

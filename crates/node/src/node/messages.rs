@@ -177,7 +177,11 @@ impl Node {
             }
             Message::Echo { sent } => self.outbox.send(from, Message::Echoed { sent }),
             Message::Echoed { sent } => self.cluster.on_echoed(from, sent),
-            Message::Topology(bytes) => on_topology(&mut self.control(), &bytes),
+            Message::Topology(bytes) => self.with_control(|plane, control| {
+                if let Some(rival) = on_topology(control, &bytes) {
+                    plane.ring_changes.on_rival(control, &rival);
+                }
+            }),
             Message::Ballot { epoch, ballot, step } => {
                 self.with_control(|plane, control| plane.ring_changes.on_ballot(control, from, epoch, ballot, step));
             }

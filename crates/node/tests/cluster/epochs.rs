@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use annulus_api as api;
-use annulus_coordinator::{Failure, Level, Options};
+use annulus_coordinator::{Failure, Level, Options, Request};
 use annulus_ring::NodeId;
 
 use crate::recovery::{copy, from_one, put_back, start_alone};
-use crate::ring_changes::{change, remove};
+use crate::ring_changes::{add, change, join, remove};
 use crate::testbed::{SECOND, World, id, strict, values};
 
 fn others(world: &World, nodes: &[NodeId]) -> Vec<NodeId> {
@@ -123,17 +123,7 @@ fn peers_notice_a_disk_that_has_lost_only_its_votes() {
     world.advance(2 * SECOND);
     let node = id("n2");
     let disk = copy(&world, node);
-    let settings = api::MemberSettings {
-        capacity: Some(2.0),
-        zone: None,
-        machine: None,
-        region: None,
-    };
-    let spec = api::RingChange {
-        set: [("n1".to_owned(), settings)].into(),
-        ..api::RingChange::default()
-    };
-    change(&mut world, &spec);
+    change(&mut world, &capacity_of_n1(2.0));
     world.advance(2 * SECOND);
     world.kill(node);
     put_back(&world, node, disk);
@@ -141,4 +131,53 @@ fn peers_notice_a_disk_that_has_lost_only_its_votes() {
     world.advance(SECOND);
     let has_noticed = |line: &String| line.contains("has seen a later state of this node's data directory");
     assert!(world.watch.log.iter().any(has_noticed), "{:#?}", world.watch.log);
+}
+
+/// n1 is the only member. It decides `first`, forgets that with its disk, and decides a capacity for the same epoch while n2 cannot hear it.
+fn decide_twice(first: &api::RingChange) -> World {
+    let mut world = World::formed(1);
+    join(&mut world, &["n2"]);
+    let disk = copy(&world, id("n1"));
+    change(&mut world, first);
+    world.advance(2 * SECOND);
+    start_alone(&mut world, id("n1"), disk, &[id("n2")]);
+    world.advance(20 * SECOND);
+    world.ask(id("n1"), Request::ChangeRing(capacity_of_n1(3.0))).unwrap();
+    world.advance(20 * SECOND);
+    assert_eq!(epoch_at(&world, "n1"), epoch_at(&world, "n2"));
+    world
+}
+
+pub(crate) fn capacity_of_n1(capacity: f64) -> api::RingChange {
+    let settings = api::MemberSettings {
+        capacity: Some(capacity),
+        ..api::MemberSettings::default()
+    };
+    api::RingChange {
+        set: [("n1".to_owned(), settings)].into(),
+        ..api::RingChange::default()
+    }
+}
+
+fn epoch_at(world: &World, name: &str) -> u64 {
+    world.node(id(name)).topology().unwrap().epoch()
+}
+
+#[test]
+fn a_node_outside_the_ring_gives_up_a_forgotten_decision() {
+    let mut world = decide_twice(&capacity_of_n1(2.0));
+    let epoch = epoch_at(&world, "n1");
+    world.heal();
+    world.advance(20 * SECOND);
+    assert_eq!(world.node(id("n2")).topology(), world.node(id("n1")).topology());
+    assert_eq!(epoch_at(&world, "n1"), epoch + 1);
+}
+
+/// n2 may have the only copies of some writes, so an operator must choose.
+#[test]
+fn a_member_of_a_forgotten_ring_keeps_it() {
+    let mut world = decide_twice(&add(&["n2"]));
+    world.heal();
+    world.advance(20 * SECOND);
+    assert!(world.node(id("n2")).topology().unwrap().members().contains(&id("n2")));
 }

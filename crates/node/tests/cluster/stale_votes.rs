@@ -1,8 +1,8 @@
 //! A member returns after voters have accepted its loss. Their votes must neither give it up later, nor keep the ring from changing.
 
-use annulus_api as api;
 use annulus_coordinator::{Failure, Request};
 
+use crate::epochs::capacity_of_n1;
 use crate::lost_nodes::{lose, recover};
 use crate::ring_changes::{add, await_state, begin, change, join, read_all, write_all};
 use crate::testbed::{MINUTE, SECOND, World, id};
@@ -300,15 +300,7 @@ fn a_change_that_a_vote_holds_up_says_so_in_the_log() {
     let mut world = World::formed(3);
     world.kill(id("n3"));
     world.advance(20 * SECOND);
-    let settings = api::MemberSettings {
-        capacity: Some(2.0),
-        ..api::MemberSettings::default()
-    };
-    let spec = api::RingChange {
-        set: [("n1".to_owned(), settings)].into(),
-        ..api::RingChange::default()
-    };
-    begin(&mut world, &spec).unwrap();
+    begin(&mut world, &capacity_of_n1(2.0)).unwrap();
     world.watch.loses_acceptances = true;
     world.send(id("n1"), Request::ChangeRing(lose(&["n3"])));
     world.advance(MINUTE);
