@@ -1,36 +1,66 @@
 //! Lets a topology skip epochs, because lost nodes may know later ones. Otherwise these nodes would overthrow it if they return.
+//!
+//! A node may decide a recovery, and be lost before it has told anybody. The next recovery names that node too, and must get a later epoch. So the
+//! skipped epochs are divided into *ranks*, one for each lost node.
+//!
+//! *Rivals* are topologies that voters have accepted instead. Any of them may have been decided, so a topology also outranks all that are known.
 
-use super::{RingChange, Topology, generation_of};
+use std::collections::BTreeSet;
+
+use super::{RingChange, Topology};
+use crate::member::NodeId;
 
 /// A recovery skips at least this many epochs, so that lost nodes cannot have reached a later one.
 const RECOVERY_EPOCHS: u64 = 1_000_000;
-/// A recovery skips this many more epochs for each lost node, up to 99 nodes. So the total stays below twice [`RECOVERY_EPOCHS`].
-const EPOCHS_PER_LOST_NODE: u64 = 10_000;
-/// Epochs kept free for the stages of a recovery, so that it cannot reach the epochs of one with more lost nodes.
+const EPOCHS_PER_RANK: u64 = 10_000;
+/// Keeps the ranks below twice [`RECOVERY_EPOCHS`], so that two recoveries in a row outrank any single one.
+const HIGHEST_RANK: u64 = 99;
+/// A recovery begins at random in this many epochs of its rank. The others are left for those that must get [above](Topology::above) it.
+const FIRST_EPOCHS: u64 = EPOCHS_PER_RANK / 2;
+/// The least distance above a rival, which may have gone on through some stages.
 const ROOM_FOR_STAGES: u64 = 100;
 
 impl Topology {
-    /// This topology with an epoch that is later than all that lost nodes may have reached without a recovery. `random` makes the epoch differ
-    /// from that of another recovery that begins at the same time, so that one of the two wins everywhere.
+    /// This topology with an epoch that is later than all that lost nodes may know. `present` is the epoch that it and its rivals follow.
     ///
-    /// A node may decide a recovery, and be lost before it has told anybody. The next recovery names that node too, so it skips more epochs and wins.
+    /// `random` makes the epoch differ from that of another recovery that begins at the same time, so that one of the two wins everywhere.
+    /// A topology that has skipped far enough keeps its epoch.
     #[must_use]
-    pub fn outranking(self, random: u64) -> Topology {
-        let lost = self.change.as_ref().map_or(0, |change| change.lost.len() as u64);
-        let for_lost = (lost * EPOCHS_PER_LOST_NODE).min(RECOVERY_EPOCHS - EPOCHS_PER_LOST_NODE);
-        let epoch = self.epoch + RECOVERY_EPOCHS + for_lost + random % (EPOCHS_PER_LOST_NODE - ROOM_FOR_STAGES);
-        self.in_epoch(epoch)
+    pub fn skipping(self, present: u64, rivals: &[Topology], random: u64) -> Topology {
+        let lowest = present + 1 + RECOVERY_EPOCHS;
+        let lost = self.lost();
+        let rank_after = |rival: &Topology| {
+            let rank = rival.epoch.checked_sub(lowest)? / EPOCHS_PER_RANK;
+            Some(rank + lost.difference(&rival.lost()).count() as u64)
+        };
+        let rank = rivals.iter().filter_map(rank_after).fold(lost.len() as u64, u64::max);
+        let first = lowest + rank.min(HIGHEST_RANK) * EPOCHS_PER_RANK;
+        let epoch = if self.epoch < first {
+            first + random % FIRST_EPOCHS
+        } else {
+            self.epoch
+        };
+        self.in_epoch(epoch).above(rivals, random)
     }
 
-    /// This topology with an epoch that is later than those of its rivals and of their stages. A rival may have skipped more epochs, because it
-    /// gives up more nodes. Rivals that begin a generation do not count, because this topology must stay in its own.
+    /// This topology with an epoch that is later than those of its rivals and of their stages. It may take the epoch of a rival that
+    /// is otherwise the same, so repeated tries do not use up a rank.
     #[must_use]
-    pub fn above(self, rivals: impl IntoIterator<Item = u64>) -> Topology {
-        let rivals = rivals
-            .into_iter()
-            .filter(|rival| generation_of(*rival) == self.generation());
-        let epoch = rivals.map(|rival| rival + ROOM_FOR_STAGES).fold(self.epoch, u64::max);
-        self.in_epoch(epoch)
+    pub fn above(self, rivals: &[Topology], random: u64) -> Topology {
+        let is_same = |rival: &&Topology| self.clone().in_epoch(rival.epoch) == **rival;
+        let (same, others): (Vec<&Topology>, Vec<&Topology>) = rivals.iter().partition(is_same);
+        let epoch = same.iter().map(|rival| rival.epoch).fold(self.epoch, u64::max);
+        match others.iter().map(|rival| rival.epoch + ROOM_FOR_STAGES).max() {
+            Some(least) if epoch < least => self.in_epoch(least + random % ROOM_FOR_STAGES),
+            _ => self.in_epoch(epoch),
+        }
+    }
+
+    fn lost(&self) -> BTreeSet<NodeId> {
+        self.change
+            .as_ref()
+            .map(|change| change.lost.clone())
+            .unwrap_or_default()
     }
 
     /// A change that begins with this topology is named after its epoch.

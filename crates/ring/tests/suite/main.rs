@@ -11,4 +11,5 @@ mod partition_map;
 mod planner;
 mod regions;
 mod ring;
+mod skipping;
 mod topology;
