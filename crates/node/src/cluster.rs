@@ -14,6 +14,7 @@ pub(crate) mod members;
 pub(crate) mod records;
 pub(crate) mod regions;
 pub(crate) mod ring;
+mod rivals;
 mod silence;
 mod startup;
 mod time;

@@ -46,13 +46,18 @@ impl Cluster {
         self.settings.newest_protocol >= GIVING_BACK_SINCE && !self.has_members_before(GIVING_BACK_SINCE)
     }
 
-    /// Whether a majority of the voters can be reached, and would accept a change that [skips epochs](Topology::outranking).
+    /// Whether a majority of the voters can be reached, and would accept a change that [skips epochs](Topology::skipping).
     pub(crate) fn majority_accepts_skipped_epochs(&self) -> bool {
         let voters = self.voters();
         let accepts = |voter: &&NodeId| {
             **voter == self.me || (self.is_reachable(**voter) && self.speaks(**voter, SKIPPING_SINCE))
         };
         voters.iter().filter(accepts).count() > voters.len() / 2
+    }
+
+    /// Whether old members may be the reason why no majority accepts skipped epochs.
+    pub(super) fn has_too_many_old_voters(&self) -> bool {
+        self.has_members_before(SKIPPING_SINCE) && !self.majority_accepts_skipped_epochs()
     }
 
     fn has_members_before(&self, protocol: u16) -> bool {

@@ -11,6 +11,7 @@ use annulus_protocol::BallotStep;
 use annulus_ring::{NodeId, Topology};
 use bytes::Bytes;
 
+use crate::cluster::rivals::Rivals;
 use crate::cluster::{Cluster, records};
 use crate::outbox::Outbox;
 use crate::stored::Records;
@@ -33,6 +34,8 @@ pub(crate) struct Votes {
     forgotten_before: u64,
     /// The last epoch for which this node has asked the other voters.
     relearned: u64,
+    /// Not stored. After a restart, only the one in `vote` is known.
+    pub(super) rivals: Rivals,
     due: BTreeMap<u64, DueAnswer>,
     last_due: u64,
 }
@@ -59,7 +62,9 @@ impl Votes {
         };
         votes.vote.promised = read_ballot(reader)?;
         if reader.u8("accepted topology")? != 0 {
-            votes.vote.accepted = Some((read_ballot(reader)?, reader.bytes("accepted topology")?));
+            let (ballot, topology) = (read_ballot(reader)?, reader.bytes("accepted topology")?);
+            votes.rivals.note(votes.epoch, &topology);
+            votes.vote.accepted = Some((ballot, topology));
         }
         Ok(votes)
     }
@@ -148,12 +153,12 @@ impl Cluster {
             BallotStep::Accept { topology } => match Topology::decode(&topology) {
                 // A new generation, a recovery and a topology that overrules the end of a change all skip epochs.
                 Ok(decoded) if decoded.epoch() >= epoch => {
-                    // A loss that was accepted before may have been decided, and voters of protocol 10 cannot drop it.
-                    let must_repeat =
-                        self.undecided_vote() == Some(&topology) && !self.majority_accepts_skipped_epochs();
+                    // A loss that was accepted before may have been decided. If too many voters are old, nothing else can follow it.
+                    let must_repeat = self.accepted_topology() == Some(&topology) && self.has_too_many_old_voters();
                     if !must_repeat && self.given_up_by(&decoded).iter().any(|node| self.may_be_alive(*node)) {
                         return None;
                     }
+                    self.note_rival(epoch, &topology);
                     self.votes.vote.accept(ballot, topology)
                 }
                 _ => {
@@ -181,14 +186,14 @@ impl Cluster {
     }
 
     /// The topology that this node has accepted for the next epoch.
-    pub(crate) fn undecided_vote(&self) -> Option<&Bytes> {
+    fn accepted_topology(&self) -> Option<&Bytes> {
         let (_, topology) = self.votes.vote.accepted.as_ref()?;
         self.is_voter_for(self.votes.epoch).then_some(topology)
     }
 
     /// Whether this node has accepted the loss of a member that is back, and the voters have not decided since.
     pub(crate) fn has_stale_vote(&self) -> bool {
-        let next = self.undecided_vote().and_then(|vote| Topology::decode(vote).ok());
+        let next = self.accepted_topology().and_then(|vote| Topology::decode(vote).ok());
         next.is_some_and(|next| self.given_up_by(&next).iter().any(|node| self.is_reachable(*node)))
     }
 

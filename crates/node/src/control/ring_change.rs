@@ -97,11 +97,6 @@ impl RingChanges {
             Ok(planned) => planned,
             Err(failure) => return control.reply(requester, Err(failure)),
         };
-        let votes = self
-            .attempt
-            .as_ref()
-            .map(|attempt| attempt.votes.clone())
-            .unwrap_or_default();
         if spec.recover {
             self.abandon(control);
         }
@@ -111,11 +106,11 @@ impl RingChanges {
             }
             // This must outrank a recovery that a lost node has decided, but never announced.
             Ok(()) if spec.recover && control.cluster.majority_accepts_skipped_epochs() => {
-                let topology = outranking(control, topology, &votes);
+                let topology = outranking(control, topology);
                 self.propose(control, Wish::Recover(requester, Box::new(view)), &topology);
             }
             // Too few voters can be reached, or old ones would ignore skipped epochs.
-            _ if spec.recover => decide_alone(control, requester, topology, &votes, view),
+            _ if spec.recover => decide_alone(control, requester, topology, view),
             Ok(()) => self.propose(control, Wish::Begin(requester, Box::new(view)), &topology),
             Err(failure) => control.reply(requester, Err(failure)),
         }
@@ -260,7 +255,7 @@ impl RingChanges {
             attempt.overrule(control)
         };
         let Some(topology) = topology else {
-            // No client is told why a change does not go on.
+            // No client waits for this step, so log the reason.
             if let (Wish::Advance(Next::Stage | Next::Generation), Some(obstacle)) = (&attempt.wish, &attempt.obstacle)
             {
                 let text = format!(
@@ -271,7 +266,7 @@ impl RingChanges {
             }
             return;
         };
-        attempt.is_offered = true;
+        attempt.is_offered |= topology == attempt.topology || !attempt.given_up.is_empty();
         let (epoch, ballot) = (attempt.epoch, attempt.proposal.ballot());
         let voters = attempt.proposal.voters().iter().map(|voter| NodeId(*voter)).collect();
         self.ask(control, &voters, epoch, ballot, &BallotStep::Accept { topology });
@@ -359,6 +354,12 @@ impl RingChanges {
         }
         if let BallotStep::Refused { promised } = step {
             self.highest_round = self.highest_round.max(promised.round);
+        }
+        if let BallotStep::Promised {
+            accepted: Some((_, topology)),
+        } = &step
+        {
+            control.cluster.note_rival(epoch, topology);
         }
         let answer = answer_of(step);
         if let Some(votes) = &mut self.relearning
@@ -477,7 +478,7 @@ impl RingChanges {
                     Err(refusal_after_return(control.cluster, withdrawn.returned))
                 } else {
                     Err(busy(
-                        "the voters have decided something else instead; if another change began at the same time, let it settle; then make a new plan",
+                        "the voters have decided something else; make a new plan when no change is running",
                     ))
                 };
                 control.reply(requester, reply);
@@ -510,15 +511,15 @@ impl RingChanges {
             let failure = undecided(control.cluster, &attempt);
             match (attempt.wish, Topology::decode(&attempt.topology)) {
                 (Wish::Recover(requester, view), Ok(topology)) => {
-                    decide_alone(control, requester, topology, &attempt.votes, *view);
+                    decide_alone(control, requester, topology, *view);
                 }
                 (Wish::Place(placing), _) => {
                     control.reply(placing.requester, Err(failure));
                 }
                 (Wish::Begin(requester, _) | Wish::Recover(requester, _) | Wish::Cancel(requester, _), _) => {
                     control.reply(requester, Err(failure));
-                    // If an obstacle has blocked the client's proposal, there is nothing to finish.
-                    self.attempt = attempt.obstacle.is_none().then(|| Attempt {
+                    // If an obstacle has kept the proposal from the voters, there is nothing to finish.
+                    self.attempt = (attempt.obstacle.is_none() || attempt.is_offered).then(|| Attempt {
                         wish: Wish::Finish,
                         deadline: now + FINISH,
                         ..attempt
@@ -528,6 +529,7 @@ impl RingChanges {
             }
         }
         self.retry(control);
+        self.skip_past_rivals(control);
         if self.attempt.is_none() {
             self.place_waiting(control);
         }
@@ -593,14 +595,8 @@ fn patience(cluster: &Cluster) -> Duration {
 }
 
 /// Begins a change without the voters, because most of them are lost.
-fn decide_alone(
-    control: &mut Control<'_>,
-    requester: Requester,
-    topology: Topology,
-    votes: &BTreeSet<Bytes>,
-    mut view: api::RingPlan,
-) {
-    let topology = outranking(control, topology, votes);
+fn decide_alone(control: &mut Control<'_>, requester: Requester, topology: Topology, mut view: api::RingPlan) {
+    let topology = outranking(control, topology);
     on_decided(control, &encode(&topology));
     view.id = topology.change().map(|change| change.id.to_string());
     control.reply(requester, Ok(Answer::RingPlan(view)));

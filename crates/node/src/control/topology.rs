@@ -17,7 +17,7 @@ use crate::outbox::Outbox;
 
 /// A topology was decided, or a peer sent its own. This node adopts it if its epoch is later.
 ///
-/// Returns it if it is a rival: it has the epoch of this node's topology, but differs.
+/// Returns it if it has the epoch of this node's topology, but differs.
 pub(crate) fn on_topology(control: &mut Control<'_>, bytes: &[u8]) -> Option<Topology> {
     let topology = match Topology::decode(bytes) {
         Ok(topology) => topology,

@@ -178,8 +178,8 @@ impl Node {
             Message::Echo { sent } => self.outbox.send(from, Message::Echoed { sent }),
             Message::Echoed { sent } => self.cluster.on_echoed(from, sent),
             Message::Topology(bytes) => self.with_control(|plane, control| {
-                if let Some(rival) = on_topology(control, &bytes) {
-                    plane.ring_changes.on_rival(control, &rival);
+                if let Some(other) = on_topology(control, &bytes) {
+                    plane.ring_changes.on_second_decision(control, &other);
                 }
             }),
             Message::Ballot { epoch, ballot, step } => {

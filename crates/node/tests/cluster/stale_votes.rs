@@ -307,3 +307,56 @@ fn a_change_that_a_vote_holds_up_says_so_in_the_log() {
     let says_why = |line: &String| line.contains("cannot go on to its next epoch: an earlier request to give up n3");
     assert!(world.watch.log.iter().any(says_why), "{:#?}", world.watch.log);
 }
+
+/// Only n1 accepts a recovery. n6 decides it alone, and is killed before it has told anybody.
+#[test]
+fn the_ring_skips_past_a_recovery_that_a_minority_has_accepted() {
+    for is_voter_away in [false, true] {
+        let mut world = World::formed(5);
+        join(&mut world, &["n6"]);
+        ["n4", "n5"].into_iter().for_each(|name| world.kill(id(name)));
+        world.advance(20 * SECOND);
+        world.watch.lose = vec!["Topology"];
+        world.watch.never_asked_to_accept = vec![id("n2"), id("n3")];
+        world
+            .ask(id("n6"), Request::ChangeRing(recover(&["n4", "n5"])))
+            .unwrap();
+        world.advance(SECOND);
+        world.kill(id("n6"));
+        world.watch.lose.clear();
+        world.watch.never_asked_to_accept.clear();
+        if is_voter_away {
+            world.kill(id("n1"));
+        }
+        ["n4", "n5"].into_iter().for_each(|name| world.start(id(name)));
+        world.advance(20 * SECOND);
+        if is_voter_away {
+            begin(&mut world, &capacity_of_n1(2.0)).unwrap();
+            world.start(id("n1"));
+            world.advance(MINUTE);
+        }
+        world.start(id("n6"));
+        world.advance(MINUTE);
+        assert!(is_member(&world, "n4") && is_member(&world, "n5"));
+    }
+}
+
+/// n4 and then n1 decide a recovery, and are killed before they have told anybody. n1 has needed two requests.
+#[test]
+fn a_third_recovery_outranks_a_second_one_that_has_outranked_the_first() {
+    let mut world = World::formed(7);
+    recover_unannounced(&mut world, "n4", &["n5", "n6", "n7"]);
+    world.watch.loses_proposals = true;
+    world.ask(id("n1"), Request::ChangeRing(lose(&["n4"]))).unwrap_err();
+    world.watch.lose = vec!["Topology"];
+    world.ask(id("n1"), Request::ChangeRing(recover(&["n4"]))).unwrap();
+    let second = world.node(id("n1")).topology().unwrap().epoch();
+    world.kill(id("n1"));
+    world.watch.lose.clear();
+    world.watch.loses_proposals = false;
+    world.advance(20 * SECOND);
+    world
+        .ask(id("n2"), Request::ChangeRing(recover(&["n1", "n4"])))
+        .unwrap();
+    assert!(world.node(id("n2")).topology().unwrap().epoch() > second + 100);
+}

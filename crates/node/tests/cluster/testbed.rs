@@ -33,6 +33,8 @@ pub(crate) struct Traffic {
     pub(crate) deaf: Vec<(NodeId, &'static str)>,
     /// Voters promise, but are never asked to accept a topology.
     pub(crate) loses_proposals: bool,
+    /// The same for only these voters.
+    pub(crate) never_asked_to_accept: Vec<NodeId>,
     /// Voters accept a topology, but its proposer never hears that.
     pub(crate) loses_acceptances: bool,
     /// The number of messages sent, by kind.
@@ -84,7 +86,9 @@ impl Watch for Traffic {
         let kind = flight.message.kind();
         let loses_step = match &flight.message {
             Message::Ballot { step, .. } => match step {
-                BallotStep::Accept { .. } => self.loses_proposals,
+                BallotStep::Accept { .. } => {
+                    self.loses_proposals || self.never_asked_to_accept.contains(&flight.connection.1)
+                }
                 BallotStep::Accepted => self.loses_acceptances,
                 _ => false,
             },

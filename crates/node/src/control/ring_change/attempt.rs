@@ -97,7 +97,7 @@ impl Obstacle {
             "recover"
         };
         format!(
-            "{why}; start all nodes that are down, and let them catch up; only if they will never \
+            "{why}; start all nodes that are down, and let them catch up; only if nodes that are down will never \
              return, name them all in one `annulus ring {command}`"
         )
     }
@@ -120,14 +120,12 @@ pub(super) struct Attempt {
     /// The members that `topology` declares lost.
     pub(super) given_up: BTreeSet<NodeId>,
     pub(super) proposal: Proposal<Bytes>,
-    /// What voters have said that they had accepted, in any ballot of this attempt.
-    pub(super) votes: BTreeSet<Bytes>,
     /// Voters that have lost their votes, and cannot vote yet.
     pub(super) forgetful: BTreeSet<NodeId>,
     /// True if an operator declares nodes or groups lost during a change. Every other new change is refused at that time.
     pub(super) may_overrule_end: bool,
     pub(super) obstacle: Option<Obstacle>,
-    /// Whether any voter has been asked to accept something.
+    /// Whether voters have been asked to accept the attempt's topology. If that gives up members, any topology counts.
     pub(super) is_offered: bool,
     /// The request that this attempt makes void.
     pub(super) withdrawn: Option<Withdrawn>,
@@ -149,7 +147,6 @@ impl Attempt {
             proposal: Proposal::new(Ballot::default(), BTreeSet::new(), encoded.clone()),
             topology: encoded,
             given_up: control.cluster.given_up_by(&topology),
-            votes: BTreeSet::new(),
             forgetful: BTreeSet::new(),
             obstacle: None,
             is_offered: false,
@@ -172,12 +169,6 @@ impl Attempt {
     /// Processes a voter's answer. The attempt does not wait for voters that cannot be reached.
     pub(super) fn on_answer(&mut self, cluster: &Cluster, from: NodeId, answer: Answer<Bytes>) -> Progress<Bytes> {
         self.forgetful.remove(&from);
-        if let Answer::Promised {
-            accepted: Some((_, vote)),
-        } = &answer
-        {
-            self.votes.insert(vote.clone());
-        }
         let progress = self.proposal.on_answer(from.0, answer);
         let may_answer = |voter| cluster.is_reachable(NodeId(voter));
         if progress == Progress::Waiting && !self.proposal.unanswered().any(may_answer) {
@@ -228,7 +219,7 @@ impl Attempt {
             // No member has acted on the loss, even if a majority has accepted it. So the same ring is enough.
             Obstacle::UnwantedLoss { away, .. } if away.is_empty() => {
                 let same = control.cluster.topology()?.next_epoch();
-                encode(&outranking(control, same, &self.votes))
+                encode(&outranking(control, same))
             }
             Obstacle::UnwantedLoss { away, .. } if away.is_subset(&self.given_up) => self.raise_own(control)?,
             Obstacle::LastCopies(_) if self.may_overrule_end => self.raise_own(control)?,
@@ -248,7 +239,7 @@ impl Attempt {
         {
             return None;
         }
-        self.topology = encode(&outranking(control, own, &self.votes));
+        self.topology = encode(&outranking(control, own));
         Some(self.topology.clone())
     }
 }
@@ -277,22 +268,9 @@ pub(super) fn refusal_after_return(cluster: &Cluster, returned: NodeId) -> Failu
     ))
 }
 
-/// Lets a topology outrank all that other nodes may have decided instead: these votes, this node's own vote, and what lost nodes may have decided since.
-///
-/// It makes the skip of a recovery only once. Otherwise no later recovery could outrank it.
-pub(super) fn outranking(control: &mut Control<'_>, topology: Topology, votes: &BTreeSet<Bytes>) -> Topology {
-    let topology = if topology.epoch() == control.cluster.epoch() + 1 {
-        topology.outranking(control.rng.random())
-    } else {
-        topology
-    };
-    let votes = votes.iter().chain(control.cluster.undecided_vote());
-    let rivals = votes.filter_map(|vote| Topology::decode(vote).ok());
-    let rivals: Vec<u64> = rivals
-        .filter(|rival| *rival != topology)
-        .map(|rival| rival.epoch())
-        .collect();
-    topology.above(rivals)
+/// Lets a topology outrank all that lost nodes may have decided instead.
+pub(super) fn outranking(control: &mut Control<'_>, topology: Topology) -> Topology {
+    topology.skipping(control.cluster.epoch(), &control.cluster.rivals(), control.rng.random())
 }
 
 /// Why an attempt ends without a decision. The change may still be decided.

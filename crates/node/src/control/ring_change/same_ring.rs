@@ -1,6 +1,7 @@
-//! Proposes the present ring for the next epoch, so that votes and topologies of this epoch no longer count.
+//! Proposes the present ring for a later epoch, so that other votes and topologies no longer count.
 
 use annulus_ring::{NodeId, Topology};
+use rand::RngExt;
 
 use super::RingChanges;
 use super::attempt::{Next, Wish, members_away};
@@ -14,11 +15,18 @@ impl RingChanges {
         }
     }
 
+    /// Outranks the rivals that the voters have decided against, before a node can return with one of them.
+    pub(super) fn skip_past_rivals(&mut self, control: &mut Control<'_>) {
+        if control.cluster.is_outranked() && control.cluster.majority_accepts_skipped_epochs() {
+            self.propose_same_ring(control);
+        }
+    }
+
     /// A peer has another topology for this epoch, because voters have forgotten a decision with their disks. A later epoch replaces it.
     ///
     /// That happens only if both have the same members, and these all have this node's topology. Otherwise a member of the other one may
     /// have the only copies of some writes, and an operator must choose.
-    pub(crate) fn on_rival(&mut self, control: &mut Control<'_>, rival: &Topology) {
+    pub(crate) fn on_second_decision(&mut self, control: &mut Control<'_>, other: &Topology) {
         let cluster = &*control.cluster;
         let members = cluster.topology().map(Topology::members).unwrap_or_default();
         let agrees = |member: &NodeId| {
@@ -26,7 +34,7 @@ impl RingChanges {
             *member == cluster.me()
                 || said.is_some_and(|said| said.topology_fingerprint == cluster.topology_fingerprint())
         };
-        if members.contains(&cluster.me()) && members == rival.members() && members.iter().all(agrees) {
+        if members.contains(&cluster.me()) && members == other.members() && members.iter().all(agrees) {
             self.propose_same_ring(control);
         }
     }
@@ -35,6 +43,11 @@ impl RingChanges {
         if self.attempt.is_none()
             && let Some(same) = control.cluster.topology().map(Topology::next_epoch)
         {
+            let same = if control.cluster.majority_accepts_skipped_epochs() {
+                same.above(&control.cluster.rivals(), control.rng.random())
+            } else {
+                same
+            };
             self.propose(control, Wish::Advance(Next::Epoch), &same);
         }
     }
