@@ -40,6 +40,7 @@ use self::generations::Generations;
 use self::records::Memory;
 use self::regions::RoundTrips;
 use self::ring::{DurableTopology, Formed};
+use self::rivals::Rival;
 use self::silence::Silence;
 use self::startup::STARTUP_WAIT;
 use self::time::ClusterTime;
@@ -75,6 +76,7 @@ pub(crate) struct Cluster {
     epoch_confirmation: EpochConfirmation,
     generations: Generations,
     votes: Votes,
+    rivals: Vec<Rival>,
     absent: BTreeSet<NodeId>,
 }
 
@@ -120,6 +122,7 @@ impl Cluster {
             epoch_confirmation: EpochConfirmation::default(),
             generations: Generations::new(memory.is_kept_out),
             votes: memory.votes,
+            rivals: memory.rivals,
             absent: BTreeSet::new(),
         };
         if memory.is_restored || cluster.settings.is_restored {

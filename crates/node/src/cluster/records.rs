@@ -3,6 +3,7 @@
 use annulus_membership::{ClusterId, Known, MemberRecord, Secret, Vote};
 use annulus_ring::Topology;
 
+use crate::cluster::rivals::Rival;
 use crate::cluster::votes::Votes;
 use crate::stored::{OpenError, Records, array, encoded, encoded_all, read_all};
 
@@ -12,6 +13,7 @@ const VOTE: &str = "vote";
 const CLUSTER: &str = "cluster";
 const TOPOLOGY: &str = "ring";
 const VOTES: &str = "votes";
+const RIVALS: &str = "rivals";
 const DECLARED_LOST: &str = "declared-lost";
 const RESTORED: &str = "restored";
 const KEPT_OUT: &str = "kept-out";
@@ -29,6 +31,7 @@ pub(super) struct Memory {
     pub(super) known: Option<Known>,
     pub(super) topology: Option<Topology>,
     pub(super) votes: Votes,
+    pub(super) rivals: Vec<Rival>,
 }
 
 impl Memory {
@@ -47,6 +50,7 @@ impl Memory {
                 detail: error.to_string(),
             })?,
             votes: records.read(VOTES, Votes::decode)?.unwrap_or_default(),
+            rivals: read_all(&|name| records.get(name), RIVALS, Rival::decode)?,
         })
     }
 }
@@ -93,6 +97,10 @@ pub(crate) fn is_declared_lost(records: &impl Records) -> bool {
 
 pub(super) fn put_votes(records: &mut impl Records, votes: &Votes) {
     records.put(VOTES, &encoded(|out| votes.encode(out)));
+}
+
+pub(super) fn put_rivals(records: &mut impl Records, rivals: &[Rival]) {
+    records.put(RIVALS, &encoded_all(rivals.iter(), Rival::encode));
 }
 
 pub(super) fn put_members<'a>(records: &mut impl Records, members: impl Iterator<Item = &'a MemberRecord>) {

@@ -1,49 +1,63 @@
-//! Remembers accepted topologies that skip epochs, until the ring has passed them.
+//! Stores the [rivals](annulus_ring::Topology::skipping) that this node has heard of, until the ring has passed them.
 //!
 //! A node may have decided one of them, with a majority or alone, and be lost before it has told anybody. If that node returns with the
 //! latest epoch, all others take its ring, and lose the writes on the members that it gives up.
 
+use annulus_causality::{DecodeError, Reader, put_bytes, put_varint};
 use annulus_ring::Topology;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, records};
+use crate::stored::{Records, encoded};
 
-#[derive(Debug, Default)]
-pub(crate) struct Rivals {
-    /// Each with the epoch that it was proposed for.
-    known: Vec<(u64, Topology)>,
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Rival {
+    /// The epoch that the voters were asked about.
+    proposed_for: u64,
+    topology: Topology,
 }
 
-impl Rivals {
-    pub(super) fn note(&mut self, epoch: u64, encoded: &[u8]) {
-        let skipping = Topology::decode(encoded).ok().filter(|rival| rival.epoch() > epoch);
-        let new = skipping
-            .map(|rival| (epoch, rival))
-            .filter(|rival| !self.known.contains(rival));
-        self.known.extend(new);
+impl Rival {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.proposed_for);
+        put_bytes(out, &encoded(|out| self.topology.encode(out)));
+    }
+
+    pub(super) fn decode(reader: &mut Reader) -> Result<Rival, DecodeError> {
+        let proposed_for = reader.varint("epoch")?;
+        let topology = Topology::decode(&reader.bytes("rival")?).map_err(|_| reader.malformed("rival"))?;
+        Ok(Rival { proposed_for, topology })
     }
 }
 
 impl Cluster {
-    /// This node or another voter has accepted `encoded` for `epoch`.
-    pub(crate) fn note_rival(&mut self, epoch: u64, encoded: &[u8]) {
-        let present = self.epoch();
-        self.votes.rivals.known.retain(|(_, rival)| rival.epoch() > present);
-        self.votes.rivals.note(epoch, encoded);
+    /// Remembers a topology that was proposed for an epoch, if it skips epochs.
+    pub(crate) fn note_rival(&mut self, records: &mut impl Records, proposed_for: u64, encoded: &[u8]) {
+        let Ok(topology) = Topology::decode(encoded) else {
+            return;
+        };
+        let rival = Rival { proposed_for, topology };
+        if rival.topology.epoch() > proposed_for && self.is_ahead(&rival) && !self.rivals.contains(&rival) {
+            let present = self.epoch();
+            self.rivals.retain(|known| known.topology.epoch() > present);
+            self.rivals.push(rival);
+            records::put_rivals(records, &self.rivals);
+        }
     }
 
     /// The topologies that the next one must outrank if it skips epochs.
-    pub(crate) fn rivals(&self) -> Vec<Topology> {
-        self.later_rivals().map(|(_, rival)| rival.clone()).collect()
+    pub(crate) fn rivals(&self) -> Vec<&Topology> {
+        let ahead = self.rivals.iter().filter(|rival| self.is_ahead(rival));
+        ahead.map(|rival| &rival.topology).collect()
     }
 
     /// Whether the voters have decided against a topology that has a later epoch than their choice.
-    pub(crate) fn is_outranked(&self) -> bool {
-        self.later_rivals().any(|(epoch, _)| *epoch <= self.epoch())
+    pub(crate) fn has_later_rival(&self) -> bool {
+        let mut decided = self.rivals.iter().filter(|rival| rival.proposed_for <= self.epoch());
+        decided.any(|rival| self.is_ahead(rival))
     }
 
-    /// Only a restore may begin a generation, so rivals in another one do not count.
-    fn later_rivals(&self) -> impl Iterator<Item = &(u64, Topology)> {
-        let known = self.votes.rivals.known.iter();
-        known.filter(|(_, rival)| rival.epoch() > self.epoch() && rival.generation() == self.generation())
+    /// Only a restore may begin a generation, so a rival in another one does not count.
+    fn is_ahead(&self, rival: &Rival) -> bool {
+        rival.topology.epoch() > self.epoch() && rival.topology.generation() == self.generation()
     }
 }

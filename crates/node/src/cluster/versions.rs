@@ -56,7 +56,7 @@ impl Cluster {
     }
 
     /// Whether old members may be the reason why no majority accepts skipped epochs.
-    pub(super) fn has_too_many_old_voters(&self) -> bool {
+    pub(super) fn lacks_upgraded_majority(&self) -> bool {
         self.has_members_before(SKIPPING_SINCE) && !self.majority_accepts_skipped_epochs()
     }
 

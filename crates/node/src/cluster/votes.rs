@@ -11,7 +11,6 @@ use annulus_protocol::BallotStep;
 use annulus_ring::{NodeId, Topology};
 use bytes::Bytes;
 
-use crate::cluster::rivals::Rivals;
 use crate::cluster::{Cluster, records};
 use crate::outbox::Outbox;
 use crate::stored::Records;
@@ -34,8 +33,6 @@ pub(crate) struct Votes {
     forgotten_before: u64,
     /// The last epoch for which this node has asked the other voters.
     relearned: u64,
-    /// Not stored. After a restart, only the one in `vote` is known.
-    pub(super) rivals: Rivals,
     due: BTreeMap<u64, DueAnswer>,
     last_due: u64,
 }
@@ -62,9 +59,7 @@ impl Votes {
         };
         votes.vote.promised = read_ballot(reader)?;
         if reader.u8("accepted topology")? != 0 {
-            let (ballot, topology) = (read_ballot(reader)?, reader.bytes("accepted topology")?);
-            votes.rivals.note(votes.epoch, &topology);
-            votes.vote.accepted = Some((ballot, topology));
+            votes.vote.accepted = Some((read_ballot(reader)?, reader.bytes("accepted topology")?));
         }
         Ok(votes)
     }
@@ -153,12 +148,13 @@ impl Cluster {
             BallotStep::Accept { topology } => match Topology::decode(&topology) {
                 // A new generation, a recovery and a topology that overrules the end of a change all skip epochs.
                 Ok(decoded) if decoded.epoch() >= epoch => {
+                    // Even if it is refused, its proposer may decide it alone.
+                    self.note_rival(records, epoch, &topology);
                     // A loss that was accepted before may have been decided. If too many voters are old, nothing else can follow it.
-                    let must_repeat = self.accepted_topology() == Some(&topology) && self.has_too_many_old_voters();
+                    let must_repeat = self.accepted_topology() == Some(&topology) && self.lacks_upgraded_majority();
                     if !must_repeat && self.given_up_by(&decoded).iter().any(|node| self.may_be_alive(*node)) {
                         return None;
                     }
-                    self.note_rival(epoch, &topology);
                     self.votes.vote.accept(ballot, topology)
                 }
                 _ => {

@@ -71,12 +71,12 @@ impl ControlPlane {
         if theirs.epoch < epoch {
             control.cluster.send_topology(control.outbox, from);
         } else if theirs.epoch == epoch && theirs.topology_fingerprint != control.cluster.topology_fingerprint() {
-            // The peer may be able to replace both.
+            // A member compares the two, and may propose a later epoch.
             control.cluster.send_topology(control.outbox, from);
             let name = control.cluster.name_of(from);
             let text = format!(
                 "{name} has a different ring for epoch {epoch}. All members must have the same one. Unless a later epoch follows \
-                 within seconds, stop {name} and check its data directory."
+                 within seconds, stop the node whose directory was restored, and start it with --restored."
             );
             control.outbox.warn_once("epoch", text);
         }

@@ -266,6 +266,7 @@ impl RingChanges {
             }
             return;
         };
+        // After any offer, a request for a loss may have completed that of another proposer.
         attempt.is_offered |= topology == attempt.topology || !attempt.given_up.is_empty();
         let (epoch, ballot) = (attempt.epoch, attempt.proposal.ballot());
         let voters = attempt.proposal.voters().iter().map(|voter| NodeId(*voter)).collect();
@@ -359,7 +360,7 @@ impl RingChanges {
             accepted: Some((_, topology)),
         } = &step
         {
-            control.cluster.note_rival(epoch, topology);
+            control.cluster.note_rival(control.store, epoch, topology);
         }
         let answer = answer_of(step);
         if let Some(votes) = &mut self.relearning

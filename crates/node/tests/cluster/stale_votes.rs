@@ -4,7 +4,7 @@ use annulus_coordinator::{Failure, Request};
 
 use crate::epochs::capacity_of_n1;
 use crate::lost_nodes::{lose, recover};
-use crate::ring_changes::{add, await_state, begin, change, join, read_all, write_all};
+use crate::ring_changes::{add, await_state, begin, change, join, read_all, remove, write_all};
 use crate::testbed::{MINUTE, SECOND, World, id};
 
 /// Only n1 accepts that these members are lost. Returns the client that has asked for that.
@@ -311,7 +311,7 @@ fn a_change_that_a_vote_holds_up_says_so_in_the_log() {
 /// Only n1 accepts a recovery. n6 decides it alone, and is killed before it has told anybody.
 #[test]
 fn the_ring_skips_past_a_recovery_that_a_minority_has_accepted() {
-    for is_voter_away in [false, true] {
+    for away in [None, Some("n1"), Some("n3")] {
         let mut world = World::formed(5);
         join(&mut world, &["n6"]);
         ["n4", "n5"].into_iter().for_each(|name| world.kill(id(name)));
@@ -325,14 +325,23 @@ fn the_ring_skips_past_a_recovery_that_a_minority_has_accepted() {
         world.kill(id("n6"));
         world.watch.lose.clear();
         world.watch.never_asked_to_accept.clear();
-        if is_voter_away {
-            world.kill(id("n1"));
+        if let Some(name) = away {
+            world.kill(id(name));
         }
         ["n4", "n5"].into_iter().for_each(|name| world.start(id(name)));
         world.advance(20 * SECOND);
-        if is_voter_away {
+        if let Some(name) = away {
             begin(&mut world, &capacity_of_n1(2.0)).unwrap();
-            world.start(id("n1"));
+            // New votes replace the one for the recovery, and all nodes restart.
+            world.advance(5 * SECOND);
+            for other in ["n1", "n2", "n3", "n4", "n5"]
+                .into_iter()
+                .filter(|other| *other != name)
+            {
+                world.kill(id(other));
+                world.start(id(other));
+            }
+            world.start(id(name));
             world.advance(MINUTE);
         }
         world.start(id("n6"));
@@ -359,4 +368,38 @@ fn a_third_recovery_outranks_a_second_one_that_has_outranked_the_first() {
         .ask(id("n2"), Request::ChangeRing(recover(&["n1", "n4"])))
         .unwrap();
     assert!(world.node(id("n2")).topology().unwrap().epoch() > second + 100);
+}
+
+/// n1 remembers a great recovery that was never decided. It must not lift n2 and n3 above the smaller one that has given them up since.
+#[test]
+fn nodes_that_were_given_up_do_not_skip_past_their_loss() {
+    let mut world = World::formed(7);
+    let late = ["n5", "n6", "n7"];
+    late.into_iter().for_each(|name| world.kill(id(name)));
+    world.advance(20 * SECOND);
+    world.watch.never_asked_to_accept = world.nodes();
+    world.watch.lose = vec!["Topology"];
+    world.send(id("n1"), Request::ChangeRing(recover(&late)));
+    world.advance(SECOND);
+    world.kill(id("n1"));
+    world.watch.lose.clear();
+    world.watch.never_asked_to_accept.clear();
+    late.into_iter().for_each(|name| world.start(id(name)));
+    world.advance(20 * SECOND);
+    change(&mut world, &lose(&["n1"]));
+    change(&mut world, &remove(&late));
+    ["n2", "n3"]
+        .into_iter()
+        .chain(late)
+        .for_each(|name| world.kill(id(name)));
+    world.advance(20 * SECOND);
+    change(&mut world, &recover(&["n2", "n3"]));
+    world.advance(2 * SECOND);
+
+    world.kill(id("n4"));
+    ["n1", "n2", "n3"].into_iter().for_each(|name| world.start(id(name)));
+    world.advance(MINUTE);
+    world.start(id("n4"));
+    world.advance(20 * SECOND);
+    assert_eq!(world.node(id("n4")).topology().unwrap().members(), [id("n4")].into());
 }

@@ -54,7 +54,7 @@ impl Wish {
 pub(super) enum Next {
     Stage,
     Generation,
-    /// The same ring in the next epoch, in which old votes count for nothing.
+    /// The same ring in a later epoch, in which old votes count for nothing.
     Epoch,
 }
 
@@ -125,7 +125,7 @@ pub(super) struct Attempt {
     /// True if an operator declares nodes or groups lost during a change. Every other new change is refused at that time.
     pub(super) may_overrule_end: bool,
     pub(super) obstacle: Option<Obstacle>,
-    /// Whether voters have been asked to accept the attempt's topology. If that gives up members, any topology counts.
+    /// Whether voters have been asked to accept what the attempt wants.
     pub(super) is_offered: bool,
     /// The request that this attempt makes void.
     pub(super) withdrawn: Option<Withdrawn>,

@@ -16,15 +16,18 @@ impl RingChanges {
     }
 
     /// Outranks the rivals that the voters have decided against, before a node can return with one of them.
+    ///
+    /// It waits while a member is away. That one may have given up the others, and they must not outrank its recovery.
     pub(super) fn skip_past_rivals(&mut self, control: &mut Control<'_>) {
-        if control.cluster.is_outranked() && control.cluster.majority_accepts_skipped_epochs() {
+        let cluster = &*control.cluster;
+        if cluster.has_later_rival() && members_away(cluster).is_empty() && cluster.majority_accepts_skipped_epochs() {
             self.propose_same_ring(control);
         }
     }
 
     /// A peer has another topology for this epoch, because voters have forgotten a decision with their disks. A later epoch replaces it.
     ///
-    /// That happens only if both have the same members, and these all have this node's topology. Otherwise a member of the other one may
+    /// This node proposes one only if both have the same members, and these all have this node's topology. Otherwise a member of the other one may
     /// have the only copies of some writes, and an operator must choose.
     pub(crate) fn on_second_decision(&mut self, control: &mut Control<'_>, other: &Topology) {
         let cluster = &*control.cluster;
