@@ -3,7 +3,8 @@
 //! A node proposes the end only when all members have finished their work. But once a voter has accepted it, a later proposer must propose it
 //! again. By then, an owner that stays may have lost its disk.
 //!
-//! **The rule.** Owners delete their copies of a partition only if an owner that stays reports that it has nothing left to copy.
+//! **The rule.** Owners delete their copies of a partition only if the owners that stay report that they have nothing left to copy. One of them is not
+//! enough: it may have missed a write since it finished, and after the loss of another one, only owners that leave have that write.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +37,16 @@ impl Topology {
     }
 
     /// The owners that `next` must wait for, if the members in `done` have finished their work. Empty unless `next` ends the change.
-    pub fn awaited_to_end(&self, next: &Topology, done: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    ///
+    /// If one owner that stays has finished, the end does not wait for those that the change [goes on without](Topology::goes_on_without): the
+    /// `absent` ones. A change that [gives back](Topology::gives_back) then waits for no other owner at all.
+    pub fn awaited_to_end(
+        &self,
+        next: &Topology,
+        done: &BTreeSet<NodeId>,
+        absent: &BTreeSet<NodeId>,
+    ) -> BTreeSet<NodeId> {
+        let is_excused = |owner: &NodeId| self.gives_back() || absent.contains(owner) || self.is_lost(*owner);
         let mut awaited = BTreeSet::new();
         if next.change.is_some() {
             return awaited;
@@ -46,8 +56,14 @@ impl Topology {
             for partition in self.ring.partitions().ids(placement) {
                 let staying = next.holders(partition);
                 let loses_copies = self.holders(partition).iter().any(|holder| !staying.contains(holder));
-                if loses_copies && !staying.iter().any(|owner| done.contains(owner)) {
-                    awaited.extend(staying);
+                if loses_copies {
+                    let (finished, others): (Vec<_>, Vec<_>) =
+                        staying.into_iter().partition(|owner| done.contains(owner));
+                    awaited.extend(
+                        others
+                            .into_iter()
+                            .filter(|owner| finished.is_empty() || !is_excused(owner)),
+                    );
                 }
             }
         }

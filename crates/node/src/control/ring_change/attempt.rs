@@ -230,13 +230,13 @@ impl Attempt {
         Some(replacement)
     }
 
-    /// Lets the attempt's own topology outrank all votes. `None` if it keeps a member that cannot be reached, or most voters would ignore it.
+    /// Lets the attempt's own topology outrank all votes. `None` if it keeps a member that is away, or most voters would ignore it.
     fn raise_own(&mut self, control: &mut Control<'_>) -> Option<Bytes> {
         let own = Topology::decode(&self.topology).ok()?;
         let cluster = &*control.cluster;
-        if !cluster.majority_accepts_skipped_epochs()
-            || !own.members().iter().all(|member| cluster.is_reachable(*member))
-        {
+        let away = members_away(cluster);
+        let answers = |member: &NodeId| cluster.is_reachable(*member) && !away.contains(member);
+        if !cluster.majority_accepts_skipped_epochs() || !own.members().iter().all(answers) {
             return None;
         }
         self.topology = encode(&outranking(control, own));

@@ -33,7 +33,7 @@ pub(super) fn awaited_to_end(cluster: &Cluster, store: &Store, next: &Topology) 
     };
     let mut done = topology.members();
     done.retain(|member| unfinished_at(cluster, store, *member) == Some(0));
-    topology.awaited_to_end(next, &done)
+    topology.awaited_to_end(next, &done, cluster.absent())
 }
 
 /// How many partitions a member must still copy, and how many hints it must deliver. `None` if it cannot be reached, or has not stored this epoch yet.

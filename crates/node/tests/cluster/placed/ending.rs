@@ -1,12 +1,13 @@
 //! A bucket's only new owner loses its disk while the voters accept the end of the move. The other nodes must not delete the last copies.
 
+use annulus_coordinator::{Level, Options};
 use annulus_ring::NodeId;
 
 use super::*;
 use crate::lost_nodes::{lose, recover};
 use crate::restored::{put_back_after, start_restored};
 use crate::ring_changes::{await_state, begin, latest, read_all, write_all};
-use crate::testbed::MINUTE;
+use crate::testbed::{MINUTE, strict, values};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -122,14 +123,42 @@ fn a_cancelled_move_waits_for_the_old_owner_in_the_same_way() {
     }
 }
 
+/// n2 has finished its work, but misses later writes. After n1 has lost its disk, only owners that leave have some of them.
 #[test]
-fn the_move_ends_without_the_owner_if_another_one_has_its_keys() {
-    for node in NODES {
+fn the_move_waits_for_the_owner_even_if_another_one_stays() {
+    for is_declared_lost in [false, true] {
         let mut world = with_copies(3);
         set_copies(&mut world, 2);
-        lose_disk_at_the_end(&mut world, id(node));
+        await_proposal_of_end(&mut world);
+        world.watch.loses_acceptances = true;
+        world.watch.deaf = vec![(id("n2"), "Write"), (id("n2"), "CaughtUp")];
+        let options = Options {
+            w: Some(Level::One),
+            ..Options::default()
+        };
+        let keys = || (0..20).map(|key| format!("late{key}"));
+        for key in keys() {
+            world.put(id("n1"), &key, "v", None, options).unwrap();
+        }
+        world.advance(SECOND);
+        world.kill(id("n1"));
+        world.wipe(id("n1"));
+        world.advance(20 * SECOND);
+        world.watch.loses_acceptances = false;
         let refusal = ask_to_cancel(&mut world).unwrap_err().to_string();
-        assert!(refusal.contains("has settled"), "{refusal}");
+        world.advance(MINUTE);
+        world.watch.deaf.clear();
+        if is_declared_lost {
+            begin(&mut world, &lose(&["n1"])).unwrap();
+        } else {
+            world.start(id("n1"));
+        }
+        world.advance(MINUTE);
+        for key in keys() {
+            assert_eq!(values(&world.get(id("n2"), &key, strict()).unwrap()), ["v"], "{key}");
+        }
+        assert!(refusal.contains("waits for n1"), "{refusal}");
+        assert_eq!(stage(&world, "n2"), None);
     }
 }
 
