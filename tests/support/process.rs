@@ -261,6 +261,8 @@ impl Cluster {
     /// Like [`Cluster::launch`], with these variables in the environment.
     pub(crate) fn launch_with(&mut self, index: usize, variables: &[(&str, &Path)]) {
         let process = &mut self.processes[index];
+        // A node that still runs is killed first, because it has locked the data directory.
+        process.child = None;
         let mut command = Command::new(BINARY);
         command.envs(variables.iter().copied());
         command.arg("serve").args(&process.arguments);
