@@ -3,8 +3,8 @@
 //! A node proposes the end only when all members have finished their work. But once a voter has accepted it, a later proposer must propose it
 //! again. By then, an owner that stays may have lost its disk.
 //!
-//! **The rule.** Owners delete their copies of a partition only if the owners that stay report that they have nothing left to copy. One of them is not
-//! enough: it may have missed a write since it finished, and after the loss of another one, only owners that leave have that write.
+//! **The rule.** Owners delete their copies of a partition only if the owners that stay report that they have nothing left to copy. One finished owner is not
+//! enough. It may miss a later write, and the other owner that stays may then lose its disk.
 
 use std::collections::BTreeSet;
 
@@ -38,8 +38,8 @@ impl Topology {
 
     /// The owners that `next` must wait for, if the members in `done` have finished their work. Empty unless `next` ends the change.
     ///
-    /// If one owner that stays has finished, the end does not wait for those that the change [goes on without](Topology::goes_on_without): the
-    /// `absent` ones. A change that [gives back](Topology::gives_back) then waits for no other owner at all.
+    /// Once one owner that stays has finished, the end skips lost and [`absent`](Topology::goes_on_without) owners, and all others if the change
+    /// [gives back](Topology::gives_back).
     pub fn awaited_to_end(
         &self,
         next: &Topology,
@@ -57,13 +57,9 @@ impl Topology {
                 let staying = next.holders(partition);
                 let loses_copies = self.holders(partition).iter().any(|holder| !staying.contains(holder));
                 if loses_copies {
-                    let (finished, others): (Vec<_>, Vec<_>) =
-                        staying.into_iter().partition(|owner| done.contains(owner));
-                    awaited.extend(
-                        others
-                            .into_iter()
-                            .filter(|owner| finished.is_empty() || !is_excused(owner)),
-                    );
+                    let any_done = staying.iter().any(|owner| done.contains(owner));
+                    let is_skipped = |owner: &NodeId| done.contains(owner) || (any_done && is_excused(owner));
+                    awaited.extend(staying.into_iter().filter(|owner| !is_skipped(owner)));
                 }
             }
         }
