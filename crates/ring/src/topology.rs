@@ -366,6 +366,12 @@ impl Topology {
         self.final_ring().member(node).is_some()
     }
 
+    /// Whether a node leaves in the next epoch, and must deliver its hints first. It can get new ones until all members know this epoch, even absent ones.
+    pub fn leaves_next(&self, node: NodeId) -> bool {
+        let is_last_stage = |change: &RingChange| change.stage == Stage::ReadingNew || change.is_cancelled;
+        self.change.as_ref().is_some_and(is_last_stage) && !self.will_remain(node)
+    }
+
     /// The topology with which a change begins. `None` if another change is in progress.
     pub fn begin(&self, next: Ring, lost: BTreeSet<NodeId>, moves: Moves) -> Option<Topology> {
         let epoch = self.epoch + 1;

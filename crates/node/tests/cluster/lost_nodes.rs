@@ -552,6 +552,28 @@ fn a_cluster_that_has_grown_can_lose_a_node() {
 }
 
 #[test]
+fn a_change_names_the_member_that_a_leaving_node_waits_for() {
+    let mut world = World::formed(5);
+    join(&mut world, &["n6"]);
+    world.kill(id("n4"));
+    world.advance(20 * SECOND);
+    let spec = api::RingChange {
+        replace: [("n5".to_owned(), "n6".to_owned())].into(),
+        ..api::RingChange::default()
+    };
+    let warnings = begin(&mut world, &spec).unwrap().warnings;
+    world.advance(MINUTE);
+    let waiting_for = latest(&mut world).waiting_for;
+    assert!(
+        waiting_for.iter().any(|waiting| waiting.node == "n4"),
+        "{waiting_for:?}"
+    );
+    assert_eq!(warnings, ["the change waits until n4 can be reached"]);
+    world.start(id("n4"));
+    await_state(&mut world, "settled");
+}
+
+#[test]
 fn a_dead_node_is_replaced_from_the_other_owners() {
     let mut world = World::formed(3);
     write_all(&mut world, id("n1"), "v");

@@ -372,7 +372,12 @@ pub(super) fn with_absent(
         .iter()
         .filter(|node| topology.final_ring().member(**node).is_some())
         .collect();
-    if !staying.is_empty() && !topology.goes_on_without(&absent) {
+    // A node that leaves waits for all members. See `Topology::leaves_next`.
+    let any_leaves = topology
+        .members()
+        .into_iter()
+        .any(|member| !topology.will_remain(member));
+    if !staying.is_empty() && (any_leaves || !topology.goes_on_without(&absent)) {
         view.warnings.push(format!(
             "the change waits until {} can be reached",
             cluster.names_of(staying)

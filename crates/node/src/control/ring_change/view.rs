@@ -64,8 +64,13 @@ fn current_view(
         why,
     };
     let outdated = to_upgrade(cluster, catalog);
-    let awaited = awaited(cluster, catalog, store).into_iter();
+    let mut awaited = awaited(cluster, catalog, store);
+    let leaves_next = |member: &NodeId| cluster.topology().is_some_and(|topology| topology.leaves_next(*member));
+    if awaited.iter().any(leaves_next) {
+        awaited.extend(cluster.absent());
+    }
     let mut waiting_for: Vec<_> = awaited
+        .into_iter()
         .map(|member| waiting(member, why_waiting(cluster, store, &outdated, member)))
         .collect();
     // An empty list would say that the cancellation has ended.

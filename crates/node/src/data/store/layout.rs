@@ -181,12 +181,7 @@ impl Store {
             // Their dots must reach all parts, because sessions that have seen them expect them in all.
             unfinished += hints();
         }
-        let reads_moved = |topology: &Topology| {
-            let change = topology.change();
-            change.is_some_and(|change| change.stage == Stage::ReadingNew || change.is_cancelled)
-        };
-        if reads_moved(topology) && !topology.will_remain(cluster.me()) {
-            // A node that leaves must deliver its hints first. Until all members know this epoch, it may still get new ones.
+        if topology.leaves_next(cluster.me()) {
             let knows_epoch = |node: &NodeId| *node == cluster.me() || cluster.advertised_now(*node).is_some();
             unfinished += u64::from(!topology.members().iter().all(knows_epoch));
             unfinished += hints();
