@@ -235,6 +235,7 @@ impl Attempt {
         let own = Topology::decode(&self.topology).ok()?;
         let cluster = &*control.cluster;
         let away = members_away(cluster);
+        // `own` may have members that the present ring lacks.
         let answers = |member: &NodeId| cluster.is_reachable(*member) && !away.contains(member);
         if !cluster.majority_accepts_skipped_epochs() || !own.members().iter().all(answers) {
             return None;
@@ -250,13 +251,8 @@ pub(super) fn encode(topology: &Topology) -> Bytes {
 
 /// The members that do not answer in this epoch: they cannot be reached, or know a later one.
 pub(super) fn members_away(cluster: &Cluster) -> BTreeSet<NodeId> {
-    let is_ahead = |member| {
-        cluster
-            .advertised_now(member)
-            .is_some_and(|said| said.epoch > cluster.epoch())
-    };
     let mut members = cluster.topology().map(Topology::members).unwrap_or_default();
-    members.retain(|member| !cluster.is_reachable(*member) || is_ahead(*member));
+    members.retain(|member| !cluster.is_reachable(*member) || cluster.is_peer_ahead(*member));
     members
 }
 

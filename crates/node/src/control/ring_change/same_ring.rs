@@ -1,6 +1,6 @@
 //! Proposes the present ring for a later epoch, so that other votes and topologies no longer count.
 
-use annulus_ring::{NodeId, Topology};
+use annulus_ring::Topology;
 use rand::RngExt;
 
 use super::RingChanges;
@@ -17,10 +17,11 @@ impl RingChanges {
 
     /// Outranks the rivals that the voters have decided against, before a node can return with one of them.
     ///
-    /// It waits while a member is away. That one may have given up the others, and they must not outrank its recovery.
+    /// It waits while a member is away. That member may have run a recovery, which the others must not outrank.
     pub(super) fn skip_past_rivals(&mut self, control: &mut Control<'_>) {
         let cluster = &*control.cluster;
-        if cluster.has_later_rival() && members_away(cluster).is_empty() && cluster.majority_accepts_skipped_epochs() {
+        if cluster.has_rival_to_skip() && members_away(cluster).is_empty() && cluster.majority_accepts_skipped_epochs()
+        {
             self.propose_same_ring(control);
         }
     }
@@ -28,16 +29,11 @@ impl RingChanges {
     /// A peer has another topology for this epoch, because voters have forgotten a decision with their disks. A later epoch replaces it.
     ///
     /// This node proposes one only if both have the same members, and these all have this node's topology. Otherwise a member of the other one may
-    /// have the only copies of some writes, and an operator must choose.
+    /// have the only copies of some writes, so both stay until the next change.
     pub(crate) fn on_second_decision(&mut self, control: &mut Control<'_>, other: &Topology) {
         let cluster = &*control.cluster;
         let members = cluster.topology().map(Topology::members).unwrap_or_default();
-        let agrees = |member: &NodeId| {
-            let said = cluster.advertised_now(*member);
-            *member == cluster.me()
-                || said.is_some_and(|said| said.topology_fingerprint == cluster.topology_fingerprint())
-        };
-        if members.contains(&cluster.me()) && members == other.members() && members.iter().all(agrees) {
+        if members.contains(&cluster.me()) && members == other.members() && cluster.all_members_agree() {
             self.propose_same_ring(control);
         }
     }
