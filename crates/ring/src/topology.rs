@@ -28,7 +28,6 @@
 //! A change can also [divide the partitions](crate::Layout). It does that first, in three stages that move no data: [`Stage::Announced`],
 //! [`Stage::SharingClocks`] and [`Stage::SharingCounters`]. See [`Dividing`].
 
-mod fork;
 mod founding;
 mod generation;
 mod giving_back;

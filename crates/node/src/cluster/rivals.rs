@@ -1,13 +1,12 @@
 //! Stores the [rivals](annulus_ring::Topology::skipping) that this node has heard of, until the ring has passed them.
 //!
-//! A node may have decided one of them, with a majority or alone, and be lost before it has told anybody. If the others took its ring when it
-//! returns, they would lose the writes on the members that it gives up.
+//! A node may have decided one of them, with a majority or alone, and be lost before it has told anybody. If that node returns with the
+//! latest epoch, all others take its ring, and lose the writes on the members that it gives up.
 
 use annulus_causality::{DecodeError, Reader, put_bytes, put_varint};
-use annulus_ring::{NodeId, Topology};
+use annulus_ring::Topology;
 
 use crate::cluster::{Cluster, records};
-use crate::outbox::Outbox;
 use crate::stored::{Records, encoded};
 
 #[derive(Debug, PartialEq, Eq)]
@@ -33,53 +32,11 @@ impl Rival {
 impl Cluster {
     /// Remembers a topology that was proposed for an epoch, if it skips epochs.
     pub(crate) fn note_rival(&mut self, records: &mut impl Records, proposed_for: u64, encoded: &[u8]) {
-        if let Ok(topology) = Topology::decode(encoded) {
-            self.store_rival(records, Rival { proposed_for, topology });
-        }
-    }
-
-    /// Decides whether this node may take a later ring that may be a [fork](Topology::removed_member_of).
-    ///
-    /// **The rule.** Only a member can bring a fork into the ring. Once all members say that they have this node's topology, the fork is a rival.
-    pub(crate) fn screen_fork(&mut self, records: &mut impl Records, outbox: &mut Outbox, later: &Topology) -> bool {
-        let Some((own, removed)) = self
-            .topology()
-            .and_then(|own| Some((own, own.removed_member_of(later)?)))
-        else {
-            return true;
+        let Ok(topology) = Topology::decode(encoded) else {
+            return;
         };
-        if own.members().into_iter().any(|member| self.is_peer_ahead(member)) {
-            return true;
-        }
-        let text = format!(
-            "This node ignores a later ring that still has {}, although that node was removed. A node that was declared lost may run again: \
-             stop it. Otherwise the ring passes that epoch once all members answer. If this node is the outdated one, empty its directory.",
-            self.name_of(removed)
-        );
-        outbox.warn_once("fork", text);
-        if self.all_members_agree() {
-            let (proposed_for, topology) = (self.epoch(), later.clone());
-            self.store_rival(records, Rival { proposed_for, topology });
-        }
-        false
-    }
-
-    /// Whether a peer says that it knows a later epoch than this node.
-    pub(crate) fn is_peer_ahead(&self, peer: NodeId) -> bool {
-        self.advertised_now(peer).is_some_and(|said| said.epoch > self.epoch())
-    }
-
-    /// Whether all other members say that they have this node's topology.
-    pub(crate) fn all_members_agree(&self) -> bool {
-        let agrees = |member: NodeId| {
-            let said = self.advertised_now(member);
-            member == self.me || said.is_some_and(|said| said.topology_fingerprint == self.topology_fingerprint())
-        };
-        self.topology().is_some_and(|own| own.members().into_iter().all(agrees))
-    }
-
-    fn store_rival(&mut self, records: &mut impl Records, rival: Rival) {
-        if rival.topology.epoch() > rival.proposed_for && self.is_ahead(&rival) && !self.rivals.contains(&rival) {
+        let rival = Rival { proposed_for, topology };
+        if rival.topology.epoch() > proposed_for && self.is_ahead(&rival) && !self.rivals.contains(&rival) {
             let present = self.epoch();
             self.rivals.retain(|known| known.topology.epoch() > present);
             self.rivals.push(rival);

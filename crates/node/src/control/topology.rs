@@ -35,7 +35,6 @@ pub(crate) fn on_topology(control: &mut Control<'_>, bytes: &[u8]) -> Option<Top
     if control.cluster.epoch() < topology.epoch()
         && topology.epoch() <= ceiling(control.cluster)
         && control.cluster.screen_ring(control.store, control.outbox, &topology)
-        && control.cluster.screen_fork(control.store, control.outbox, &topology)
     {
         adopt(control, (id, key), topology);
     }

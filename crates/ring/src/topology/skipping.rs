@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use super::generation::EPOCHS_PER_GENERATION;
 use super::{RingChange, Topology};
 use crate::member::NodeId;
 
@@ -50,11 +49,6 @@ impl Topology {
             Some(least) if epoch < least => self.in_epoch(least + random % ROOM_FOR_STAGES),
             _ => self.in_epoch(epoch),
         }
-    }
-
-    /// Whether this topology, or an earlier one of its generation, has skipped epochs.
-    pub(super) fn has_skipped(&self) -> bool {
-        self.epoch % EPOCHS_PER_GENERATION > RECOVERY_EPOCHS
     }
 
     /// A change that begins with this topology is named after its epoch.

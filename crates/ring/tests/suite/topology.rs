@@ -71,35 +71,6 @@ proptest! {
         }
     }
 
-    /// Members are added, removed, lost and added again, in changes that settle or are cancelled.
-    #[test]
-    fn prop_a_history_is_no_fork_of_itself(
-        rings in proptest::collection::vec(any_members(), 2..5), steps in proptest::collection::vec((0..6u8, any::<usize>()), 1..40),
-    ) {
-        let mut rings = rings.into_iter().cycle();
-        let first = Topology::first(plan(None, rings.next().unwrap(), partitions(4), 3).unwrap());
-        let mut history = vec![first.next_epoch().skipping(1, &[], 0)];
-        for (step, pick) in steps {
-            let now = history.last().unwrap();
-            let members = Vec::from_iter(now.members());
-            let lost: BTreeSet<NodeId> = members.get(pick % members.len().max(1)).copied().into_iter().collect();
-            let next = match step {
-                0 => now.cancel(),
-                1 => now.cancel_without(&lost),
-                _ => now.advance(),
-            };
-            let next = next.or_else(|| now.advance()).unwrap_or_else(|| {
-                let next = plan(Some(now.ring()), rings.next().unwrap(), partitions(4), 3).unwrap();
-                let lost = lost.into_iter().filter(|node| step == 2 && next.member(*node).is_none()).collect();
-                now.begin(next, lost, Moves::default()).unwrap()
-            });
-            for earlier in &history {
-                prop_assert_eq!(earlier.removed_member_of(&next), None, "epochs {} and {}", earlier.epoch(), next.epoch());
-            }
-            history.push(next);
-        }
-    }
-
     #[test]
     fn prop_random_bytes_are_no_topology_or_a_valid_one(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         if let Ok(topology) = Topology::decode(&bytes) {

@@ -251,8 +251,13 @@ pub(super) fn encode(topology: &Topology) -> Bytes {
 
 /// The members that do not answer in this epoch: they cannot be reached, or know a later one.
 pub(super) fn members_away(cluster: &Cluster) -> BTreeSet<NodeId> {
+    let is_ahead = |member| {
+        cluster
+            .advertised_now(member)
+            .is_some_and(|said| said.epoch > cluster.epoch())
+    };
     let mut members = cluster.topology().map(Topology::members).unwrap_or_default();
-    members.retain(|member| !cluster.is_reachable(*member) || cluster.is_peer_ahead(*member));
+    members.retain(|member| !cluster.is_reachable(*member) || is_ahead(*member));
     members
 }
 

@@ -1,6 +1,6 @@
 //! Proposes the present ring for a later epoch, so that other votes and topologies no longer count.
 
-use annulus_ring::Topology;
+use annulus_ring::{NodeId, Topology};
 use rand::RngExt;
 
 use super::RingChanges;
@@ -33,7 +33,12 @@ impl RingChanges {
     pub(crate) fn on_second_decision(&mut self, control: &mut Control<'_>, other: &Topology) {
         let cluster = &*control.cluster;
         let members = cluster.topology().map(Topology::members).unwrap_or_default();
-        if members.contains(&cluster.me()) && members == other.members() && cluster.all_members_agree() {
+        let agrees = |member: &NodeId| {
+            let said = cluster.advertised_now(*member);
+            *member == cluster.me()
+                || said.is_some_and(|said| said.topology_fingerprint == cluster.topology_fingerprint())
+        };
+        if members.contains(&cluster.me()) && members == other.members() && members.iter().all(agrees) {
             self.propose_same_ring(control);
         }
     }
