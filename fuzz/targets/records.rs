@@ -67,7 +67,7 @@ fuzz_target!(|data: &[u8]| {
     let mut batch = Batch::new();
     batch.put(space, key, frame);
     engine.apply(batch).unwrap();
-    let Ok(mut replica) = Replica::open(engine, partitions()) else {
+    let Ok(replica) = Replica::open(engine, partitions()) else {
         return;
     };
     let _ = replica.scrub(None, usize::MAX);
