@@ -366,7 +366,8 @@ impl Topology {
         self.final_ring().member(node).is_some()
     }
 
-    /// Whether a node leaves in the next epoch, and must deliver its hints first. It can get new ones until all members know this epoch, even absent ones.
+    /// Whether a node leaves in the next epoch, and must deliver its hints first. Any member, even an absent one, can send it more
+    /// hints until that member knows this epoch.
     pub fn leaves_next(&self, node: NodeId) -> bool {
         let is_last_stage = |change: &RingChange| change.stage == Stage::ReadingNew || change.is_cancelled;
         self.change.as_ref().is_some_and(is_last_stage) && !self.will_remain(node)

@@ -266,7 +266,7 @@ impl RingChanges {
             }
             return;
         };
-        // After any offer, a request for a loss may have completed that of another proposer.
+        // For a loss, any offer counts: another proposer's topology may give up the same members.
         attempt.is_offered |= topology == attempt.topology || !attempt.given_up.is_empty();
         let (epoch, ballot) = (attempt.epoch, attempt.proposal.ballot());
         let voters = attempt.proposal.voters().iter().map(|voter| NodeId(*voter)).collect();

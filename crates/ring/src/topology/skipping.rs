@@ -19,7 +19,7 @@ const RANDOM_SPAN: u64 = EPOCHS_PER_RANK / 2;
 const ROOM_FOR_STAGES: u64 = 100;
 
 impl Topology {
-    /// This topology with an epoch that is later than all that lost nodes may know. `present` is the epoch that it follows.
+    /// This topology with an epoch beyond those that lost nodes can reach without a recovery of their own. `present` is the epoch that it follows.
     ///
     /// *Rivals* are other proposals that skip epochs. Any of them may have been decided, so their lost nodes count for the rank too.
     ///
