@@ -28,6 +28,7 @@
 //! A change can also [divide the partitions](crate::Layout). It does that first, in three stages that move no data: [`Stage::Announced`],
 //! [`Stage::SharingClocks`] and [`Stage::SharingCounters`]. See [`Dividing`].
 
+mod fork;
 mod founding;
 mod generation;
 mod giving_back;
@@ -43,6 +44,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::founding::{Founder, Founding};
 pub use self::generation::generation_of;
+pub use self::skipping::follows_recovery;
 use crate::key::Bucket;
 use crate::member::{Member, NodeId};
 use crate::placement::Placement;

@@ -7,7 +7,7 @@ use super::{Moves, PastChange, Topology};
 use crate::member::NodeId;
 
 /// Room for 25 recoveries.
-const EPOCHS_PER_GENERATION: u64 = 50_000_000;
+pub(super) const EPOCHS_PER_GENERATION: u64 = 50_000_000;
 /// Generations count steps of time since the start of 2026. A restore takes longer than a step, so two restores get different generations.
 const FIRST_MILLIS: u64 = 1_767_225_600_000;
 const STEP_MILLIS: u64 = 5000;

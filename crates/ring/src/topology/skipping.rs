@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use super::generation::EPOCHS_PER_GENERATION;
 use super::{RingChange, Topology};
 use crate::member::NodeId;
 
@@ -17,6 +18,11 @@ const HIGHEST_RANK: u64 = 99;
 const RANDOM_SPAN: u64 = EPOCHS_PER_RANK / 2;
 /// The least distance above a rival, which may have gone on through some stages.
 const ROOM_FOR_STAGES: u64 = 100;
+
+/// Whether epochs of its generation were skipped on the way to this one.
+pub fn follows_recovery(epoch: u64) -> bool {
+    epoch % EPOCHS_PER_GENERATION > RECOVERY_EPOCHS
+}
 
 impl Topology {
     /// This topology with an epoch beyond those that lost nodes can reach without a recovery of their own. `present` is the epoch that it follows.
