@@ -143,6 +143,8 @@ mutants! {
     ReturnedMemberGivenUp,
     /// A proposer adopts the loss of a member from an old vote, although nobody asks for that loss any more.
     StaleVoteAdopted,
+    /// A node takes any later ring, even one that undoes what its own ring has done.
+    ForkTaken,
     /// The only owner that stays does not check its records before the others delete theirs.
     LastCopyTrusted,
     /// When a partition loses copies, the owners that stay do not ask those that leave.

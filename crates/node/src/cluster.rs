@@ -6,6 +6,7 @@
 pub(crate) mod disk_space;
 pub(crate) mod distance;
 pub(crate) mod epoch;
+pub(crate) mod forks;
 mod full_connections;
 pub(crate) mod generations;
 mod groups;
@@ -35,6 +36,7 @@ use rand::rngs::StdRng;
 
 use self::disk_space::DiskSpace;
 use self::epoch::EpochConfirmation;
+use self::forks::Forks;
 use self::full_connections::FullConnections;
 use self::generations::Generations;
 use self::records::Memory;
@@ -75,6 +77,7 @@ pub(crate) struct Cluster {
     durable_topology: DurableTopology,
     epoch_confirmation: EpochConfirmation,
     generations: Generations,
+    forks: Forks,
     votes: Votes,
     rivals: Vec<Rival>,
     absent: BTreeSet<NodeId>,
@@ -121,6 +124,7 @@ impl Cluster {
             formed,
             epoch_confirmation: EpochConfirmation::default(),
             generations: Generations::new(memory.is_kept_out),
+            forks: Forks::default(),
             votes: memory.votes,
             rivals: memory.rivals,
             absent: BTreeSet::new(),

@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Message;
-use annulus_ring::{NodeId, Topology};
+use annulus_ring::{NodeId, follows_recovery};
 
 use crate::cluster::Cluster;
 
@@ -71,32 +71,50 @@ impl Cluster {
         }
     }
 
+    /// A peer's epoch has turned out to be one of another history.
+    pub(super) fn forget_epoch_of(&mut self, peer: NodeId) {
+        self.epoch_confirmation.heard.remove(&peer);
+    }
+
+    /// Whether a peer that has this epoch speaks for this node's.
+    ///
+    /// A peer with a later epoch sends its topology soon. One without a ring may have lost its disk, and proves nothing. After a recovery, an earlier
+    /// epoch may belong to a [fork](crate::cluster::forks), so the peer must first take this node's ring.
+    fn is_supported_by(&self, heard: &HeardEpoch) -> bool {
+        let own = self.epoch();
+        let least = if follows_recovery(own) { own } else { 1 };
+        (least..=own).contains(&heard.epoch)
+    }
+
     /// Who confirms the epoch. `None` if it is confirmed already, or too few members have said that they know no later one.
     pub(crate) fn epoch_confirmed_by(&self) -> Option<ConfirmedBy> {
         let confirmation = &self.epoch_confirmation;
-        let topology = self.topology().filter(|_| !confirmation.is_confirmed)?;
+        let topology = self
+            .topology()
+            .filter(|_| !confirmation.is_confirmed && !self.drops_ring())?;
         let lasting = topology.lasting_members();
-        // A peer with a later epoch sends its topology soon. One without a ring may have lost its disk, and proves nothing.
-        let is_current = |heard: &&HeardEpoch| (1..=topology.epoch()).contains(&heard.epoch);
         let heard = lasting.iter().filter_map(|member| confirmation.heard.get(member));
-        let agreeing: Vec<&HeardEpoch> = heard.filter(is_current).collect();
+        let agreeing: Vec<&HeardEpoch> = heard.filter(|heard| self.is_supported_by(heard)).collect();
         let count = agreeing.len() + usize::from(lasting.contains(&self.me));
-        let has_waited = count == lasting.len() || self.has_waited_for_peers();
+        // After a recovery, nodes that the ring has given up may object too.
+        let has_heard_all = count == lasting.len() && !follows_recovery(topology.epoch());
+        let has_waited = has_heard_all || self.has_waited_for_peers();
         let is_majority = count > lasting.len() / 2 && has_waited;
         if agreeing.iter().any(|heard| heard.is_confirmed == Some(true)) {
             return Some(ConfirmedBy::Member);
         }
-        (is_majority || self.is_confirmed_by_region(topology, &lasting)).then_some(ConfirmedBy::RestartedMajority)
+        let is_enough = is_majority || self.is_confirmed_by_region(&lasting);
+        (is_enough && !self.yields_to_fork()).then_some(ConfirmedBy::RestartedMajority)
     }
 
     /// Whether a majority of this node's region agrees, while no member elsewhere can be reached.
-    fn is_confirmed_by_region(&self, topology: &Topology, lasting: &BTreeSet<NodeId>) -> bool {
+    fn is_confirmed_by_region(&self, lasting: &BTreeSet<NodeId>) -> bool {
         let here = self.region_of(self.me);
         let (near, far): (Vec<NodeId>, Vec<NodeId>) =
             lasting.iter().partition(|member| self.region_of(**member) == here);
         let agrees = |member: &&NodeId| {
             let heard = self.epoch_confirmation.heard.get(member);
-            **member == self.me || heard.is_some_and(|heard| (1..=topology.epoch()).contains(&heard.epoch))
+            **member == self.me || heard.is_some_and(|heard| self.is_supported_by(heard))
         };
         let is_alone = !far.is_empty() && !far.iter().any(|member| self.is_reachable(*member));
         // Right after its start, a node has not reached anybody yet.

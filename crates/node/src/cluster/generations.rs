@@ -83,8 +83,14 @@ impl Cluster {
         theirs.is_some_and(|(theirs, own)| own.member(peer).is_none() || !own.continues_for(peer, theirs.epoch))
     }
 
+    /// Why this node ignores a peer that runs.
+    pub(crate) fn why_peer_is_ignored(&self, peer: NodeId) -> Option<String> {
+        self.why_peer_is_kept_out(peer)
+            .or_else(|| self.why_peer_is_forked(peer))
+    }
+
     /// What an operator must know of a peer that runs, and is kept out.
-    pub(crate) fn why_peer_is_kept_out(&self, peer: NodeId) -> Option<String> {
+    fn why_peer_is_kept_out(&self, peer: NodeId) -> Option<String> {
         let runs = self.now.monotonic < self.generations.earlier.get(&peer)?.heard + SILENT_AFTER;
         (runs && self.keeps_out(peer)).then(|| {
             let name = self.name_of(peer);

@@ -24,7 +24,7 @@ impl Cluster {
     }
 
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
-        node == self.me || self.membership.is_reachable(node)
+        node == self.me || (self.membership.is_reachable(node) && !self.is_forked(node))
     }
 
     /// See [`annulus_membership::Membership::is_quiet`].
@@ -41,7 +41,7 @@ impl Cluster {
         let members = self.topology().map(Topology::members).unwrap_or_default();
         members
             .into_iter()
-            .filter(|&node| node != self.me && self.membership.is_reachable(node))
+            .filter(|&node| node != self.me && self.is_reachable(node))
             .collect()
     }
 
@@ -74,7 +74,8 @@ impl Cluster {
     }
 
     pub(crate) fn names_of<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
-        let names: Vec<String> = nodes.into_iter().map(|node| self.name_of(*node)).collect();
+        let mut names: Vec<String> = nodes.into_iter().map(|node| self.name_of(*node)).collect();
+        names.sort_unstable();
         all_of(&names)
     }
 

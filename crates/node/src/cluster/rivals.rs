@@ -44,6 +44,11 @@ impl Cluster {
         }
     }
 
+    pub(super) fn forget_rivals(&mut self, records: &mut impl Records) {
+        self.rivals.clear();
+        records::put_rivals(records, &self.rivals);
+    }
+
     /// The topologies that the next one must outrank if it skips epochs.
     pub(crate) fn rivals(&self) -> Vec<&Topology> {
         let ahead = self.rivals.iter().filter(|rival| self.is_ahead(rival));

@@ -174,7 +174,7 @@ impl ControlPlane {
         // A node that is alive but not yet reachable is logged later, once it can be reached.
         if liveness != Liveness::Alive || control.cluster.is_reachable(node) {
             let problem =
-                (control.cluster.why_peer_is_kept_out(node)).or_else(|| control.cluster.membership().problem(node));
+                (control.cluster.why_peer_is_ignored(node)).or_else(|| control.cluster.membership().problem(node));
             let problem = problem.map_or_else(String::new, |problem| format!(" {problem}."));
             let text = format!("{} is {}.{problem}", control.cluster.name_of(node), liveness.as_str());
             control.outbox.log(severity, text);

@@ -2,9 +2,10 @@
 
 use crate::control::merging::refuse_older_peers;
 use annulus_membership::{Advertised, ClusterId, Secret};
-use annulus_ring::{MachineName, PlanError, Ring, Stage, Topology};
+use annulus_ring::{MachineName, NodeId, PlanError, Ring, Stage, Topology};
 
 use crate::cluster::epoch::ConfirmedBy;
+use crate::cluster::forks::Verdict;
 use crate::cluster::{Cluster, records};
 use crate::control::Control;
 use crate::control::ceiling::ceiling;
@@ -15,10 +16,10 @@ use crate::data::store::losses::Loss;
 use crate::io::{Effect, Severity};
 use crate::outbox::Outbox;
 
-/// A topology was decided, or a peer sent its own. This node adopts it if its epoch is later.
+/// A node has decided a topology, or sent its own. This node adopts it if its epoch is later, unless the two [conflict](crate::cluster::forks).
 ///
 /// Returns it if it has the epoch of this node's topology, but differs.
-pub(crate) fn on_topology(control: &mut Control<'_>, bytes: &[u8]) -> Option<Topology> {
+pub(crate) fn on_topology(control: &mut Control<'_>, from: NodeId, bytes: &[u8]) -> Option<Topology> {
     let topology = match Topology::decode(bytes) {
         Ok(topology) => topology,
         Err(error) => {
@@ -27,23 +28,29 @@ pub(crate) fn on_topology(control: &mut Control<'_>, bytes: &[u8]) -> Option<Top
             return None;
         }
     };
+    let verdict = control.cluster.judge_ring(control.outbox, from, &topology);
     if control.cluster.epoch() == topology.epoch() {
         return (control.cluster.topology_fingerprint() != topology.fingerprint()).then_some(topology);
     }
     let membership = control.cluster.membership();
     let (id, key) = membership.cluster().zip(membership.key())?;
-    if control.cluster.epoch() < topology.epoch()
+    let is_wanted = match verdict {
+        Verdict::Compatible => control.cluster.epoch() < topology.epoch(),
+        Verdict::Conflicting => false,
+        Verdict::Replacement => true,
+    };
+    if is_wanted
         && topology.epoch() <= ceiling(control.cluster)
         && control.cluster.screen_ring(control.store, control.outbox, &topology)
     {
-        adopt(control, (id, key), topology);
+        adopt(control, (id, key), topology, verdict);
     }
     None
 }
 
 /// Adopts a topology that has just been decided, and sends it to all members.
 pub(super) fn on_decided(control: &mut Control<'_>, topology: &[u8]) {
-    on_topology(control, topology);
+    on_topology(control, control.cluster.me(), topology);
     for peer in control.cluster.reachable_peers() {
         control.cluster.send_topology(control.outbox, peer);
     }
@@ -53,7 +60,7 @@ pub(super) fn on_formed(control: &mut Control<'_>, (id, key): (ClusterId, Secret
     match planned {
         Ok(ring) => {
             records::put_cluster(control.store, id, &key);
-            adopt(control, (id, key), Topology::first(ring));
+            adopt(control, (id, key), Topology::first(ring), Verdict::Compatible);
             act_in_epoch(control.cluster, control.store);
             control.cluster.trust_incarnation();
         }
@@ -90,7 +97,7 @@ fn act_in_epoch(cluster: &mut Cluster, store: &mut Store) {
 }
 
 /// Makes this topology the current one, and stores it. Peers are told once it is durable.
-fn adopt(control: &mut Control<'_>, (id, key): (ClusterId, Secret), topology: Topology) {
+fn adopt(control: &mut Control<'_>, (id, key): (ClusterId, Secret), topology: Topology, verdict: Verdict) {
     let epoch = topology.epoch();
     if let Err(error) = control.store.set_layout(&topology) {
         let text = format!(
@@ -99,7 +106,11 @@ fn adopt(control: &mut Control<'_>, (id, key): (ClusterId, Secret), topology: To
         );
         return control.outbox.warn_once("layout", text);
     }
-    let must_recover = control.store.has_trusted_old_ring(control.cluster, &topology);
+    let drops_own = verdict == Verdict::Replacement;
+    let must_recover = drops_own || control.store.has_trusted_old_ring(control.cluster, &topology);
+    if drops_own {
+        control.cluster.leave_history(control.store, control.outbox);
+    }
     let fingerprint = topology.fingerprint();
     control.store.after_sync(Completion::Topology { epoch, fingerprint });
     let text = format!(

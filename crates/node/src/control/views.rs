@@ -34,7 +34,7 @@ pub(crate) fn cluster_view(cluster: &Cluster) -> api::Cluster {
         capacity: member.capacity.as_f64(),
         votes: voters.contains(&state.record.id()),
         version: state.record.version.clone(),
-        problem: cluster.why_peer_is_kept_out(state.record.id()).or(state.problem),
+        problem: cluster.why_peer_is_ignored(state.record.id()).or(state.problem),
     });
     api::Cluster {
         cluster: cluster

@@ -29,6 +29,7 @@ impl Node {
         is_plausible(&self.cluster, &mut self.outbox, from, message)
             && (self.cluster.is_epoch_confirmed() || !exchanges_dots(message))
             && self.cluster.screen_generation(&mut self.outbox, from, message)
+            && self.cluster.screen_fork(&mut self.outbox, from, message)
     }
 
     pub(super) fn on_message(&mut self, from: NodeId, message: Message) {
@@ -178,7 +179,7 @@ impl Node {
             Message::Echo { sent } => self.outbox.send(from, Message::Echoed { sent }),
             Message::Echoed { sent } => self.cluster.on_echoed(from, sent),
             Message::Topology(bytes) => self.with_control(|plane, control| {
-                if let Some(other) = on_topology(control, &bytes) {
+                if let Some(other) = on_topology(control, from, &bytes) {
                     plane.ring_changes.on_second_decision(control, &other);
                 }
             }),

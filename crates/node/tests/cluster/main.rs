@@ -14,6 +14,7 @@ mod explanations;
 mod failures;
 mod feeds;
 mod forged;
+mod forks;
 mod full_disks;
 mod giving_back;
 mod handing_over;

@@ -169,6 +169,7 @@ impl Overviews {
                 .chain(disk_warning(control))
                 .chain(control.store.file_warning())
                 .chain(cluster.kept_out_warnings())
+                .chain(cluster.fork_warning())
                 .collect(),
             copies: Some(own_copies(control)),
         }

@@ -36,12 +36,16 @@ pub(super) fn awaited_to_end(cluster: &Cluster, store: &Store, next: &Topology) 
     topology.awaited_to_end(next, &done, cluster.absent())
 }
 
-/// How many partitions a member must still copy, and how many hints it must deliver. `None` if it cannot be reached, or has not stored this epoch yet.
+/// How many partitions a member must still copy, and how many hints it must deliver. `None` if it cannot be reached, or has stored another epoch.
 pub(super) fn unfinished_at(cluster: &Cluster, store: &Store, member: NodeId) -> Option<u64> {
     if member == cluster.me() {
         (cluster.durable_topology().epoch == cluster.epoch()).then(|| store.unfinished(cluster))
     } else {
-        cluster.advertised_now(member).map(|advertised| advertised.unfinished)
+        // A later epoch may belong to a fork.
+        let advertised = cluster
+            .advertised_now(member)
+            .filter(|said| said.epoch == cluster.epoch());
+        advertised.map(|said| said.unfinished)
     }
 }
 

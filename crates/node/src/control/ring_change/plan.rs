@@ -452,7 +452,7 @@ fn enter(cluster: &Cluster, next: &mut NextMembers, parameter: &'static str, nam
         };
         return Err(invalid(parameter, detail));
     };
-    if let Some(detail) = cluster.why_peer_is_kept_out(state.record.id()) {
+    if let Some(detail) = cluster.why_peer_is_ignored(state.record.id()) {
         return Err(invalid(parameter, detail));
     }
     if state.liveness != Liveness::Alive {

@@ -29,7 +29,7 @@ impl Store {
 
     pub(crate) fn check_started(&self, cluster: &Cluster) -> Result<(), Failure> {
         cluster.check_place()?;
-        if let Some(reason) = cluster.why_kept_out() {
+        if let Some(reason) = cluster.why_kept_out().or_else(|| cluster.why_yielding()) {
             return Err(Failure::NotReady { reason });
         }
         if let Some(reason) = &self.failed {

@@ -1,0 +1,224 @@
+//! A node has decided a recovery that the others never heard of, and both sides have gone on.
+
+use annulus_api as api;
+use annulus_coordinator::{Failure, Options, Request};
+use annulus_ring::Topology;
+
+use crate::lost_nodes::{lose, recover};
+use crate::ring_changes::{add, change, join, latest, read_all, write_all};
+use crate::testbed::{MINUTE, SECOND, World, id, put, values};
+
+fn topology<'a>(world: &'a World, name: &str) -> &'a Topology {
+    world.node(id(name)).topology().unwrap()
+}
+
+fn kill(world: &mut World, nodes: &[&str]) {
+    nodes.iter().for_each(|name| world.kill(id(name)));
+    world.advance(20 * SECOND);
+}
+
+fn start(world: &mut World, nodes: &[&str]) {
+    nodes.iter().for_each(|name| world.start(id(name)));
+    world.advance(20 * SECOND);
+}
+
+/// Runs a recovery whose change cannot settle yet.
+fn begin_recovery(world: &mut World, node: &str, lost: &[&str]) {
+    world.ask(id(node), Request::ChangeRing(recover(lost))).unwrap();
+    world.advance(SECOND);
+}
+
+/// Restarts a node with `--drop-ring`, which stays among its options.
+pub(crate) fn drop_ring(world: &mut World, name: &str) {
+    let epoch = topology(world, name).epoch();
+    world.kill(id(name));
+    world.settings(id(name)).drop_ring = Some(epoch);
+    start(world, &[name]);
+}
+
+/// Why a node refuses a write that it could take by itself.
+fn refusal(world: &mut World, name: &str) -> String {
+    match world.ask(id(name), put("b", "other", "v", None, Options::default())) {
+        Err(Failure::NotReady { reason }) => reason,
+        reply => panic!("{name} answers {reply:?}"),
+    }
+}
+
+/// n1 recovers twice while n2 is down. Then n2 gives up n1 with `request`, and the ring takes writes on new members.
+fn forked(request: &api::RingChange) -> World {
+    let mut world = World::formed(5);
+    kill(&mut world, &["n2", "n3", "n4", "n5"]);
+    begin_recovery(&mut world, "n1", &["n4", "n5"]);
+    begin_recovery(&mut world, "n1", &["n3"]);
+    let unannounced = topology(&world, "n1").epoch();
+    world.kill(id("n1"));
+    let mut staying = vec!["n2", "n3", "n4", "n5"];
+    staying.retain(|name| !request.lost.iter().any(|lost| lost == name));
+    start(&mut world, &staying);
+    change(&mut world, request);
+    join(&mut world, &["n6", "n7", "n8"]);
+    change(&mut world, &add(&["n6", "n7", "n8"]));
+    write_all(&mut world, id("n6"), "v");
+    assert!(topology(&world, "n2").epoch() < unannounced);
+    world
+}
+
+#[test]
+fn a_node_that_was_given_up_does_not_overthrow_the_ring() {
+    for request in [recover(&["n1", "n3", "n4", "n5"]), recover(&["n1"]), lose(&["n1"])] {
+        let mut world = forked(&request);
+        let ring = topology(&world, "n2").clone();
+        start(&mut world, &["n1"]);
+        let reason = refusal(&mut world, "n1");
+        assert!(
+            reason.contains("the ring has forked") && reason.contains("--drop-ring"),
+            "{reason}"
+        );
+        write_all(&mut world, id("n2"), "w");
+        drop_ring(&mut world, "n1");
+        assert_eq!([topology(&world, "n1"), topology(&world, "n2")], [&ring, &ring]);
+        read_all(&mut world, "w");
+    }
+}
+
+#[test]
+fn members_restart_and_change_the_ring_beside_a_fork() {
+    let mut world = forked(&lose(&["n1"]));
+    world.kill(id("n7"));
+    start(&mut world, &["n1"]);
+    world.kill(id("n8"));
+    start(&mut world, &["n7", "n8"]);
+    join(&mut world, &["n9"]);
+    world.ask(id("n2"), Request::ChangeRing(add(&["n9"]))).unwrap();
+    world.advance(MINUTE);
+    assert!(topology(&world, "n2").ring().member(id("n9")).is_some());
+    let refused = world.ask(id("n2"), Request::ChangeRing(add(&["n1"]))).unwrap_err();
+    assert!(refused.to_string().contains("the ring has forked"), "{refused}");
+    write_all(&mut world, id("n8"), "w");
+    world.kill(id("n1"));
+    read_all(&mut world, "w");
+}
+
+#[test]
+fn no_side_serves_if_both_start_together() {
+    let mut world = forked(&recover(&["n1", "n3", "n4", "n5"]));
+    kill(&mut world, &["n2", "n6", "n7", "n8"]);
+    start(&mut world, &["n1", "n2", "n6", "n7", "n8"]);
+    for name in ["n1", "n2", "n6"] {
+        assert!(refusal(&mut world, name).contains("the ring has forked"));
+    }
+    kill(&mut world, &["n1"]);
+    read_all(&mut world, "v");
+}
+
+#[test]
+fn a_node_that_has_met_a_serving_fork_stays_out_when_it_is_cut_off() {
+    let mut world = forked(&recover(&["n1", "n3", "n4", "n5"]));
+    start(&mut world, &["n1"]);
+    kill(&mut world, &["n2", "n6", "n7", "n8"]);
+    world.advance(MINUTE);
+    let reason = refusal(&mut world, "n1");
+    assert!(reason.contains("is silent now"), "{reason}");
+}
+
+/// Here the ring that counts has the later epoch, and needs the data of a node of the other side.
+#[test]
+fn a_member_of_both_rings_brings_its_data_to_the_chosen_one() {
+    let mut world = World::formed(5);
+    write_all(&mut world, id("n1"), "v");
+    kill(&mut world, &["n4", "n5"]);
+    change(&mut world, &lose(&["n4", "n5"]));
+    kill(&mut world, &["n1", "n2", "n3"]);
+    start(&mut world, &["n4", "n5"]);
+    begin_recovery(&mut world, "n4", &["n1", "n2"]);
+    let chosen = topology(&world, "n4").clone();
+    start(&mut world, &["n1", "n2", "n3"]);
+    assert!(refusal(&mut world, "n3").contains("the ring has forked"));
+    assert_eq!(topology(&world, "n4"), &chosen);
+    kill(&mut world, &["n1", "n2"]);
+    drop_ring(&mut world, "n3");
+    world.advance(MINUTE);
+    assert_eq!(latest(&mut world).state, "settled");
+    read_all(&mut world, "v");
+}
+
+/// n2 has heard of the recoveries, and is down while the others give up n1.
+#[test]
+fn a_member_goes_back_to_an_earlier_epoch() {
+    let mut world = World::formed(5);
+    write_all(&mut world, id("n1"), "v");
+    kill(&mut world, &["n3", "n4", "n5"]);
+    begin_recovery(&mut world, "n1", &["n4", "n5"]);
+    kill(&mut world, &["n1", "n2"]);
+    start(&mut world, &["n3", "n4", "n5"]);
+    world.ask(id("n3"), Request::ChangeRing(lose(&["n1"]))).unwrap();
+    start(&mut world, &["n2"]);
+    assert!(topology(&world, "n3").change().is_some(), "the change waits for n2");
+    drop_ring(&mut world, "n2");
+    world.advance(MINUTE);
+    assert_eq!(
+        topology(&world, "n2").members(),
+        ["n2", "n3", "n4", "n5"].map(id).into()
+    );
+    assert_eq!(latest(&mut world).state, "settled");
+    world.kill(id("n2"));
+    start(&mut world, &["n2"]);
+    join(&mut world, &["n6"]);
+    change(&mut world, &add(&["n6"]));
+    read_all(&mut world, "v");
+}
+
+/// The nodes that n1 has given up go on without n1, and give data to a node that n1 has never heard of.
+#[test]
+fn a_recovery_does_not_undo_a_move_that_it_has_missed() {
+    let mut world = World::formed(5);
+    kill(&mut world, &["n2", "n3", "n4", "n5"]);
+    begin_recovery(&mut world, "n1", &["n4", "n5"]);
+    world.kill(id("n1"));
+    start(&mut world, &["n2", "n3", "n4"]);
+    world.join("n6");
+    world.advance(20 * SECOND);
+    let replace = api::RingChange {
+        replace: [("n5".to_owned(), "n6".to_owned())].into(),
+        ..api::RingChange::default()
+    };
+    change(&mut world, &replace);
+    start(&mut world, &["n1"]);
+    assert!(refusal(&mut world, "n1").contains("the ring has forked"));
+    assert!(topology(&world, "n2").members().contains(&id("n6")));
+    drop_ring(&mut world, "n1");
+    write_all(&mut world, id("n1"), "v");
+    read_all(&mut world, "v");
+}
+
+#[test]
+fn two_sides_that_have_both_served_stop_when_they_meet() {
+    let mut world = World::formed(3);
+    kill(&mut world, &["n2", "n3"]);
+    change(&mut world, &recover(&["n2", "n3"]));
+    world.pause(id("n1"));
+    start(&mut world, &["n2", "n3"]);
+    world.ask(id("n2"), Request::ChangeRing(lose(&["n1"]))).unwrap();
+    world.advance(20 * SECOND);
+    world.put(id("n2"), "k0", "v", None, Options::default()).unwrap();
+    world.resume(id("n1"));
+    world.advance(20 * SECOND);
+    for name in ["n1", "n2", "n3"] {
+        assert!(refusal(&mut world, name).contains("the ring has forked"));
+    }
+    drop_ring(&mut world, "n1");
+    let found = world.get(id("n1"), "k0", Options::default()).unwrap();
+    assert_eq!(values(&found), ["v"]);
+}
+
+#[test]
+fn a_node_waits_if_it_drops_a_ring_that_has_not_forked() {
+    let mut world = World::formed(3);
+    write_all(&mut world, id("n1"), "v");
+    drop_ring(&mut world, "n1");
+    assert!(refusal(&mut world, "n1").contains("start it without that option"));
+    world.kill(id("n1"));
+    world.settings(id("n1")).drop_ring = None;
+    start(&mut world, &["n1"]);
+    read_all(&mut world, "v");
+}
