@@ -7,7 +7,7 @@
 //! change in which that branch has moved data. Then only writes of nodes that were declared lost can be left behind.
 
 use super::skipping::follows_recovery;
-use super::{MAX_PAST, PastChange, Topology};
+use super::{MAX_PAST, Stage, Topology};
 use crate::member::NodeId;
 
 impl Topology {
@@ -32,20 +32,19 @@ impl Topology {
     }
 
     fn misses_move_of(&self, earlier: &Topology) -> bool {
-        let has_moved_data = |change: &&PastChange| !change.is_cancelled && change.moves.copies > 0;
-        let mut moves = earlier.past.iter().filter(has_moved_data);
-        moves.any(|change| !self.may_know_change(change.id))
+        let settled = earlier.past.iter().filter(|change| !change.is_cancelled);
+        // From this stage on, the new owners may have the only copies of writes.
+        let running = earlier
+            .change
+            .iter()
+            .filter(|change| change.stage >= Stage::WritingBoth);
+        let mut changes =
+            (settled.map(|change| (change.id, change.moves))).chain(running.map(|change| (change.id, change.moves)));
+        changes.any(|(id, moves)| moves.copies > 0 && !self.may_know_change(id))
     }
 
     fn may_know_change(&self, id: u64) -> bool {
         let may_have_forgotten = self.past.len() == MAX_PAST && id < self.past[0].id;
-        let current = self.change.iter().map(|change| change.id);
-        may_have_forgotten
-            || self
-                .past
-                .iter()
-                .map(|past| past.id)
-                .chain(current)
-                .any(|known| known == id)
+        may_have_forgotten || self.knows_change(id)
     }
 }

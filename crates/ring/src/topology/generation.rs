@@ -54,9 +54,12 @@ impl Topology {
     /// Whether the last changes of `earlier` are among those of this topology. Epochs alone prove too little: after a restore, the same ones can be used
     /// again, or skipped by a recovery.
     pub fn remembers_last_change_of(&self, earlier: &Topology) -> bool {
-        let current = self.change.iter().map(|change| change.id);
-        let ids: Vec<u64> = self.past.iter().map(|past| past.id).chain(current).collect();
         earlier.past.last().is_none_or(|last| self.past.contains(last))
-            && (earlier.change.as_ref()).is_none_or(|change| ids.contains(&change.id))
+            && (earlier.change.as_ref()).is_none_or(|change| self.knows_change(change.id))
+    }
+
+    /// Whether this change is in progress, or among the remembered ones.
+    pub(super) fn knows_change(&self, id: u64) -> bool {
+        self.change.iter().any(|change| change.id == id) || self.past.iter().any(|past| past.id == id)
     }
 }

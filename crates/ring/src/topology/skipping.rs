@@ -19,7 +19,7 @@ const RANDOM_SPAN: u64 = EPOCHS_PER_RANK / 2;
 /// The least distance above a rival, which may have gone on through some stages.
 const ROOM_FOR_STAGES: u64 = 100;
 
-/// Whether epochs of its generation were skipped on the way to this one.
+/// Whether this epoch follows a recovery, or another skip, in its generation.
 pub fn follows_recovery(epoch: u64) -> bool {
     epoch % EPOCHS_PER_GENERATION > RECOVERY_EPOCHS
 }
