@@ -144,9 +144,6 @@ options! {
         /// The data directory was restored from a backup: wait for the other members before serving; use it for one start only
         #[arg(value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
         restored: bool,
-        /// The ring has forked: give up this node's ring if it has this epoch, and take the other one
-        #[arg(value_name = "EPOCH")]
-        drop_ring: u64,
         /// File with this node's key, certificate and authority, or a directory with tls.key, tls.crt and ca.crt; both ports then need TLS, and clients need credentials
         #[arg(value_name = "FILE")]
         certificate: PathBuf,

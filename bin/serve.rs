@@ -517,7 +517,6 @@ fn settings(config: &Config, http: String, peer: String) -> Settings {
         join: config.join.iter().map(ToString::to_string).collect(),
         bootstrap_expect: config.bootstrap_expect,
         is_restored: config.restored == Some(true),
-        drop_ring: config.drop_ring,
         region: config.region.clone(),
         zone: config.zone.clone(),
         machine: config.machine.clone(),

@@ -264,7 +264,7 @@ mod tests {
                     "n1:7101"
                 }
                 "allow-origins" => "https://shop.example",
-                "bootstrap-expect" | "drop-ring" | "http-threads" => "3",
+                "bootstrap-expect" | "http-threads" => "3",
                 "engine" => "fjall",
                 "restored" => "true",
                 "otlp-endpoint" => "http://localhost:4318",

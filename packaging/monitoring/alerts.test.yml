@@ -322,6 +322,19 @@ tests:
       - {expr: *firing, eval_time: 32m, exp_samples: []}
       - {expr: *firing, eval_time: 50m, exp_samples: []}
 
+  - name: the ring forks, and the operator chooses a side
+    interval: 1m
+    input_series:
+      - {series: 'annulus_ready{job="shop", instance="a"}', values: 1x10}
+      - {series: 'annulus_peers_forked{job="shop", instance="a"}', values: 0 1x4 0x4}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 1m, exp_samples: []}
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="AnnulusRingForked", job="shop"}', value: 1}
+      - {expr: *firing, eval_time: 7m, exp_samples: []}
+
   - name: a link differs, causes one alert, and is repaired
     interval: 1m
     input_series:

@@ -121,6 +121,17 @@ groups:
             Its keys have one copy less. Start the node, or repair its network: `annulus status` says who cannot connect to
             whom. It catches up by itself. If it will not return, run `annulus ring remove --lost {{ $labels.peer }}`.
 
+      - alert: AnnulusRingForked
+        expr: |
+          max by (job) (annulus_peers_forked) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Nodes of {{ $labels.job }} have rings that conflict."
+          description: >-
+            At most one side serves until you choose a ring. `annulus overview` names the sides.
+            See docs/ring.md#if-the-ring-has-forked.
+
       - alert: AnnulusNodeNotReady
         expr: |
           annulus_ready == 0 and on (job) annulus_ready == 1

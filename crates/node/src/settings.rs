@@ -36,8 +36,6 @@ pub struct Settings {
     pub cluster: Option<ClusterId>,
     /// Whether the operator says that the data directory is an old copy.
     pub is_restored: bool,
-    /// The epoch of a ring that the operator gives up. If the node has that ring, it waits for a conflicting one, and takes it.
-    pub drop_ring: Option<u64>,
 
     /// The node's region.
     pub region: String,
@@ -118,7 +116,6 @@ impl Settings {
             bootstrap_expect: None,
             cluster: None,
             is_restored: false,
-            drop_ring: None,
             region: "default".into(),
             zone: "default".into(),
             machine: None,

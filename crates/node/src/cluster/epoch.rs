@@ -8,6 +8,8 @@
 //!   seconds to object, because the majority may consist of nodes that were declared lost,
 //! - or a majority of its region, if no member elsewhere can be reached. So a region that restarts while the others are away comes back too.
 //!
+//! The rule is stricter if the ring may have [forked](crate::cluster::forks).
+//!
 //! **Proof.** Nodes in neighbouring epochs can work together, so a node does harm only if the cluster is two epochs ahead. Suppose that the
 //! cluster has decided epoch `e + 2`, and this node knows only `e`. Then all lasting members of `e` had stored `e + 1` before, except for lost
 //! ones. They say so, and do not confirm `e`. Only a member whose disk was restored since can have forgotten it.
@@ -30,7 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Message;
-use annulus_ring::{NodeId, follows_recovery};
+use annulus_ring::{NodeId, Topology, follows_recovery};
 
 use crate::cluster::Cluster;
 
@@ -76,7 +78,7 @@ impl Cluster {
         self.epoch_confirmation.heard.remove(&peer);
     }
 
-    /// Whether a peer that has this epoch speaks for this node's.
+    /// Whether a peer's epoch counts towards confirming this node's.
     ///
     /// A peer with a later epoch sends its topology soon. One without a ring may have lost its disk, and proves nothing. After a recovery, an earlier
     /// epoch may belong to a [fork](crate::cluster::forks), so the peer must first take this node's ring.
@@ -89,22 +91,30 @@ impl Cluster {
     /// Who confirms the epoch. `None` if it is confirmed already, or too few members have said that they know no later one.
     pub(crate) fn epoch_confirmed_by(&self) -> Option<ConfirmedBy> {
         let confirmation = &self.epoch_confirmation;
-        let topology = self
-            .topology()
-            .filter(|_| !confirmation.is_confirmed && !self.drops_ring())?;
+        let topology = self.topology().filter(|_| !confirmation.is_confirmed)?;
         let lasting = topology.lasting_members();
         let heard = lasting.iter().filter_map(|member| confirmation.heard.get(member));
         let agreeing: Vec<&HeardEpoch> = heard.filter(|heard| self.is_supported_by(heard)).collect();
         let count = agreeing.len() + usize::from(lasting.contains(&self.me));
-        // After a recovery, nodes that the ring has given up may object too.
-        let has_heard_all = count == lasting.len() && !follows_recovery(topology.epoch());
-        let has_waited = has_heard_all || self.has_waited_for_peers();
+        let has_waited = (count == lasting.len() && self.all_outsiders_agree(topology)) || self.has_waited_for_peers();
         let is_majority = count > lasting.len() / 2 && has_waited;
         if agreeing.iter().any(|heard| heard.is_confirmed == Some(true)) {
             return Some(ConfirmedBy::Member);
         }
         let is_enough = is_majority || self.is_confirmed_by_region(&lasting);
         (is_enough && !self.yields_to_fork()).then_some(ConfirmedBy::RestartedMajority)
+    }
+
+    /// Whether no known node outside the ring can object any more. One that this ring has given up may have gone on with a fork.
+    fn all_outsiders_agree(&self, topology: &Topology) -> bool {
+        let members = topology.members();
+        let known = self.membership.members().into_iter().map(|state| state.record.id());
+        known
+            .filter(|node| *node != self.me && !members.contains(node))
+            .all(|node| {
+                let heard = self.epoch_confirmation.heard.get(&node);
+                heard.is_some_and(|heard| self.is_supported_by(heard))
+            })
     }
 
     /// Whether a majority of this node's region agrees, while no member elsewhere can be reached.

@@ -223,12 +223,12 @@ impl Cluster {
     /// Sends this node's ring to a peer that may lack it.
     pub(crate) fn send_topology(&self, outbox: &mut Outbox, to: NodeId) {
         if !self.yields_to_fork() {
-            self.show_topology(outbox, to);
+            self.send_disputed_topology(outbox, to);
         }
     }
 
-    /// Sends this node's ring, even if it is in dispute. Only for a peer that will not take it.
-    pub(super) fn show_topology(&self, outbox: &mut Outbox, to: NodeId) {
+    /// Sends the ring even while this node [yields](Cluster::yields_to_fork).
+    pub(super) fn send_disputed_topology(&self, outbox: &mut Outbox, to: NodeId) {
         if to == self.me || self.is_kept_out() {
             return;
         }
@@ -245,8 +245,8 @@ impl Cluster {
         topology: Topology,
     ) -> Option<Topology> {
         assert!(
-            self.epoch() < topology.epoch() || self.drops_ring(),
-            "only an operator lets a node go back to an earlier ring"
+            self.epoch() < topology.epoch(),
+            "a node never goes back to an earlier ring"
         );
         records::put_topology(records, &topology);
         self.time.on_new_members();

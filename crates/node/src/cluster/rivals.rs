@@ -1,7 +1,7 @@
 //! Stores the [rivals](annulus_ring::Topology::skipping) that this node has heard of, until the ring has passed them.
 //!
 //! A node may have decided one of them, with a majority or alone, and be lost before it has told anybody. If that node returns with the
-//! latest epoch, all others take its ring, and lose the writes on the members that it gives up.
+//! latest epoch, all others take its ring, unless the two [conflict](crate::cluster::forks). They then lose the writes on the members that it gives up.
 
 use annulus_causality::{DecodeError, Reader, put_bytes, put_varint};
 use annulus_ring::Topology;
@@ -42,11 +42,6 @@ impl Cluster {
             self.rivals.push(rival);
             records::put_rivals(records, &self.rivals);
         }
-    }
-
-    pub(super) fn forget_rivals(&mut self, records: &mut impl Records) {
-        self.rivals.clear();
-        records::put_rivals(records, &self.rivals);
     }
 
     /// The topologies that the next one must outrank if it skips epochs.

@@ -64,6 +64,7 @@ impl ControlPlane {
         self.membership_event(control, |membership, now, actions| {
             membership.on_gossip(now, from, gossip, actions)
         });
+        self.note_forked_peers(control);
         if control.cluster.topology().is_none() {
             return;
         }
@@ -87,6 +88,14 @@ impl ControlPlane {
         if is_news && control.store.failure().is_none() {
             control.cluster.note_absent();
             self.ring_changes.advance_if_done(control);
+        }
+    }
+
+    /// A fork makes a peer unreachable, although membership may notice no change.
+    pub(crate) fn note_forked_peers(&mut self, control: &mut Control<'_>) {
+        while let Some(peer) = control.cluster.take_fork_news() {
+            let liveness = control.cluster.membership().liveness(peer);
+            self.on_changed(control, peer, liveness);
         }
     }
 

@@ -208,6 +208,10 @@ impl RingChanges {
     }
 
     fn propose(&mut self, control: &mut Control<'_>, wish: Wish, topology: &Topology) {
+        // A next stage may delete data, and the operator may still choose the other ring.
+        if matches!(wish, Wish::Advance(_)) && control.cluster.yields_to_fork() {
+            return;
+        }
         self.attempt = Some(Attempt::new(control, wish, topology));
         self.begin_ballot(control);
     }

@@ -5,7 +5,6 @@ use annulus_membership::{Advertised, ClusterId, Secret};
 use annulus_ring::{MachineName, NodeId, PlanError, Ring, Stage, Topology};
 
 use crate::cluster::epoch::ConfirmedBy;
-use crate::cluster::forks::Verdict;
 use crate::cluster::{Cluster, records};
 use crate::control::Control;
 use crate::control::ceiling::ceiling;
@@ -28,22 +27,19 @@ pub(crate) fn on_topology(control: &mut Control<'_>, from: NodeId, bytes: &[u8])
             return None;
         }
     };
-    let verdict = control.cluster.judge_ring(control.outbox, from, &topology);
+    if !control.cluster.screen_forked_ring(control.outbox, from, &topology) {
+        return None;
+    }
     if control.cluster.epoch() == topology.epoch() {
         return (control.cluster.topology_fingerprint() != topology.fingerprint()).then_some(topology);
     }
     let membership = control.cluster.membership();
     let (id, key) = membership.cluster().zip(membership.key())?;
-    let is_wanted = match verdict {
-        Verdict::Compatible => control.cluster.epoch() < topology.epoch(),
-        Verdict::Conflicting => false,
-        Verdict::Replacement => true,
-    };
-    if is_wanted
+    if control.cluster.epoch() < topology.epoch()
         && topology.epoch() <= ceiling(control.cluster)
         && control.cluster.screen_ring(control.store, control.outbox, &topology)
     {
-        adopt(control, (id, key), topology, verdict);
+        adopt(control, (id, key), topology);
     }
     None
 }
@@ -60,7 +56,7 @@ pub(super) fn on_formed(control: &mut Control<'_>, (id, key): (ClusterId, Secret
     match planned {
         Ok(ring) => {
             records::put_cluster(control.store, id, &key);
-            adopt(control, (id, key), Topology::first(ring), Verdict::Compatible);
+            adopt(control, (id, key), Topology::first(ring));
             act_in_epoch(control.cluster, control.store);
             control.cluster.trust_incarnation();
         }
@@ -97,7 +93,7 @@ fn act_in_epoch(cluster: &mut Cluster, store: &mut Store) {
 }
 
 /// Makes this topology the current one, and stores it. Peers are told once it is durable.
-fn adopt(control: &mut Control<'_>, (id, key): (ClusterId, Secret), topology: Topology, verdict: Verdict) {
+fn adopt(control: &mut Control<'_>, (id, key): (ClusterId, Secret), topology: Topology) {
     let epoch = topology.epoch();
     if let Err(error) = control.store.set_layout(&topology) {
         let text = format!(
@@ -106,11 +102,7 @@ fn adopt(control: &mut Control<'_>, (id, key): (ClusterId, Secret), topology: To
         );
         return control.outbox.warn_once("layout", text);
     }
-    let drops_own = verdict == Verdict::Replacement;
-    let must_recover = drops_own || control.store.has_trusted_old_ring(control.cluster, &topology);
-    if drops_own {
-        control.cluster.leave_history(control.store, control.outbox);
-    }
+    let must_recover = control.store.has_trusted_old_ring(control.cluster, &topology);
     let fingerprint = topology.fingerprint();
     control.store.after_sync(Completion::Topology { epoch, fingerprint });
     let text = format!(

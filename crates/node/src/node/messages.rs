@@ -182,6 +182,7 @@ impl Node {
                 if let Some(other) = on_topology(control, from, &bytes) {
                     plane.ring_changes.on_second_decision(control, &other);
                 }
+                plane.note_forked_peers(control);
             }),
             Message::Ballot { epoch, ballot, step } => {
                 self.with_control(|plane, control| plane.ring_changes.on_ballot(control, from, epoch, ballot, step));

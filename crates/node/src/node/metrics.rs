@@ -105,6 +105,8 @@ gauges! {
     down: u64 = "members_down",
     /// Peers with which this node exchanges no heartbeats, because neither has anything to tell.
     quiet: u64 = "peers_quiet",
+    /// Running peers whose ring conflicts with that of this node. An operator must choose one of the rings.
+    forked: u64 = "peers_forked",
 }
 
 peer_gauges! {
@@ -301,6 +303,7 @@ fn gauges(node: &Node) -> Gauges {
         suspect: count(Liveness::Suspect),
         down: count(Liveness::Down),
         quiet: usage.quiet_peers as u64,
+        forked: node.cluster.count_forked_peers() as u64,
     }
 }
 

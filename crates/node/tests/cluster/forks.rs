@@ -1,12 +1,12 @@
 //! A node has decided a recovery that the others never heard of, and both sides have gone on.
 
 use annulus_api as api;
-use annulus_coordinator::{Failure, Options, Request};
+use annulus_coordinator::{BucketSpec, Failure, Options, Request};
 use annulus_ring::Topology;
 
 use crate::lost_nodes::{lose, recover};
 use crate::ring_changes::{add, change, join, latest, read_all, write_all};
-use crate::testbed::{MINUTE, SECOND, World, id, put, values};
+use crate::testbed::{MINUTE, SECOND, World, bucket, id, put, values};
 
 fn topology<'a>(world: &'a World, name: &str) -> &'a Topology {
     world.node(id(name)).topology().unwrap()
@@ -28,12 +28,10 @@ fn begin_recovery(world: &mut World, node: &str, lost: &[&str]) {
     world.advance(SECOND);
 }
 
-/// Restarts a node with `--drop-ring`, which stays among its options.
-pub(crate) fn drop_ring(world: &mut World, name: &str) {
-    let epoch = topology(world, name).epoch();
-    world.kill(id(name));
-    world.settings(id(name)).drop_ring = Some(epoch);
-    start(world, &[name]);
+/// Restarts a node with an empty directory.
+pub(crate) fn empty(world: &mut World, name: &str) {
+    world.replace(id(name), |_| {});
+    world.advance(20 * SECOND);
 }
 
 /// Why a node refuses a write that it could take by itself.
@@ -70,12 +68,10 @@ fn a_node_that_was_given_up_does_not_overthrow_the_ring() {
         let ring = topology(&world, "n2").clone();
         start(&mut world, &["n1"]);
         let reason = refusal(&mut world, "n1");
-        assert!(
-            reason.contains("the ring has forked") && reason.contains("--drop-ring"),
-            "{reason}"
-        );
+        assert!(reason.contains("(a ring without n1)"), "{reason}");
+        assert_eq!(world.metric(id("n2"), "peers_forked"), 1);
         write_all(&mut world, id("n2"), "w");
-        drop_ring(&mut world, "n1");
+        empty(&mut world, "n1");
         assert_eq!([topology(&world, "n1"), topology(&world, "n2")], [&ring, &ring]);
         read_all(&mut world, "w");
     }
@@ -121,30 +117,54 @@ fn a_node_that_has_met_a_serving_fork_stays_out_when_it_is_cut_off() {
     assert!(reason.contains("is silent now"), "{reason}");
 }
 
-/// Here the ring that counts has the later epoch, and needs the data of a node of the other side.
-#[test]
-fn a_member_of_both_rings_brings_its_data_to_the_chosen_one() {
+/// n1, n2 and n3 give up the others, and die. The others recover with the later epoch.
+fn given_up_by_each_other(also: impl FnOnce(&mut World)) -> World {
     let mut world = World::formed(5);
-    write_all(&mut world, id("n1"), "v");
     kill(&mut world, &["n4", "n5"]);
     change(&mut world, &lose(&["n4", "n5"]));
+    also(&mut world);
     kill(&mut world, &["n1", "n2", "n3"]);
     start(&mut world, &["n4", "n5"]);
-    begin_recovery(&mut world, "n4", &["n1", "n2"]);
-    let chosen = topology(&world, "n4").clone();
-    start(&mut world, &["n1", "n2", "n3"]);
+    change(&mut world, &recover(&["n1", "n2", "n3"]));
+    write_all(&mut world, id("n4"), "v");
+    world
+}
+
+#[test]
+fn nodes_that_return_together_do_not_stop_the_serving_side() {
+    let mut world = given_up_by_each_other(|_| {});
+    // They hear each other first.
+    ["n4", "n5"].into_iter().for_each(|name| world.pause(id(name)));
+    ["n1", "n2", "n3"].into_iter().for_each(|name| world.start(id(name)));
+    world.advance(SECOND);
+    ["n4", "n5"].into_iter().for_each(|name| world.resume(id(name)));
+    world.advance(20 * SECOND);
     assert!(refusal(&mut world, "n3").contains("the ring has forked"));
-    assert_eq!(topology(&world, "n4"), &chosen);
-    kill(&mut world, &["n1", "n2"]);
-    drop_ring(&mut world, "n3");
-    world.advance(MINUTE);
-    assert_eq!(latest(&mut world).state, "settled");
+    write_all(&mut world, id("n4"), "w");
+}
+
+#[test]
+fn declarations_do_not_cross_a_fork() {
+    let mut world = given_up_by_each_other(|world| {
+        let one_copy = BucketSpec {
+            n: Some(1),
+            ..BucketSpec::default()
+        };
+        world.ask(id("n1"), Request::DeclareBucket(bucket(), one_copy)).unwrap();
+    });
+    // The rings arrive later than the first gossip.
+    world.watch.lose = vec!["Topology"];
+    start(&mut world, &["n1"]);
+    world.watch.lose.clear();
+    world.advance(20 * SECOND);
+    assert!(refusal(&mut world, "n1").contains("the ring has forked"));
+    world.kill(id("n1"));
     read_all(&mut world, "v");
 }
 
-/// n2 has heard of the recoveries, and is down while the others give up n1.
+/// n2 has heard of the recovery, and is down while the others give up n1.
 #[test]
-fn a_member_goes_back_to_an_earlier_epoch() {
+fn a_member_of_both_rings_is_emptied_and_recovers() {
     let mut world = World::formed(5);
     write_all(&mut world, id("n1"), "v");
     kill(&mut world, &["n3", "n4", "n5"]);
@@ -154,23 +174,18 @@ fn a_member_goes_back_to_an_earlier_epoch() {
     world.ask(id("n3"), Request::ChangeRing(lose(&["n1"]))).unwrap();
     start(&mut world, &["n2"]);
     assert!(topology(&world, "n3").change().is_some(), "the change waits for n2");
-    drop_ring(&mut world, "n2");
+    empty(&mut world, "n2");
     world.advance(MINUTE);
     assert_eq!(
         topology(&world, "n2").members(),
         ["n2", "n3", "n4", "n5"].map(id).into()
     );
     assert_eq!(latest(&mut world).state, "settled");
-    world.kill(id("n2"));
-    start(&mut world, &["n2"]);
-    join(&mut world, &["n6"]);
-    change(&mut world, &add(&["n6"]));
     read_all(&mut world, "v");
 }
 
-/// The nodes that n1 has given up go on without n1, and give data to a node that n1 has never heard of.
-#[test]
-fn a_recovery_does_not_undo_a_move_that_it_has_missed() {
+/// n1 gives up n4 and n5, and dies. n4 returns, and n6 joins.
+fn missed_by_n1() -> World {
     let mut world = World::formed(5);
     kill(&mut world, &["n2", "n3", "n4", "n5"]);
     begin_recovery(&mut world, "n1", &["n4", "n5"]);
@@ -178,17 +193,41 @@ fn a_recovery_does_not_undo_a_move_that_it_has_missed() {
     start(&mut world, &["n2", "n3", "n4"]);
     world.join("n6");
     world.advance(20 * SECOND);
-    let replace = api::RingChange {
+    world
+}
+
+fn replace_n5() -> api::RingChange {
+    api::RingChange {
         replace: [("n5".to_owned(), "n6".to_owned())].into(),
         ..api::RingChange::default()
-    };
-    change(&mut world, &replace);
+    }
+}
+
+/// The others go on without n1, and give data to a node that n1 has never heard of.
+#[test]
+fn a_recovery_does_not_undo_a_move_that_it_has_missed() {
+    let mut world = missed_by_n1();
+    change(&mut world, &replace_n5());
     start(&mut world, &["n1"]);
     assert!(refusal(&mut world, "n1").contains("the ring has forked"));
     assert!(topology(&world, "n2").members().contains(&id("n6")));
-    drop_ring(&mut world, "n1");
+    empty(&mut world, "n1");
     write_all(&mut world, id("n1"), "v");
     read_all(&mut world, "v");
+}
+
+/// The same, but the change waits in the stage in which the new owner takes writes.
+#[test]
+fn a_recovery_does_not_undo_a_running_move_that_it_has_missed() {
+    let mut world = missed_by_n1();
+    world.ask(id("n2"), Request::ChangeRing(replace_n5())).unwrap();
+    while topology(&world, "n6").other_ring().is_none() {
+        world.advance(SECOND / 1000);
+    }
+    world.watch.lose = vec!["Ballot"];
+    start(&mut world, &["n1"]);
+    assert!(topology(&world, "n6").other_ring().is_some());
+    assert!(refusal(&mut world, "n1").contains("the ring has forked"));
 }
 
 #[test]
@@ -206,19 +245,27 @@ fn two_sides_that_have_both_served_stop_when_they_meet() {
     for name in ["n1", "n2", "n3"] {
         assert!(refusal(&mut world, name).contains("the ring has forked"));
     }
-    drop_ring(&mut world, "n1");
+    empty(&mut world, "n1");
     let found = world.get(id("n1"), "k0", Options::default()).unwrap();
     assert_eq!(values(&found), ["v"]);
 }
 
+/// n4 knows that n5 is lost. n3 has missed that, and keeps n5 in its recovery.
 #[test]
-fn a_node_waits_if_it_drops_a_ring_that_has_not_forked() {
-    let mut world = World::formed(3);
-    write_all(&mut world, id("n1"), "v");
-    drop_ring(&mut world, "n1");
-    assert!(refusal(&mut world, "n1").contains("start it without that option"));
-    world.kill(id("n1"));
-    world.settings(id("n1")).drop_ring = None;
-    start(&mut world, &["n1"]);
-    read_all(&mut world, "v");
+fn a_conflict_ends_when_the_later_ring_gives_up_the_dead_member_too() {
+    let mut world = World::formed(5);
+    kill(&mut world, &["n3", "n5"]);
+    world.ask(id("n1"), Request::ChangeRing(lose(&["n5"]))).unwrap();
+    world.advance(SECOND);
+    kill(&mut world, &["n1", "n2", "n4"]);
+    start(&mut world, &["n3"]);
+    begin_recovery(&mut world, "n3", &["n1", "n2"]);
+    start(&mut world, &["n4"]);
+    assert!(refusal(&mut world, "n4").contains("(a ring without n5)"));
+    kill(&mut world, &["n4"]);
+    begin_recovery(&mut world, "n3", &["n5"]);
+    start(&mut world, &["n4"]);
+    world.advance(MINUTE);
+    assert_eq!(topology(&world, "n4").members(), ["n3", "n4"].map(id).into());
+    assert_eq!(latest(&mut world).state, "settled");
 }

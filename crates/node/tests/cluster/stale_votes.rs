@@ -3,7 +3,7 @@
 use annulus_coordinator::{Failure, Request};
 
 use crate::epochs::capacity_of_n1;
-use crate::forks::drop_ring;
+use crate::forks::empty;
 use crate::lost_nodes::{lose, recover};
 use crate::ring_changes::{add, await_state, begin, change, join, read_all, remove, write_all};
 use crate::testbed::{MINUTE, SECOND, World, id};
@@ -212,7 +212,7 @@ fn a_loss_outranks_the_greater_recovery_that_it_overrules() {
         world.start(id("n5"));
         world.advance(20 * SECOND);
         assert!(is_member(&world, "n3") && is_member(&world, "n4") && !is_member(&world, "n5"));
-        drop_ring(&mut world, "n5");
+        empty(&mut world, "n5");
         read_all(&mut world, "v");
     }
 }
@@ -240,7 +240,7 @@ fn a_dropped_recovery_does_not_return_with_a_node_outside_the_ring() {
     world.start(id("n4"));
     world.advance(20 * SECOND);
     assert!(is_member(&world, "n3"));
-    drop_ring(&mut world, "n4");
+    empty(&mut world, "n4");
     read_all(&mut world, "v");
 }
 
