@@ -7,6 +7,7 @@ use annulus_storage::Replica;
 use bytes::Bytes;
 
 use crate::disk::Disk;
+use crate::faults::forked_ring::{Forks, note_fork};
 use crate::losses::LastCheck;
 use crate::oracles::moves;
 use crate::process::{Process, WITNESSED_WITHIN};
@@ -29,18 +30,24 @@ impl World {
     /// Like [`World::lose`], for damage that the node notices only when it reads a record.
     pub(crate) fn lose_unnoticed(&mut self, node: usize, change: impl FnOnce(&Disk)) {
         let own = self.processes[node].node.as_ref().and_then(Node::topology);
-        let check = if own.map(Topology::epoch) == latest_topology(&self.processes).map(Topology::epoch) {
-            LastCheck::Begun
-        } else {
-            LastCheck::Ahead
-        };
+        let check =
+            if own.map(Topology::epoch) == latest_topology(&self.processes, &self.watch.forks).map(Topology::epoch) {
+                LastCheck::Begun
+            } else {
+                LastCheck::Ahead
+            };
         self.change_disk(node, check, change);
     }
 
     fn change_disk(&mut self, node: usize, check: LastCheck, change: impl FnOnce(&Disk)) {
-        let latest = ring_epoch(&self.processes[node].disk, self.partitions);
+        // A fork is no ring that must survive.
+        let chosen_epoch = |disk: &Disk| {
+            let topology = topology_on(disk, self.partitions).filter(|topology| !self.watch.forks.contains(topology));
+            topology.as_ref().map(Topology::epoch)
+        };
+        let latest = chosen_epoch(&self.processes[node].disk);
         let knows_ring = |disk: &Disk| {
-            let epoch = ring_epoch(disk, self.partitions);
+            let epoch = chosen_epoch(disk);
             epoch.is_some() && epoch >= latest
         };
         let disk = self.processes[node].disk.clone();
@@ -48,7 +55,7 @@ impl World {
             return;
         }
         let others = disks_in_use(&self.processes, disk.owner());
-        let topology = latest_topology(&self.processes);
+        let topology = latest_topology(&self.processes, &self.watch.forks);
         self.losses
             .change(&disk, others, (&self.layout, topology), check, change);
         self.harm.nodes.insert(disk.owner());
@@ -64,19 +71,21 @@ impl World {
         let noticed = self.losses.take_noticed(process.id, is_recovering);
         if !noticed.is_empty() {
             let others = disks_in_use(&self.processes, process.id);
-            let topology = latest_topology(&self.processes);
+            let topology = latest_topology(&self.processes, &self.watch.forks);
             self.losses
                 .record_writes_since_damage(&process.disk, others, (&self.layout, topology), &noticed);
         }
     }
 
-    /// The latest topology that any disk has.
+    /// The latest topology that any disk has, except for forks.
     pub(crate) fn stored_topology(&self) -> Option<Topology> {
         let stored = self
             .processes
             .iter()
             .filter_map(|process| topology_on(&process.disk, self.partitions));
-        stored.max_by_key(Topology::epoch)
+        stored
+            .filter(|topology| !self.watch.forks.contains(topology))
+            .max_by_key(Topology::epoch)
     }
 
     pub(crate) fn swap_disks(&mut self, one: usize, other: usize) {
@@ -117,8 +126,7 @@ impl World {
 
     /// The latest epoch on any disk. A node may have used a later one for a moment, before its disk failed.
     pub(crate) fn stored_epoch(&self) -> Option<u64> {
-        let disks = self.processes.iter().map(|process| &process.disk);
-        disks.filter_map(|disk| ring_epoch(disk, self.partitions)).max()
+        self.stored_topology().as_ref().map(Topology::epoch)
     }
 
     /// All disks are old copies. The ring has gone back with them, so its later epochs are free again.
@@ -131,6 +139,9 @@ impl World {
 
     /// If a node uses a new topology, notes which nodes it declares lost. The promises no longer cover writes that only they have.
     pub(crate) fn note_topology(&mut self, node: usize) {
+        if note_fork(self, node) {
+            return;
+        }
         let topology = self.processes[node].node.as_ref().and_then(Node::topology);
         if topology.is_some_and(|it| {
             it.other_ring()
@@ -180,10 +191,12 @@ impl World {
     }
 }
 
-/// The latest topology that a running node uses.
-fn latest_topology(processes: &[Process]) -> Option<&Topology> {
+/// The latest topology that a running node uses, except for forks.
+fn latest_topology<'a>(processes: &'a [Process], forks: &Forks) -> Option<&'a Topology> {
     let topologies = processes.iter().filter_map(|process| process.node.as_ref()?.topology());
-    topologies.max_by_key(|topology| topology.epoch())
+    topologies
+        .filter(|topology| !forks.contains(topology))
+        .max_by_key(|topology| topology.epoch())
 }
 
 fn token_key(disk: &Disk, partitions: Partitions) -> Option<TokenKey> {

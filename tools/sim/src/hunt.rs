@@ -199,6 +199,7 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::EndedWithoutOwner => (&["late-end"], &["registers", "own-keys"], Some(3)),
         Mutant::ReturnedMemberGivenUp => (&["late-return"], &["registers", "cycles"], Some(4)),
         Mutant::StaleVoteAdopted => (&["late-return"], &["registers", "cycles"], Some(3)),
+        Mutant::ForkTaken => (&["forked-ring"], &["registers", "own-keys"], Some(4)),
         Mutant::LastCopyTrusted => (&["damaged-move"], &["own-keys"], Some(3)),
         Mutant::StayingTrusted => (&["fewer-copies"], &["own-keys", "registers"], Some(6)),
         Mutant::GainedTrusted => (

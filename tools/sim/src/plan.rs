@@ -15,7 +15,7 @@ use rand::{RngExt, SeedableRng};
 
 use serde::{Deserialize, Serialize};
 
-use crate::faults::{self, Bursts, Weakens, late_return};
+use crate::faults::{self, Bursts, Weakens, forked_ring, late_return};
 use crate::queue::{MICROSECOND, MILLISECOND, Nanos, SECOND};
 use crate::workloads::{self, Style};
 use backup::PlannedBackup;
@@ -291,21 +291,32 @@ impl Plan {
             }
         }
         plan.draw_moves(scope);
-        if scope.faults.is_empty() && seed % 3 == 1 {
-            plan.let_lost_node_return();
+        match seed % 6 {
+            _ if !scope.faults.is_empty() => {}
+            1 | 4 => plan.vary_loss(late_return::NAME),
+            2 if plan.can_fork() => plan.vary_loss(forked_ring::NAME),
+            _ => {}
         }
         plan
     }
 
-    /// Turns the first fault `declared-lost` into `late-return`. Plans with an upgrade stay, because old nodes do not withdraw a proposal.
-    fn let_lost_node_return(&mut self) {
+    /// Whether the decider of a fork stays the only node with that ring. Linked clusters have no operator who empties it.
+    fn can_fork(&self) -> bool {
+        let moves_disks = ["restored", "swapped-disks"]
+            .into_iter()
+            .any(|name| self.has_fault(name));
+        self.linked.is_none() && !moves_disks
+    }
+
+    /// Turns the first fault `declared-lost` into this one. Plans with an upgrade stay, because old nodes neither withdraw a proposal nor notice a fork.
+    fn vary_loss(&mut self, fault: &str) {
         let first = self
             .faults
             .iter()
             .position(|fault| fault.fault == fault_named("declared-lost"));
         if let Some(first) = first.filter(|_| !self.has_fault("upgrade")) {
             let planned = &mut self.faults[first];
-            planned.fault = fault_named(late_return::NAME);
+            planned.fault = fault_named(fault);
             planned.lasts = faults::ALL[planned.fault].least();
             // Clients should still write when the node is cut off.
             planned.at = planned.at.min(self.length.saturating_sub(planned.lasts / 2));
@@ -554,7 +565,7 @@ impl Scope {
     fn allows_fault(&self, fault: usize) -> bool {
         let fault = faults::ALL[fault];
         if self.faults.is_empty() {
-            // [`Plan::draw_regions`], [`Plan::draw_strong`], [`Plan::draw_moves`] and [`Plan::let_lost_node_return`] draw the others.
+            // [`Plan::draw_regions`], [`Plan::draw_strong`], [`Plan::draw_moves`] and [`Plan::vary_loss`] draw the others.
             !fault.needs_regions() && !fault.needs_strong() && !fault.is_drawn_apart()
         } else {
             self.faults.iter().any(|name| name == fault.name())

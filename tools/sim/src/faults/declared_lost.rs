@@ -8,6 +8,7 @@ use annulus_api as api;
 use annulus_coordinator::{Failure, Request};
 use annulus_ring::Topology;
 
+use super::forked_ring::empty_forked_nodes;
 use super::{Dice, Fault, Weakens, put_down, put_up};
 use crate::plan::regions;
 use crate::queue::{Nanos, SECOND};
@@ -86,6 +87,9 @@ impl Fault for DeclaredLost {
 /// Starts the nodes that are still down, with their old disks, once all running nodes know the ring. Returns whether all nodes have
 /// returned. Call it only after all faults have ended.
 pub(crate) fn return_lost_nodes(world: &mut World) -> bool {
+    if !empty_forked_nodes(world) {
+        return false;
+    }
     let latest = world.stored_epoch();
     let nodes = world.processes.iter().filter_map(|process| process.node.as_ref());
     let mut epochs = nodes.map(|node| node.topology().map(Topology::epoch));
@@ -159,7 +163,7 @@ fn ask_for(world: &mut World, node: usize, spec: api::RingChange) {
 }
 
 /// Whether a node has the latest ring.
-fn knows_ring(world: &World, node: usize) -> bool {
+pub(super) fn knows_ring(world: &World, node: usize) -> bool {
     let topology = world.processes[node].node.as_ref().and_then(|node| node.topology());
     topology.is_some_and(|topology| topology.epoch() == world.epoch.0)
 }

@@ -17,6 +17,7 @@ mod crossed;
 pub(crate) mod damaged_move;
 mod declared_lost;
 mod disk_full;
+pub(crate) mod forked_ring;
 mod group_rot;
 mod isolate;
 mod last_copies;
@@ -133,7 +134,7 @@ pub(crate) trait Fault: Sync {
     fn end(&self, _world: &mut World, _dice: Dice) {}
 }
 
-pub(crate) const ALL: [&dyn Fault; 60] = [
+pub(crate) const ALL: [&dyn Fault; 61] = [
     &administrators::Administrators,
     &astray::Astray,
     &bit_rot::BitRot,
@@ -151,6 +152,7 @@ pub(crate) const ALL: [&dyn Fault; 60] = [
     &declared_lost::DeclaredLost,
     &disk_full::DiskFull,
     &reshaped::FEWER_COPIES,
+    &forked_ring::ForkedRing,
     &group_rot::GroupRot,
     &ring_change::Halving,
     &isolate::ISOLATE,
