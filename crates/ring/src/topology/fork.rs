@@ -7,7 +7,7 @@
 //! change in which that branch has moved data. Then only writes of nodes that were declared lost can be left behind.
 
 use super::skipping::follows_recovery;
-use super::{MAX_PAST, Stage, Topology};
+use super::{MAX_PAST, RingChange, Stage, Topology};
 use crate::member::NodeId;
 
 impl Topology {
@@ -20,7 +20,7 @@ impl Topology {
         };
         let may_have_forked =
             earlier.epoch < later.epoch && earlier.generation() == later.generation() && follows_recovery(later.epoch);
-        may_have_forked && (later.keeps_member_removed_by(earlier) || later.misses_move_of(earlier))
+        may_have_forked && (later.keeps_member_removed_by(earlier) || later.misses_change_of(earlier))
     }
 
     fn keeps_member_removed_by(&self, earlier: &Topology) -> bool {
@@ -31,16 +31,15 @@ impl Topology {
         self.members().into_iter().any(was_removed)
     }
 
-    fn misses_move_of(&self, earlier: &Topology) -> bool {
-        let settled = earlier.past.iter().filter(|change| !change.is_cancelled);
+    /// A missed change does harm if it has moved data, or if no node is in both rings, so that each side is a cluster of its own.
+    fn misses_change_of(&self, earlier: &Topology) -> bool {
+        let are_apart = self.members().is_disjoint(&earlier.members());
+        let is_missed = |id, has_moved_data: bool| (has_moved_data || are_apart) && !self.may_know_change(id);
+        let mut settled = earlier.past.iter().filter(|change| !change.is_cancelled);
         // From this stage on, the new owners may have the only copies of writes.
-        let running = earlier
-            .change
-            .iter()
-            .filter(|change| change.stage >= Stage::WritingBoth);
-        let mut changes =
-            (settled.map(|change| (change.id, change.moves))).chain(running.map(|change| (change.id, change.moves)));
-        changes.any(|(id, moves)| moves.copies > 0 && !self.may_know_change(id))
+        let has_moved_data = |change: &RingChange| change.stage >= Stage::WritingBoth && change.moves.copies > 0;
+        settled.any(|change| is_missed(change.id, change.moves.copies > 0))
+            || (earlier.change.as_ref()).is_some_and(|change| is_missed(change.id, has_moved_data(change)))
     }
 
     fn may_know_change(&self, id: u64) -> bool {
