@@ -14,6 +14,7 @@ use annulus_ring::{NodeId, Topology, follows_recovery};
 
 use crate::cluster::Cluster;
 use crate::outbox::Outbox;
+use crate::wording::all_of;
 
 const ADVICE: &str = "see \"If the ring has forked\" in docs/ring.md";
 
@@ -22,17 +23,23 @@ pub(crate) struct Forks {
     peers: BTreeMap<NodeId, ForkedPeer>,
     /// The peers that have entered or left `peers`, and of which the rest of the node has not been told.
     changed: BTreeSet<NodeId>,
-    /// The peers whose last gossip named another ring after a recovery. That ring may turn out to conflict.
-    doubtful: BTreeSet<NodeId>,
 }
 
 /// A peer whose last ring conflicts with that of this node.
 #[derive(Debug)]
 struct ForkedPeer {
     epoch: u64,
-    members: BTreeSet<NodeId>,
+    members: Names,
     is_confirmed: bool,
     heard: Instant,
+}
+
+/// This node may never have heard of the members of another ring.
+type Names = BTreeSet<String>;
+
+fn names_of_members(topology: &Topology) -> Names {
+    let members = topology.members().into_iter().filter_map(|node| topology.member(node));
+    members.map(|member| member.name.to_string()).collect()
 }
 
 impl Forks {
@@ -51,7 +58,7 @@ impl Cluster {
         }
         let peer = ForkedPeer {
             epoch: theirs.epoch(),
-            members: theirs.members(),
+            members: names_of_members(theirs),
             is_confirmed: self.forks.peers.get(&from).is_some_and(|peer| peer.is_confirmed),
             heard: self.now.monotonic,
         };
@@ -80,16 +87,8 @@ impl Cluster {
             }
             _ => return !self.is_forked(from),
         };
-        let own = self.epoch();
-        let differs = own > 0 && theirs.epoch > 0 && theirs.topology_fingerprint != self.topology_fingerprint();
-        if !differs {
+        if theirs.epoch == 0 || theirs.topology_fingerprint == self.topology_fingerprint() {
             self.forks.forget(from);
-        }
-        let is_doubtful = differs && follows_recovery(own.max(theirs.epoch));
-        if is_doubtful {
-            self.forks.doubtful.insert(from);
-        } else {
-            self.forks.doubtful.remove(&from);
         }
         // An earlier version lets the other side confirm its epoch.
         let is_confirmed = is_confirmed && self.speaks(from, CHECKS_SINCE);
@@ -97,15 +96,18 @@ impl Cluster {
             (peer.heard, peer.is_confirmed) = (self.now.monotonic, is_confirmed);
         }
         // Gossip sends rings only to peers with an earlier epoch, so the later side would never notice the fork.
-        if self.is_forked(from) || (is_doubtful && own < theirs.epoch) {
+        if self.is_forked(from) || (self.epoch() < theirs.epoch && follows_recovery(theirs.epoch)) {
             self.send_disputed_topology(outbox, from);
         }
         !self.is_forked(from)
     }
 
-    /// Whether declarations, accounts and links may be merged with a peer's. That cannot be undone, and those of a fork could hide the keys of a bucket.
+    /// Whether this node sends a peer its declarations, accounts and links, and merges the peer's. Those of a fork could hide the keys of a bucket for good.
+    ///
+    /// So records never travel ahead of their ring. A peer with an earlier epoch gets this node's ring first, and either takes it or ignores what follows.
     pub(crate) fn shares_records_with(&self, peer: NodeId) -> bool {
-        !self.is_forked(peer) && !self.forks.doubtful.contains(&peer)
+        let is_ahead = (self.membership.advertised_by(peer)).is_some_and(|theirs| theirs.epoch > self.epoch());
+        self.formed.is_some() && !is_ahead && !self.is_forked(peer) && !self.yields_to_fork()
     }
 
     /// A forked peer does not count as reachable.
@@ -159,18 +161,18 @@ impl Cluster {
     /// What an operator must know while peers with a conflicting ring run.
     pub(crate) fn fork_warning(&self) -> Option<String> {
         self.heard_forks().next()?;
-        let own = self.topology()?.members();
+        let own = names_of_members(self.topology()?);
         let mut all = own.clone();
-        let mut sides = BTreeMap::<(u64, &BTreeSet<NodeId>), Vec<NodeId>>::new();
+        let mut sides = BTreeMap::<(u64, &Names), Vec<NodeId>>::new();
         for (node, peer) in self.heard_forks() {
-            all.extend(&peer.members);
+            all.extend(peer.members.iter().cloned());
             sides.entry((peer.epoch, &peer.members)).or_default().push(*node);
         }
-        let describe = |((epoch, members), nodes): ((u64, &BTreeSet<NodeId>), Vec<NodeId>)| {
+        let describe = |((epoch, members), nodes): ((u64, &Names), Vec<NodeId>)| {
             let side = format!("epoch {epoch} at {}", self.names_of(&nodes));
-            match self.names_of(all.difference(members)) {
-                lacking if lacking.is_empty() => side,
-                lacking => format!("{side} (a ring without {lacking})"),
+            match Vec::from_iter(&all - members).as_slice() {
+                [] => side,
+                lacking => format!("{side} (a ring without {})", all_of(lacking)),
             }
         };
         let others: Vec<String> = sides.into_iter().map(describe).collect();

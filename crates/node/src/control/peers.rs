@@ -1,9 +1,9 @@
 //! Reacts to peers: connections that come up or break, gossip, and what they know of this node's earlier incarnations.
 
 use annulus_causality::Instant;
-use annulus_membership::{Action, Gossip, Hello, Liveness, Pace, next_incarnation};
+use annulus_membership::{Action, Advertised, Gossip, Hello, Liveness, Pace, next_incarnation};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{BucketRecord, Heartbeat, Message};
+use annulus_protocol::{AccessRecord, BucketRecord, Heartbeat, LinkRecord, Message};
 use annulus_ring::{NodeId, Topology, plan};
 use rand::RngExt;
 
@@ -53,8 +53,14 @@ impl ControlPlane {
         });
     }
 
-    /// Sends the peer what it lacks: this node's ring if the peer's is older, and all bucket declarations if they differ.
-    pub(crate) fn on_gossip(&mut self, control: &mut Control<'_>, from: NodeId, mut gossip: Gossip) {
+    /// Sends the peer what it lacks: this node's ring if the peer's is older, and then all declarations, accounts and links if they differ.
+    pub(crate) fn on_gossip(
+        &mut self,
+        control: &mut Control<'_>,
+        from: NodeId,
+        mut gossip: Gossip,
+        (access_fingerprint, links_fingerprint): (u64, u64),
+    ) {
         if planted(Mutant::AlarmIgnored) && gossip.pace == Pace::Alarm {
             gossip.pace = Pace::Regular;
         }
@@ -65,21 +71,11 @@ impl ControlPlane {
             membership.on_gossip(now, from, gossip, actions)
         });
         self.note_forked_peers(control);
+        compare_rings(control, from, theirs);
+        compare_records::<AccessRecord>(control, from, access_fingerprint);
+        compare_records::<LinkRecord>(control, from, links_fingerprint);
         if control.cluster.topology().is_none() {
             return;
-        }
-        let epoch = control.cluster.epoch();
-        if theirs.epoch < epoch {
-            control.cluster.send_topology(control.outbox, from);
-        } else if theirs.epoch == epoch && theirs.topology_fingerprint != control.cluster.topology_fingerprint() {
-            // A member compares the two, and may propose a later epoch.
-            control.cluster.send_topology(control.outbox, from);
-            let name = control.cluster.name_of(from);
-            let text = format!(
-                "{name} has a different ring for epoch {epoch}. All members must have the same one. Unless a later epoch follows \
-                 within seconds, stop the node whose directory was restored, and start it with --restored."
-            );
-            control.outbox.warn_once("epoch", text);
         }
         compare_records::<BucketRecord>(control, from, theirs.buckets_fingerprint);
         hear_declarations(control.cluster, control.catalog);
@@ -247,6 +243,22 @@ impl ControlPlane {
         self.membership_event(control, |membership, now, actions| {
             membership.set_incarnation(now, incarnation, actions)
         });
+    }
+}
+
+fn compare_rings(control: &mut Control<'_>, from: NodeId, theirs: Advertised) {
+    let epoch = control.cluster.epoch();
+    if theirs.epoch < epoch {
+        control.cluster.send_topology(control.outbox, from);
+    } else if theirs.epoch == epoch && theirs.topology_fingerprint != control.cluster.topology_fingerprint() {
+        // A member compares the two, and may propose a later epoch.
+        control.cluster.send_topology(control.outbox, from);
+        let name = control.cluster.name_of(from);
+        let text = format!(
+            "{name} has a different ring for epoch {epoch}. All members must have the same one. Unless a later epoch follows \
+                 within seconds, stop the node whose directory was restored, and start it with --restored."
+        );
+        control.outbox.warn_once("epoch", text);
     }
 }
 

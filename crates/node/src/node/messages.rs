@@ -1,7 +1,7 @@
 //! Passes each message of a peer, and each completed sync, to the part that handles it.
 
 use annulus_coordinator::{EventKind, Place};
-use annulus_protocol::{AccessRecord, ConsumerRecord, LinkRecord, Message, Refusal};
+use annulus_protocol::{ConsumerRecord, Message, Refusal};
 use annulus_ring::NodeId;
 
 use crate::cluster::epoch::{HeardEpoch, exchanges_dots};
@@ -165,12 +165,10 @@ impl Node {
                 control
                     .store
                     .hear_regions(control.cluster, from, regions.map(|report| *report));
-                compare_records::<AccessRecord>(control, from, access_fingerprint);
-                compare_records::<LinkRecord>(control, from, links_fingerprint);
                 if has_hints {
                     control.store.note_writes_in_flight(control.cluster);
                 }
-                plane.on_gossip(control, from, *gossip);
+                plane.on_gossip(control, from, *gossip, (access_fingerprint, links_fingerprint));
                 control
                     .cluster
                     .witness_earlier_version(from, is_epoch_confirmed == Some(true));

@@ -5,7 +5,7 @@ use annulus_coordinator::{BucketSpec, Failure, Options, Request};
 use annulus_ring::Topology;
 
 use crate::lost_nodes::{lose, recover};
-use crate::ring_changes::{add, change, join, latest, read_all, write_all};
+use crate::ring_changes::{add, begin, change, join, latest, read_all, write_all};
 use crate::testbed::{MINUTE, SECOND, World, bucket, id, put, values};
 
 fn topology<'a>(world: &'a World, name: &str) -> &'a Topology {
@@ -158,7 +158,29 @@ fn declarations_do_not_cross_a_fork() {
     world.watch.lose.clear();
     world.advance(20 * SECOND);
     assert!(refusal(&mut world, "n1").contains("the ring has forked"));
+    // A node without a ring meets n1 first.
+    ["n4", "n5"].into_iter().for_each(|name| world.pause(id(name)));
+    join(&mut world, &["n6"]);
+    ["n4", "n5"].into_iter().for_each(|name| world.resume(id(name)));
+    world.advance(20 * SECOND);
     world.kill(id("n1"));
+    read_all(&mut world, "v");
+}
+
+#[test]
+fn a_successor_of_a_lost_node_does_not_overthrow_the_ring() {
+    let mut world = World::formed(3);
+    kill(&mut world, &["n2", "n3"]);
+    change(&mut world, &recover(&["n2", "n3"]));
+    join(&mut world, &["n6"]);
+    change(&mut world, &replace("n1", "n6"));
+    kill(&mut world, &["n1", "n6"]);
+    start(&mut world, &["n2", "n3"]);
+    change(&mut world, &recover(&["n1"]));
+    write_all(&mut world, id("n2"), "v");
+    start(&mut world, &["n6"]);
+    assert!(refusal(&mut world, "n6").contains("(a ring without n6)"));
+    world.kill(id("n6"));
     read_all(&mut world, "v");
 }
 
@@ -196,9 +218,9 @@ fn missed_by_n1() -> World {
     world
 }
 
-fn replace_n5() -> api::RingChange {
+fn replace(old: &str, new: &str) -> api::RingChange {
     api::RingChange {
-        replace: [("n5".to_owned(), "n6".to_owned())].into(),
+        replace: [(old.to_owned(), new.to_owned())].into(),
         ..api::RingChange::default()
     }
 }
@@ -207,7 +229,7 @@ fn replace_n5() -> api::RingChange {
 #[test]
 fn a_recovery_does_not_undo_a_move_that_it_has_missed() {
     let mut world = missed_by_n1();
-    change(&mut world, &replace_n5());
+    change(&mut world, &replace("n5", "n6"));
     start(&mut world, &["n1"]);
     assert!(refusal(&mut world, "n1").contains("the ring has forked"));
     assert!(topology(&world, "n2").members().contains(&id("n6")));
@@ -220,7 +242,7 @@ fn a_recovery_does_not_undo_a_move_that_it_has_missed() {
 #[test]
 fn a_recovery_does_not_undo_a_running_move_that_it_has_missed() {
     let mut world = missed_by_n1();
-    world.ask(id("n2"), Request::ChangeRing(replace_n5())).unwrap();
+    world.ask(id("n2"), Request::ChangeRing(replace("n5", "n6"))).unwrap();
     while topology(&world, "n6").other_ring().is_none() {
         world.advance(SECOND / 1000);
     }
@@ -259,7 +281,12 @@ fn a_conflict_ends_when_the_later_ring_gives_up_the_dead_member_too() {
     world.advance(SECOND);
     kill(&mut world, &["n1", "n2", "n4"]);
     start(&mut world, &["n3"]);
-    begin_recovery(&mut world, "n3", &["n1", "n2"]);
+    let plan = begin(&mut world, &recover(&["n1", "n2"])).unwrap();
+    let advice = "start n4 and n5 before the recovery";
+    assert!(
+        plan.warnings.iter().any(|warning| warning.starts_with(advice)),
+        "{plan:?}"
+    );
     start(&mut world, &["n4"]);
     assert!(refusal(&mut world, "n4").contains("(a ring without n5)"));
     kill(&mut world, &["n4"]);

@@ -36,6 +36,19 @@ struct NextMembers {
 
 /// Plans a change. Returns its first topology, and a description of what would move.
 pub(crate) fn plan_change(control: &Control<'_>, spec: &api::RingChange) -> Result<(Topology, api::RingPlan), Failure> {
+    let (next, mut view) = plan_next(control, spec)?;
+    let mut absent = next.members();
+    absent.retain(|member| !control.cluster.is_reachable(*member));
+    if spec.recover && !absent.is_empty() {
+        view.warnings.push(format!(
+            "start {} before the recovery; a node that is down may know a later ring, and would then have to be emptied",
+            control.cluster.names_of(&absent)
+        ));
+    }
+    Ok((next, view))
+}
+
+pub(super) fn plan_next(control: &Control<'_>, spec: &api::RingChange) -> Result<(Topology, api::RingPlan), Failure> {
     let topology = &control.cluster.formed()?.topology;
     if let Some(asked) = spec.if_epoch.filter(|epoch| *epoch != topology.epoch()) {
         let detail = format!(

@@ -97,6 +97,9 @@ fn silent_machine(cluster: &Cluster, member: NodeId) -> Option<String> {
 }
 
 fn why_waiting(cluster: &Cluster, store: &Store, outdated: &BTreeSet<NodeId>, member: NodeId) -> String {
+    if let Some(reason) = cluster.why_peer_is_ignored(member) {
+        return reason;
+    }
     if !cluster.is_reachable(member) {
         return format!(
             "it cannot be reached; start it; only if it will never return, use `annulus ring remove --lost {}`, which loses writes that \
