@@ -16,7 +16,7 @@ pub(crate) mod inspect;
 pub(crate) mod links;
 pub(crate) mod list_buckets;
 pub(crate) mod merging;
-mod peers;
+pub(crate) mod peers;
 mod quiet;
 pub(crate) mod ring_change;
 pub(crate) mod topology;

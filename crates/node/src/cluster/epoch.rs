@@ -8,7 +8,7 @@
 //!   seconds to object, because the majority may consist of nodes that were declared lost,
 //! - or a majority of its region, if no member elsewhere can be reached. So a region that restarts while the others are away comes back too.
 //!
-//! The rule is stricter if the ring may have [forked](crate::cluster::forks).
+//! The ring may also have [forked](crate::cluster::forks). So known nodes outside the ring get the two seconds too, and after a recovery only the same epoch counts.
 //!
 //! **Proof.** Nodes in neighbouring epochs can work together, so a node does harm only if the cluster is two epochs ahead. Suppose that the
 //! cluster has decided epoch `e + 2`, and this node knows only `e`. Then all lasting members of `e` had stored `e + 1` before, except for lost
@@ -78,11 +78,9 @@ impl Cluster {
         self.epoch_confirmation.heard.remove(&peer);
     }
 
-    /// Whether a peer's epoch counts towards confirming this node's.
-    ///
     /// A peer with a later epoch sends its topology soon. One without a ring may have lost its disk, and proves nothing. After a recovery, an earlier
     /// epoch may belong to a [fork](crate::cluster::forks), so the peer must first take this node's ring.
-    fn is_supported_by(&self, heard: &HeardEpoch) -> bool {
+    fn counts_towards_confirmation(&self, heard: &HeardEpoch) -> bool {
         let own = self.epoch();
         let least = if follows_recovery(own) { own } else { 1 };
         (least..=own).contains(&heard.epoch)
@@ -94,7 +92,7 @@ impl Cluster {
         let topology = self.topology().filter(|_| !confirmation.is_confirmed)?;
         let lasting = topology.lasting_members();
         let heard = lasting.iter().filter_map(|member| confirmation.heard.get(member));
-        let agreeing: Vec<&HeardEpoch> = heard.filter(|heard| self.is_supported_by(heard)).collect();
+        let agreeing: Vec<&HeardEpoch> = heard.filter(|heard| self.counts_towards_confirmation(heard)).collect();
         let count = agreeing.len() + usize::from(lasting.contains(&self.me));
         let has_waited = (count == lasting.len() && self.all_outsiders_agree(topology)) || self.has_waited_for_peers();
         let is_majority = count > lasting.len() / 2 && has_waited;
@@ -113,7 +111,7 @@ impl Cluster {
             .filter(|node| *node != self.me && !members.contains(node))
             .all(|node| {
                 let heard = self.epoch_confirmation.heard.get(&node);
-                heard.is_some_and(|heard| self.is_supported_by(heard))
+                heard.is_some_and(|heard| self.counts_towards_confirmation(heard))
             })
     }
 
@@ -124,7 +122,7 @@ impl Cluster {
             lasting.iter().partition(|member| self.region_of(**member) == here);
         let agrees = |member: &&NodeId| {
             let heard = self.epoch_confirmation.heard.get(member);
-            **member == self.me || heard.is_some_and(|heard| self.is_supported_by(heard))
+            **member == self.me || heard.is_some_and(|heard| self.counts_towards_confirmation(heard))
         };
         let is_alone = !far.is_empty() && !far.iter().any(|member| self.is_reachable(*member));
         // Right after its start, a node has not reached anybody yet.

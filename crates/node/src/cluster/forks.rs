@@ -1,8 +1,8 @@
 //! Keeps apart nodes whose rings [conflict](Topology::conflicts_with). Each side may have writes that the other ring would leave behind, and only an
 //! operator knows which ring to keep.
 //!
-//! **The rule.** A node never takes a conflicting ring. The two sides ignore all but each other's rings, until the operator has stopped or emptied the nodes
-//! of one. While they hear each other, a side serves only if its [epoch is confirmed](crate::cluster::epoch), and that of the other side is not.
+//! **The rule.** A node never takes a conflicting ring. It ignores all messages of the other side, except its ring, until the operator has stopped or emptied
+//! one side. While they hear each other, a side serves only if its [epoch is confirmed](crate::cluster::epoch), and that of the other side is not.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +16,8 @@ use crate::cluster::Cluster;
 use crate::outbox::Outbox;
 use crate::wording::all_of;
 
+/// Fewer epochs than a ring skips to get past a rival.
+const FEW_STAGES: u64 = 50;
 const ADVICE: &str = "see \"If the ring has forked\" in docs/ring.md";
 
 #[derive(Debug, Default)]
@@ -65,7 +67,7 @@ impl Cluster {
         if self.forks.peers.insert(from, peer).is_none() {
             self.forks.changed.insert(from);
             self.forget_epoch_of(from);
-            self.send_disputed_topology(outbox, from);
+            self.send_topology_even_if_yielding(outbox, from);
         }
         if let Some(warning) = self.fork_warning() {
             outbox.warn_once("fork", format!("{warning}."));
@@ -83,31 +85,43 @@ impl Cluster {
             } => (gossip.advertised, *is_epoch_confirmed == Some(true)),
             Message::Topology(_) => return true,
             Message::Buckets(_) | Message::Consumers(_) | Message::Access(_) | Message::Links(_) => {
-                return self.shares_records_with(from);
+                return self.may_take_records(from);
             }
+            // A confirmation must not count without the correction before it.
+            Message::Declared { .. } => return self.may_take_records(from),
             _ => return !self.is_forked(from),
         };
         if theirs.epoch == 0 || theirs.topology_fingerprint == self.topology_fingerprint() {
             self.forks.forget(from);
         }
-        // An earlier version lets the other side confirm its epoch.
+        // Protocol 10 accepts confirmation from the other side, so its flag proves nothing.
         let is_confirmed = is_confirmed && self.speaks(from, CHECKS_SINCE);
         if let Some(peer) = self.forks.peers.get_mut(&from) {
             (peer.heard, peer.is_confirmed) = (self.now.monotonic, is_confirmed);
         }
         // Gossip sends rings only to peers with an earlier epoch, so the later side would never notice the fork.
         if self.is_forked(from) || (self.epoch() < theirs.epoch && follows_recovery(theirs.epoch)) {
-            self.send_disputed_topology(outbox, from);
+            self.send_topology_even_if_yielding(outbox, from);
         }
         !self.is_forked(from)
     }
 
-    /// Whether this node sends a peer its declarations, accounts and links, and merges the peer's. Those of a fork could hide the keys of a bucket for good.
+    /// Whether gossip may bring a peer this node's declarations, accounts and links. Those of a fork could hide the keys of a bucket for good.
     ///
-    /// So records never travel ahead of their ring. A peer with an earlier epoch gets this node's ring first, and either takes it or ignores what follows.
-    pub(crate) fn shares_records_with(&self, peer: NodeId) -> bool {
-        let is_ahead = (self.membership.advertised_by(peer)).is_some_and(|theirs| theirs.epoch > self.epoch());
-        self.formed.is_some() && !is_ahead && !self.is_forked(peer) && !self.yields_to_fork()
+    /// So they must follow the ring. A peer with an earlier epoch gets that first, and either takes it or ignores what comes after it.
+    pub(crate) fn may_send_records(&self, peer: NodeId) -> bool {
+        self.may_take_records(peer) && self.advertised_epoch(peer) <= self.epoch()
+    }
+
+    /// A peer that is only a few stages ahead must be heard, because it may correct a declaration of this node.
+    fn may_take_records(&self, peer: NodeId) -> bool {
+        let theirs = self.advertised_epoch(peer);
+        let has_skipped = follows_recovery(theirs) && theirs > self.epoch() + FEW_STAGES;
+        self.formed.is_some() && !has_skipped && !self.is_forked(peer) && !self.yields_to_fork()
+    }
+
+    fn advertised_epoch(&self, peer: NodeId) -> u64 {
+        self.membership.advertised_by(peer).map_or(0, |theirs| theirs.epoch)
     }
 
     /// A forked peer does not count as reachable.
@@ -116,7 +130,7 @@ impl Cluster {
     }
 
     /// A peer that has become forked, or is no longer.
-    pub(crate) fn take_fork_news(&mut self) -> Option<NodeId> {
+    pub(crate) fn take_changed_peer(&mut self) -> Option<NodeId> {
         self.forks.changed.pop_first()
     }
 

@@ -220,15 +220,14 @@ impl Cluster {
         self.membership.set_ring(members);
     }
 
-    /// Sends this node's ring to a peer that may lack it.
+    /// Sends this node's ring to a peer that may lack it, unless this node [yields](Cluster::yields_to_fork).
     pub(crate) fn send_topology(&self, outbox: &mut Outbox, to: NodeId) {
         if !self.yields_to_fork() {
-            self.send_disputed_topology(outbox, to);
+            self.send_topology_even_if_yielding(outbox, to);
         }
     }
 
-    /// Sends the ring even while this node [yields](Cluster::yields_to_fork).
-    pub(super) fn send_disputed_topology(&self, outbox: &mut Outbox, to: NodeId) {
+    pub(super) fn send_topology_even_if_yielding(&self, outbox: &mut Outbox, to: NodeId) {
         if to == self.me || self.is_kept_out() {
             return;
         }

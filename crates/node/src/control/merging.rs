@@ -59,7 +59,7 @@ pub(crate) fn on_declare<R: Record>(control: &mut Control<'_>, peer: NodeId, req
 
 /// Sends the peer all records of a kind if it has others.
 pub(crate) fn compare_records<R: Record>(control: &mut Control<'_>, peer: NodeId, fingerprint: u64) {
-    let may_send = control.cluster.shares_records_with(peer)
+    let may_send = control.cluster.may_send_records(peer)
         && R::SINCE.is_none_or(|protocol| control.cluster.speaks(peer, protocol));
     if let Some(table) = control.catalog.compare::<R>(peer, fingerprint).filter(|_| may_send) {
         let records = table.iter().cloned().collect();

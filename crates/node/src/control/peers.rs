@@ -18,6 +18,13 @@ use crate::io::{Effect, Severity};
 /// No clock is wrong by more than a year.
 const LARGEST_CLOCK_ERROR_MILLIS: u64 = 365 * 24 * 3600 * 1000;
 
+/// The versions of a peer's tables that its gossip carries beside those of the ring and the buckets.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Fingerprints {
+    pub(crate) access: u64,
+    pub(crate) links: u64,
+}
+
 impl ControlPlane {
     pub(crate) fn on_connection_up(&mut self, control: &mut Control<'_>, hello: &Hello) {
         note_wall_clock(control.cluster, control.store, hello);
@@ -59,7 +66,7 @@ impl ControlPlane {
         control: &mut Control<'_>,
         from: NodeId,
         mut gossip: Gossip,
-        (access_fingerprint, links_fingerprint): (u64, u64),
+        fingerprints: Fingerprints,
     ) {
         if planted(Mutant::AlarmIgnored) && gossip.pace == Pace::Alarm {
             gossip.pace = Pace::Regular;
@@ -72,8 +79,8 @@ impl ControlPlane {
         });
         self.note_forked_peers(control);
         compare_rings(control, from, theirs);
-        compare_records::<AccessRecord>(control, from, access_fingerprint);
-        compare_records::<LinkRecord>(control, from, links_fingerprint);
+        compare_records::<AccessRecord>(control, from, fingerprints.access);
+        compare_records::<LinkRecord>(control, from, fingerprints.links);
         if control.cluster.topology().is_none() {
             return;
         }
@@ -89,7 +96,7 @@ impl ControlPlane {
 
     /// A fork makes a peer unreachable, although membership may notice no change.
     pub(crate) fn note_forked_peers(&mut self, control: &mut Control<'_>) {
-        while let Some(peer) = control.cluster.take_fork_news() {
+        while let Some(peer) = control.cluster.take_changed_peer() {
             let liveness = control.cluster.membership().liveness(peer);
             self.on_changed(control, peer, liveness);
         }

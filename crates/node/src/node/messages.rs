@@ -14,6 +14,7 @@ use crate::control::list_buckets::{BucketsPart, on_buckets_listed, on_list_bucke
 use crate::control::merging::{
     compare_records, merge_cluster_progress, merge_link_progress, merge_records, on_declare,
 };
+use crate::control::peers::Fingerprints;
 use crate::control::topology::{advertise, confirm_epoch, on_topology};
 use crate::data::feeds::majority::on_probe;
 use crate::data::replication::handoff::{on_hint, on_hints_wait};
@@ -168,7 +169,11 @@ impl Node {
                 if has_hints {
                     control.store.note_writes_in_flight(control.cluster);
                 }
-                plane.on_gossip(control, from, *gossip, (access_fingerprint, links_fingerprint));
+                let fingerprints = Fingerprints {
+                    access: access_fingerprint,
+                    links: links_fingerprint,
+                };
+                plane.on_gossip(control, from, *gossip, fingerprints);
                 control
                     .cluster
                     .witness_earlier_version(from, is_epoch_confirmed == Some(true));

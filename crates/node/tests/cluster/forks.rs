@@ -1,9 +1,10 @@
 //! A node has decided a recovery that the others never heard of, and both sides have gone on.
 
 use annulus_api as api;
-use annulus_coordinator::{BucketSpec, Failure, Options, Request};
+use annulus_coordinator::{Answer, BucketSpec, Failure, Options, Request};
 use annulus_ring::Topology;
 
+use crate::epochs::capacity_of_n1;
 use crate::lost_nodes::{lose, recover};
 use crate::ring_changes::{add, begin, change, join, latest, read_all, write_all};
 use crate::testbed::{MINUTE, SECOND, World, bucket, id, put, values};
@@ -295,4 +296,25 @@ fn a_conflict_ends_when_the_later_ring_gives_up_the_dead_member_too() {
     world.advance(MINUTE);
     assert_eq!(topology(&world, "n4").members(), ["n3", "n4"].map(id).into());
     assert_eq!(latest(&mut world).state, "settled");
+}
+
+/// Otherwise the node would miss the correction of a declaration, and undo a later one.
+#[test]
+fn a_node_that_is_a_few_stages_behind_still_learns_declarations() {
+    let mut world = World::formed(3);
+    join(&mut world, &["n4"]);
+    kill(&mut world, &["n4"]);
+    change(&mut world, &capacity_of_n1(2.0));
+    let spec = BucketSpec {
+        max_siblings: Some(7),
+        ..BucketSpec::default()
+    };
+    world.ask(id("n1"), Request::DeclareBucket(bucket(), spec)).unwrap();
+    world.watch.lose = vec!["Topology"];
+    start(&mut world, &["n4"]);
+    assert_eq!(topology(&world, "n4").epoch(), 1);
+    let Ok(Answer::Bucket(view)) = world.ask(id("n4"), Request::GetBucket(bucket())) else {
+        panic!("n4 does not show the bucket");
+    };
+    assert_eq!(view.config.max_siblings, 7);
 }

@@ -6,7 +6,7 @@ use annulus_api as api;
 use annulus_coordinator::{Failure, Outcome};
 use annulus_ring::{Founder, Founding, Group, NodeId, Placement, Topology};
 
-use super::plan::{describe_plan, plan_next};
+use super::plan::{describe_plan, plan_without_recovery_warning};
 use crate::cluster::Cluster;
 use crate::control::Control;
 
@@ -65,7 +65,7 @@ pub(super) fn plan_accepting_loss(
         let view = describe_plan(cluster, control.store, topology, topology.ring(), Vec::new());
         (topology.next_epoch(), view)
     } else {
-        plan_next(control, &rest)?
+        plan_without_recovery_warning(control, &rest)?
     };
     let closed = control.data.requests.groups.closed_in(cluster, control.store, &next);
     if closed.is_empty() && is_alone {

@@ -36,7 +36,7 @@ struct NextMembers {
 
 /// Plans a change. Returns its first topology, and a description of what would move.
 pub(crate) fn plan_change(control: &Control<'_>, spec: &api::RingChange) -> Result<(Topology, api::RingPlan), Failure> {
-    let (next, mut view) = plan_next(control, spec)?;
+    let (next, mut view) = plan_without_recovery_warning(control, spec)?;
     let mut absent = next.members();
     absent.retain(|member| !control.cluster.is_reachable(*member));
     if spec.recover && !absent.is_empty() {
@@ -48,7 +48,10 @@ pub(crate) fn plan_change(control: &Control<'_>, spec: &api::RingChange) -> Resu
     Ok((next, view))
 }
 
-pub(super) fn plan_next(control: &Control<'_>, spec: &api::RingChange) -> Result<(Topology, api::RingPlan), Failure> {
+pub(super) fn plan_without_recovery_warning(
+    control: &Control<'_>,
+    spec: &api::RingChange,
+) -> Result<(Topology, api::RingPlan), Failure> {
     let topology = &control.cluster.formed()?.topology;
     if let Some(asked) = spec.if_epoch.filter(|epoch| *epoch != topology.epoch()) {
         let detail = format!(
