@@ -16,14 +16,14 @@ use crate::cluster::Cluster;
 use crate::outbox::Outbox;
 use crate::wording::all_of;
 
-/// Fewer epochs than a ring skips to get past a rival.
+/// A peer that is further ahead may have skipped epochs. A skip is always longer.
 const FEW_STAGES: u64 = 50;
 const ADVICE: &str = "see \"If the ring has forked\" in docs/ring.md";
 
 #[derive(Debug, Default)]
 pub(crate) struct Forks {
     peers: BTreeMap<NodeId, ForkedPeer>,
-    /// The peers that have entered or left `peers`, and of which the rest of the node has not been told.
+    /// Peers that were added to or removed from `peers`. The rest of the node has yet to be told.
     changed: BTreeSet<NodeId>,
 }
 
@@ -36,7 +36,7 @@ struct ForkedPeer {
     heard: Instant,
 }
 
-/// This node may never have heard of the members of another ring.
+/// The members of a ring. This node could not look up the names of another ring's members by their IDs.
 type Names = BTreeSet<String>;
 
 fn names_of_members(topology: &Topology) -> Names {
@@ -106,7 +106,7 @@ impl Cluster {
         !self.is_forked(from)
     }
 
-    /// Whether gossip may bring a peer this node's declarations, accounts and links. Those of a fork could hide the keys of a bucket for good.
+    /// Whether this node may send a peer its declarations, accounts and links. Those of a fork could hide the keys of a bucket for good.
     ///
     /// So they must follow the ring. A peer with an earlier epoch gets that first, and either takes it or ignores what comes after it.
     pub(crate) fn may_send_records(&self, peer: NodeId) -> bool {

@@ -1,7 +1,7 @@
 //! Stores the [rivals](annulus_ring::Topology::skipping) that this node has heard of, until the ring has passed them.
 //!
 //! A node may have decided one of them, with a majority or alone, and be lost before it has told anybody. If that node returns with the
-//! latest epoch, all others take its ring, unless the two [conflict](crate::cluster::forks). They then lose the writes on the members that it gives up.
+//! latest epoch, all others take its ring, and lose the writes on the members that it gives up. Only a [conflict](crate::cluster::forks) stops that.
 
 use annulus_causality::{DecodeError, Reader, put_bytes, put_varint};
 use annulus_ring::Topology;

@@ -18,7 +18,7 @@ use crate::io::{Effect, Severity};
 /// No clock is wrong by more than a year.
 const LARGEST_CLOCK_ERROR_MILLIS: u64 = 365 * 24 * 3600 * 1000;
 
-/// The versions of a peer's tables that its gossip carries beside those of the ring and the buckets.
+/// The fingerprints of a peer's accounts and links, from its gossip.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fingerprints {
     pub(crate) access: u64,
@@ -263,7 +263,7 @@ fn compare_rings(control: &mut Control<'_>, from: NodeId, theirs: Advertised) {
         let name = control.cluster.name_of(from);
         let text = format!(
             "{name} has a different ring for epoch {epoch}. All members must have the same one. Unless a later epoch follows \
-                 within seconds, stop the node whose directory was restored, and start it with --restored."
+             within seconds, stop the node whose directory was restored, and start it with --restored."
         );
         control.outbox.warn_once("epoch", text);
     }
