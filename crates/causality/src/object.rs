@@ -134,6 +134,18 @@ impl Object {
         self
     }
 
+    /// The object without its versions, for a replica that has the same ones.
+    pub fn without_versions(self) -> Self {
+        let versions = Vec::new();
+        Self { versions, ..self }
+    }
+
+    /// Undoes [`Object::without_versions`]. `same` must have the [digest](Object::digest) that the object had.
+    pub fn with_versions_of(self, same: &Self) -> Self {
+        let versions = same.versions.clone();
+        Self { versions, ..self }
+    }
+
     /// The object as a replica with this clock sends it: its context includes everything that the replica has incorporated.
     ///
     /// Without the clock, another node could not distinguish a version that was deleted here from one that never arrived.

@@ -62,7 +62,7 @@ pub use link::{
 pub use packed::{ACCEPT_PACKED, pack};
 pub use patch::{BucketPatch, Patch};
 pub use quorum::{PerOwner, Quorum, Tally, Verdict};
-pub use read::{ReadRound, ReadStep, ReadVerdict};
+pub use read::{Omit, ReadRound, ReadStep, ReadVerdict};
 pub use recording::{EventKind, RecordedEvent, Recording};
 pub use region::{RegionView, Served};
 pub use report::{ClusterEvent, CopiesReport, EventsView, HistoryView, ImpairedCopy, Load, LoadSample, NodeReport};

@@ -11,8 +11,7 @@ use crate::{FurtherOwners, Mode, Participants, PerOwner, Quorum, Spread, Verdict
 /// An action that the caller of a read round must carry out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadStep {
-    /// Ask an owner, and send the digest of the coordinator's object. An owner whose object has the same digest need not send
-    /// the object.
+    /// Ask an owner, and tell it what it may [omit](ReadRound::omit).
     Ask {
         /// The owner.
         owner: NodeId,
@@ -26,6 +25,23 @@ pub enum ReadStep {
     AskHints {
         /// The fallback.
         fallback: NodeId,
+    },
+}
+
+/// What an owner leaves out of its answer if its object has the [digest](Object::digest) of the coordinator's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Omit {
+    /// It sends its whole object.
+    Nothing,
+    /// It says only that it has the same versions.
+    Object {
+        /// That of the coordinator's object.
+        digest: u64,
+    },
+    /// It sends the rest of its object, which shows what it has seen replaced or deleted.
+    Versions {
+        /// That of the coordinator's object.
+        digest: u64,
     },
 }
 
@@ -56,6 +72,8 @@ pub struct ReadRound {
     /// The digest of the coordinator's own object, which is sent to the owners. `None` if it has none.
     local_digest: Option<u64>,
     local_dots: SmallVec<[Dot; 1]>,
+    /// The coordinator's own object, if [a write follows](ReadRound::before_write).
+    local: Option<Box<Object>>,
     /// Owners that reported the same digest.
     same: PerOwner<NodeId>,
     whole: Vec<NodeId>,
@@ -131,6 +149,7 @@ impl ReadRound {
             seen,
             local_digest,
             local_dots,
+            local: None,
             same: PerOwner::new(),
             whole: Vec::new(),
             known,
@@ -149,6 +168,15 @@ impl ReadRound {
     /// Requires the answers of this many confirmed owners, even if the read is sloppy.
     pub fn needs(mut self, least: u8) -> ReadRound {
         self.least = least;
+        self
+    }
+
+    /// Makes the result cover all that the answering owners have seen. Call it before any answer, if a write is based on the read.
+    ///
+    /// An owner with the same versions may have seen a value and its delete, both of which the coordinator has missed. A write that did not
+    /// cover that value would leave it at a third owner, and reads would show it after the write.
+    pub fn before_write(mut self) -> ReadRound {
+        self.local = self.local_digest.map(|_| Box::new(self.merged.clone()));
         self
     }
 
@@ -208,21 +236,33 @@ impl ReadRound {
         &self.merged
     }
 
-    /// The digest to send with [`ReadStep::Ask`].
-    pub fn digest(&self) -> Option<u64> {
-        self.local_digest
+    /// What to send with [`ReadStep::Ask`].
+    pub fn omit(&self) -> Omit {
+        match self.local_digest {
+            None => Omit::Nothing,
+            Some(digest) if self.local.is_some() => Omit::Versions { digest },
+            Some(digest) => Omit::Object { digest },
+        }
     }
 
     /// An owner has reported that its digest equals the one it was sent.
     pub fn on_same(&mut self, from: NodeId, steps: &mut Vec<ReadStep>) {
-        if self.whole.contains(&from) {
-            // This owner was asked for its whole object, so the answer is not valid.
+        if self.whole.contains(&from) || self.local.is_some() {
+            // This owner was asked for more, so the answer is not valid.
             return self.on_failure(from, steps);
         }
         if let (Some(owner), Some(digest)) = (self.quorum.answer(from), self.local_digest) {
             self.known.push((owner, digest));
             self.same.push(owner);
             self.recheck_same(steps);
+        }
+    }
+
+    /// An owner has sent its object without the versions, because it has those of the coordinator.
+    pub fn on_same_versions(&mut self, from: NodeId, rest: Object, steps: &mut Vec<ReadStep>) {
+        match &self.local {
+            Some(local) => self.on_object(from, rest.with_versions_of(local), steps),
+            None => self.on_failure(from, steps),
         }
     }
 

@@ -177,7 +177,7 @@ value::wire_struct!(PeerRead {
     deadline,
     epoch,
     at,
-    digest,
+    omit,
     asks
 });
 value::wire_struct!(PeerForward { id, attempt, start_by, deadline, identity, request, declared since 10, is_explained since 10 });

@@ -155,6 +155,8 @@ pub enum Asks {
 pub enum Known {
     /// The object matches the digest in the request.
     Same,
+    /// The object without its versions, which match the digest in the request.
+    SameVersions(Object),
     /// The object with its full context.
     Object(Object),
     /// The object of a restarted owner that does not count in strict reads yet. See [`Asks::Object`].

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use annulus_causality::Instant;
-use annulus_coordinator::{Durability, KeyRequest};
+use annulus_coordinator::{Durability, KeyRequest, Omit};
 use annulus_ring::{Bucket, NodeId};
 use bytes::Bytes;
 
@@ -46,8 +46,8 @@ pub struct PeerRead {
     pub epoch: u64,
     /// The key.
     pub at: WireKey,
-    /// The digest of the object that the sender already has. If the receiver has the same, it answers [`Known::Same`](crate::Known::Same).
-    pub digest: Option<u64>,
+    /// What the sender already has.
+    pub omit: Omit,
     /// Whether to read an owner's object or a fallback's hints.
     pub asks: Asks,
 }

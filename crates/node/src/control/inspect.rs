@@ -16,7 +16,7 @@ mod summary;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use annulus_coordinator::{Answer, Failure};
+use annulus_coordinator::{Answer, Failure, Omit};
 use annulus_protocol::{
     Asks, Finding, HISTORY_SINCE, INSPECT_SINCE, KeyFinding, Known, Message, Outline, PeerRead, Question, Refusal,
     WireKey,
@@ -138,7 +138,7 @@ impl Overviews {
                     deadline: control.cluster.deadline_for_peer(peer, deadline),
                     epoch: control.cluster.epoch(),
                     at,
-                    digest: None,
+                    omit: Omit::Nothing,
                     asks: Asks::Object { r: 1 },
                 }),
                 question => Message::Inspect { request: id, question },
@@ -190,7 +190,7 @@ impl Overviews {
         };
         let copy = match result {
             Ok(Known::Object(object) | Known::Unconfirmed(object)) => Ok(Outline::of(&object)),
-            Ok(Known::Same) => return self.add_finding(control, task, from, None),
+            Ok(Known::Same | Known::SameVersions(_)) => return self.add_finding(control, task, from, None),
             Err(refusal) => Err(refusal),
         };
         self.add_finding(control, task, from, Some(Finding::Key(Box::new(without_hints(copy)))));

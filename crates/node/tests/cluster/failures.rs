@@ -346,6 +346,49 @@ fn a_delete_removes_a_value_that_its_coordinator_has_missed() {
     assert_eq!(values(&found), [""; 0]);
 }
 
+/// The coordinator has missed a value and its delete, and the third owner only the delete. So the coordinator and the owner that it asks
+/// have the same versions.
+#[test]
+fn a_write_covers_a_value_that_only_one_owner_knows_as_deleted() {
+    let cases = [
+        (&[][..], write(None, None, None), &[][..]),
+        (&["sibling"], write(None, None, None), &[]),
+        (&[], write(Some("new"), None, Some(Condition::Absent)), &["new"]),
+    ];
+    for (siblings, operation, expected) in cases {
+        let mut world = World::formed(3);
+        let (owners, _) = world.preference("k");
+        let [coordinator, informed, stale] = owners[..] else {
+            unreachable!()
+        };
+        let nothing = world.get(informed, "k", strict()).unwrap().token;
+        for sibling in siblings {
+            world.put(coordinator, "k", sibling, None, strict()).unwrap();
+        }
+        for node in [coordinator, stale] {
+            world.watch.deaf.extend([(node, "ClockHashes"), (node, "CaughtUp")]);
+        }
+        world.cut(coordinator, informed);
+        world.cut(coordinator, stale);
+        world.advance(2 * SECOND);
+        let old = world.put(informed, "k", "old", Some(&nothing), strict()).unwrap();
+        world.watch.deaf.push((stale, "Write"));
+        let alone = Options {
+            w: Some(Level::Count(1)),
+            ..strict()
+        };
+        let delete = write(None, Some(&old.token), None);
+        world.ask(informed, on_key("b", "k", delete, alone)).unwrap();
+
+        world.heal();
+        world.advance(2 * SECOND);
+        world.watch.deaf.push((stale, "Read"));
+        world.ask(coordinator, on_key("b", "k", operation, strict())).unwrap();
+        world.watch.deaf.push((informed, "Read"));
+        assert_eq!(values(&world.get(stale, "k", strict()).unwrap()), expected);
+    }
+}
+
 /// One owner is on this side. It has the value, so the delete removes it. What only the other side knows stays.
 #[test]
 fn a_split_network_accepts_deletes_on_both_sides() {

@@ -1,6 +1,7 @@
 //! Encodings of reads and writes on replicas.
 
 use annulus_causality::{DecodeError, Reader};
+use annulus_coordinator::Omit;
 
 use super::value::{Wire, wire_enum, wire_struct};
 use crate::BACKUPS_SINCE;
@@ -56,6 +57,32 @@ wire_enum!(Refusal {
     10 => Trimmed,
 });
 
+/// An earlier version cannot omit only the versions, so it is asked for its whole object.
+const OMITS_VERSIONS_SINCE: u16 = 11;
+
+impl Wire for Omit {
+    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
+        let (tag, digest) = match self {
+            Omit::Object { digest } => (1, digest),
+            Omit::Versions { digest } if protocol >= OMITS_VERSIONS_SINCE => (2, digest),
+            Omit::Nothing | Omit::Versions { .. } => return out.push(0),
+        };
+        out.push(tag);
+        digest.put(out, protocol);
+    }
+
+    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Omit, DecodeError> {
+        match reader.u8(what)? {
+            0 => Ok(Omit::Nothing),
+            1 => u64::read(reader, what, protocol).map(|digest| Omit::Object { digest }),
+            2 if protocol >= OMITS_VERSIONS_SINCE => {
+                u64::read(reader, what, protocol).map(|digest| Omit::Versions { digest })
+            }
+            _ => Err(reader.malformed(what)),
+        }
+    }
+}
+
 wire_enum!(Asks {
     0 => Object { r },
     1 => Hints,
@@ -66,4 +93,5 @@ wire_enum!(Known {
     0 => Same,
     1 => Object(object),
     2 => Unconfirmed(object),
+    3 => SameVersions(object),
 });

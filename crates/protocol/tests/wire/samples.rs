@@ -5,7 +5,7 @@ use std::time::Duration;
 use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Instant, Object, Timestamp, Version};
 use annulus_consensus::Ballot;
 use annulus_coordinator::{
-    Answer, BucketConfig, Condition, Durability, Found, KeyEvent, KeyRequest, KeyState, Level, Mode, NewValue,
+    Answer, BucketConfig, Condition, Durability, Found, KeyEvent, KeyRequest, KeyState, Level, Mode, NewValue, Omit,
     Operation, Options, Seen, Spread,
 };
 use annulus_membership::{
@@ -293,7 +293,9 @@ pub(crate) fn messages() -> Vec<Message> {
             deadline: DEADLINE,
             epoch: 9,
             at: at(),
-            digest: Some(object().digest()),
+            omit: Omit::Object {
+                digest: object().digest(),
+            },
             asks: Asks::Object { r: 2 },
         }),
         Message::ReadDone {

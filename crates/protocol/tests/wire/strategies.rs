@@ -7,8 +7,8 @@ use annulus_causality::{
 };
 use annulus_consensus::Ballot;
 use annulus_coordinator::{
-    Answer, BucketConfig, Condition, Durability, Failure, Found, KeyRequest, Level, Mode, NewValue, Operation, Options,
-    Outcome, Reply, Seen, Spread, Written,
+    Answer, BucketConfig, Condition, Durability, Failure, Found, KeyRequest, Level, Mode, NewValue, Omit, Operation,
+    Options, Outcome, Reply, Seen, Spread, Written,
 };
 use annulus_membership::Witnessed;
 use annulus_protocol::{
@@ -505,7 +505,11 @@ fn peer_write() -> impl Strategy<Value = PeerWrite> {
 }
 
 fn data() -> impl Strategy<Value = Message> {
-    let known = prop_oneof![Just(Known::Same), object().prop_map(Known::Object)];
+    let known = prop_oneof![
+        Just(Known::Same),
+        object().prop_map(Known::SameVersions),
+        object().prop_map(Known::Object)
+    ];
     prop_oneof![
         peer_write().prop_map(Message::Write),
         (vec(node(), 0..4), peer_write()).prop_map(|(on, write)| Message::Relay(PeerRelay { on, write })),
@@ -521,13 +525,13 @@ fn data() -> impl Strategy<Value = Message> {
         (bucket(), option::of(rank())).prop_map(|(bucket, rank)| Message::Release { bucket, rank }),
         (bucket(), rank()).prop_map(|(bucket, rank)| Message::StillHeld { bucket, rank }),
         (number(), result(Just(()))).prop_map(|(request, result)| Message::WriteDone { request, result }),
-        (number(), instant(), number(), wire_key(), option::of(number()), asks()).prop_map(
-            |(request, deadline, epoch, at, digest, asks)| Message::Read(PeerRead {
+        (number(), instant(), number(), wire_key(), omit(), asks()).prop_map(
+            |(request, deadline, epoch, at, omit, asks)| Message::Read(PeerRead {
                 request,
                 deadline,
                 epoch,
                 at,
-                digest,
+                omit,
                 asks
             })
         ),
@@ -663,6 +667,14 @@ fn requests() -> impl Strategy<Value = Message> {
         ),
     ]
     .boxed()
+}
+
+fn omit() -> impl Strategy<Value = Omit> {
+    prop_oneof![
+        Just(Omit::Nothing),
+        number().prop_map(|digest| Omit::Object { digest }),
+        number().prop_map(|digest| Omit::Versions { digest }),
+    ]
 }
 
 fn asks() -> impl Strategy<Value = Asks> {

@@ -1,7 +1,7 @@
 //! Answers the reads that a peer coordinates, as an owner or as a fallback.
 
 use annulus_causality::Object;
-use annulus_coordinator::Counted;
+use annulus_coordinator::{Counted, Omit};
 use annulus_protocol::{Asks, Known, Message, PeerRead, Refusal};
 use annulus_ring::{Address, NodeId};
 
@@ -45,12 +45,13 @@ fn known_to_peer(cx: &mut Context<'_>, request: &PeerRead) -> Result<Known, Refu
     }
     let object = own_copy(cluster, cx.store, cx.outbox, &address)?;
     if !cx.store.has_caught_up_with(cluster, address.partition, r, counted) {
-        Ok(Known::Unconfirmed(object))
-    } else if request.digest == Some(object.digest()) {
-        Ok(Known::Same)
-    } else {
-        Ok(Known::Object(object))
+        return Ok(Known::Unconfirmed(object));
     }
+    Ok(match request.omit {
+        Omit::Object { digest } if digest == object.digest() => Known::Same,
+        Omit::Versions { digest } if digest == object.digest() => Known::SameVersions(object.without_versions()),
+        _ => Known::Object(object),
+    })
 }
 
 /// How many owners the read needs, and which of them count. `None` if it asks for hints.
@@ -64,7 +65,7 @@ fn quorum_of(request: &PeerRead) -> Option<(u8, Counted)> {
 
 /// Whether this node can answer [`Known::Same`] without reading its record. Never for a read of all copies, which is meant to find damage.
 pub(crate) fn is_surely_same(cluster: &Cluster, store: &Store, address: &Address, request: &PeerRead) -> bool {
-    let (Some(digest), Some((r, counted))) = (request.digest, quorum_of(request)) else {
+    let (Omit::Object { digest }, Some((r, counted))) = (request.omit, quorum_of(request)) else {
         return false;
     };
     usize::from(r) < cluster.owner_count(address.partition)

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use annulus_causality::{CausalContext, ConflictPolicy, Instant, Lineage, Object, Version};
 use annulus_coordinator::{
-    Answer, Condition, Counted, Durability, Failure, Found, Mode, NewValue, Outcome, ReadRound, ReadStep, ReadVerdict,
-    Reply, Spread,
+    Answer, Condition, Counted, Durability, Failure, Found, Mode, NewValue, Omit, Outcome, ReadRound, ReadStep,
+    ReadVerdict, Reply, Spread,
 };
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Asks, Delta, DeltaKind, Known, Message, PeerRead, PeerRelay, PeerWrite, Refusal};
@@ -258,6 +258,9 @@ impl Requests {
             &mut steps,
         )
         .needs(options.least);
+        if !matches!(then, Then::Reply) {
+            round = round.before_write();
+        }
         if let Some(object) = unconfirmed {
             round.on_unconfirmed(cluster.me(), object, &mut steps);
         }
@@ -297,6 +300,7 @@ impl Requests {
         let (round, mut steps) = (&mut task.work.round, Vec::new());
         match result {
             Ok(Known::Same) => round.on_same(from, &mut steps),
+            Ok(Known::SameVersions(rest)) => round.on_same_versions(from, rest, &mut steps),
             Ok(Known::Object(object)) if round.awaits_hints(from) => round.on_hints(from, object, &mut steps),
             Ok(Known::Object(object)) => round.on_object(from, object, &mut steps),
             Ok(Known::Unconfirmed(object)) => round.on_unconfirmed(from, object, &mut steps),
@@ -488,10 +492,10 @@ fn send_read_steps(cx: &mut Context<'_>, task: &Task<ReadWork>, steps: Vec<ReadS
     let cluster = cx.cluster;
     let work = &task.work;
     for step in steps {
-        let (to, digest) = match step {
-            ReadStep::Ask { owner } => (owner, work.round.digest()),
-            ReadStep::AskWhole { owner } => (owner, None),
-            ReadStep::AskHints { fallback } => (fallback, None),
+        let (to, omit) = match step {
+            ReadStep::Ask { owner } => (owner, work.round.omit()),
+            ReadStep::AskWhole { owner } => (owner, Omit::Nothing),
+            ReadStep::AskHints { fallback } => (fallback, Omit::Nothing),
         };
         let r = required_near(cluster, to, work.address.partition, &work.options);
         let asks = match work.options.reads {
@@ -504,7 +508,7 @@ fn send_read_steps(cx: &mut Context<'_>, task: &Task<ReadWork>, steps: Vec<ReadS
             deadline: cluster.deadline_for_peer(to, task.deadline),
             epoch: cluster.epoch(),
             at: cx.store.wire(cluster, &work.address),
-            digest,
+            omit,
             asks,
         });
         cx.outbox.send(to, message);

@@ -94,7 +94,7 @@ pub(super) const WRITE_HINT: &str = "WriteHint";
 
 fn of_known(result: &Result<Known, Refusal>) -> &'static str {
     match result {
-        Ok(Known::Same) => "has the same copy",
+        Ok(Known::Same | Known::SameVersions(_)) => "has the same copy",
         Ok(Known::Object(_)) => "sent its copy",
         Ok(Known::Unconfirmed(_)) => "sent its copy (unconfirmed since its restart)",
         Err(refusal) => refused(*refusal),

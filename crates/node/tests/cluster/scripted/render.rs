@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use annulus_causality::{CausalContext, Change, ConflictPolicy, Object, Reader, Version};
 use annulus_coordinator::{
-    Answer, BucketConfig, BucketSpec, Condition, Durability, Failure, KeyRequest, ListRequest, Mode, Operation,
+    Answer, BucketConfig, BucketSpec, Condition, Durability, Failure, KeyRequest, ListRequest, Mode, Omit, Operation,
     Options, Outcome, Reply, Request, Session,
 };
 use annulus_membership::{Formation, Gossip};
@@ -102,13 +102,14 @@ impl Names {
             Message::Relayed { write, .. } => self.write(write.durability, None, &write.delta),
             Message::Echo { .. } | Message::Echoed { .. } | Message::ClocksWanted(_) => String::new(),
             Message::WriteDone { result, .. } => result.as_ref().err().map_or_else(String::new, refused),
-            Message::Read(PeerRead { at, digest, asks, .. }) => match (asks, digest) {
+            Message::Read(PeerRead { at, omit, asks, .. }) => match (asks, omit) {
                 (Asks::Hints, _) => format!("{}, hints only", wire_key(at)),
-                (_, Some(_)) => format!("{}, with digest", wire_key(at)),
-                (_, None) => wire_key(at),
+                (_, Omit::Nothing) => wire_key(at),
+                _ => format!("{}, with digest", wire_key(at)),
             },
             Message::ReadDone { result, .. } => match result {
                 Ok(Known::Same) => "the same".to_owned(),
+                Ok(Known::SameVersions(_)) => "the same, with its context".to_owned(),
                 Ok(Known::Object(object)) => self.object(object),
                 Ok(Known::Unconfirmed(object)) => format!("{}, unconfirmed", self.object(object)),
                 Err(refusal) => refused(refusal),
