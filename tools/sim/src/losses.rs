@@ -60,7 +60,7 @@ pub(crate) struct Losses {
     forwarded: BTreeMap<u64, Dot>,
     /// The partitions whose damage a node has not noticed yet, with the dots that they had when they were damaged.
     unnoticed: BTreeMap<NodeId, Dots>,
-    /// The partitions in which a node has noticed damage.
+    /// The partitions in which a node has noticed damage, until they have recovered.
     noticed: BTreeMap<NodeId, BTreeSet<PartitionId>>,
     /// Dots that at some time only disks with damage in their partition held.
     without_context: Dots,
@@ -105,15 +105,17 @@ impl Losses {
     ) {
         let before = Held::on(disk.copy(), layout, Damage::Ignored);
         change(disk);
-        self.unnoticed.remove(&disk.owner());
+        let damaged_earlier = self.unnoticed.remove(&disk.owner()).unwrap_or_default();
         let mut left = self.held_by(others, disk.owner(), (layout, topology));
         if let Some(topology) = topology.filter(|_| check == LastCheck::Begun) {
-            let is_kept = |part: &PartitionId| {
+            let others_count = |part: &PartitionId| {
                 let partition = layout.whole_in(topology.ring().partitions(), *part);
-                topology.gives_back() || !topology.may_keep_last_copies(disk.owner(), partition)
+                damaged_earlier.contains_key(part)
+                    || topology.gives_back()
+                    || !topology.may_keep_last_copies(disk.owner(), partition)
             };
             left.iter_mut()
-                .for_each(|held| held.owned.retain(|part, _| is_kept(part)));
+                .for_each(|held| held.owned.retain(|part, _| others_count(part)));
         }
         left.push(Held::on(disk.copy(), layout, Damage::Excluded));
         self.count += 1;
@@ -129,8 +131,11 @@ impl Losses {
         self.unnoticed.insert(disk.owner(), damaged);
     }
 
-    /// Takes the damaged partitions that a node has begun to recover.
+    /// Takes the damaged partitions that a node has begun to recover, and forgets those that have recovered.
     pub(crate) fn take_noticed(&mut self, node: NodeId, is_recovering: impl Fn(PartitionId) -> bool) -> Dots {
+        if let Some(noticed) = self.noticed.get_mut(&node) {
+            noticed.retain(|part| is_recovering(*part));
+        }
         let Some(unnoticed) = self.unnoticed.get_mut(&node) else {
             return Dots::new();
         };
