@@ -8,7 +8,7 @@ use annulus_ring::{NodeId, Topology};
 
 #[derive(Debug, Default)]
 pub(crate) struct Epochs {
-    /// The fingerprint of each topology that was sent, by epoch.
+    /// The epoch of each topology that was sent, by its fingerprint.
     seen: BTreeMap<u64, u64>,
     /// Epochs that may be decided a second time, because their only voter has forgotten them.
     forgotten: Vec<RangeInclusive<u64>>,
@@ -22,13 +22,15 @@ impl Epochs {
     pub(crate) fn topology(&mut self, bytes: &[u8]) -> Result<(), String> {
         // A topology is sent many times, and decoding it is slow.
         let hash = xxhash_rust::xxh3::xxh3_64(bytes);
-        if self.seen.values().any(|fingerprint| *fingerprint == hash) {
+        if self.seen.contains_key(&hash) {
             return Ok(());
         }
         let topology = Topology::decode(bytes).map_err(|error| format!("an invalid topology was sent: {error}"))?;
-        let (epoch, fingerprint) = (topology.epoch(), topology.fingerprint());
-        let is_forgotten = self.forgotten.iter().any(|epochs| epochs.contains(&epoch));
-        if *self.seen.entry(epoch).or_insert(fingerprint) == fingerprint || is_forgotten {
+        let epoch = topology.epoch();
+        self.seen.insert(topology.fingerprint(), epoch);
+        let decided = self.seen.values().filter(|seen| **seen == epoch).count();
+        let forgotten = self.forgotten.iter().filter(|epochs| epochs.contains(&epoch)).count();
+        if decided <= 1 + forgotten {
             Ok(())
         } else {
             Err(format!("two different topologies have epoch {epoch}"))
