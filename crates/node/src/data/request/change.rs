@@ -3,6 +3,7 @@
 //! The effect of an operation depends on what its coordinator knows. If two coordinators began the same increment, it would count
 //! twice. So the coordinator gives the dot, and there is no failover once a coordinator may have begun (`forward.rs`).
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -107,12 +108,10 @@ impl Requests {
             self.start_read(cx, requester, read);
             return Ok(());
         }
-        let mut known = known.join(change.found.unwrap_or_default());
+        let known = known.join(change.found.unwrap_or_default());
+        let mut changed = Cow::Borrowed(&known);
         if let Change::Replace(replacement) = &change.change {
-            let live = cx
-                .catalog
-                .without_expired(cluster, &address.bucket, &known)
-                .into_owned();
+            let live = cx.catalog.without_expired(cluster, &address.bucket, &known);
             let etag = etag_of(&live.shown(cluster.wall_millis(), options.policy));
             // The entity tag is the same if an element was added again, or if a counter is back at its sum.
             let has_unseen = |seen: &CausalContext| live.dots().any(|dot| !seen.contains(dot));
@@ -120,11 +119,11 @@ impl Requests {
                 return Err(Failure::ConditionFailed { etag, region: None });
             }
             if !is_reset {
-                known = live;
+                changed = live;
             }
         }
         cx.store
-            .observe(cluster, known.versions().iter().map(|(_, version)| version));
+            .observe(cluster, changed.versions().iter().map(|(_, version)| version));
         let (modified, expires) = stamp_write(cluster, cx.store, options.expiry);
         let lifetime = match expires {
             None => Lifetime::OfTheCounter,
@@ -149,9 +148,10 @@ impl Requests {
                 self.last_totals.of(&address),
             )
         };
-        let contribution = known
+        let contribution = changed
             .change(&change.change, coordinator, lifetime, change.context.as_ref())
             .map_err(limit_reached)?;
+        let sends_all = must_send_all(&change.change, change.context.as_ref(), &known);
         // Allocate dots only after all checks. If one were not used, it would leave a gap in every clock.
         let (mut object, dots) = under_new_dots(cluster, cx.store, &address, contribution);
         let increments = matches!(change.change, Change::Increment(_));
@@ -162,10 +162,9 @@ impl Requests {
         seen.union(&change.context.unwrap_or_default());
         let token = cluster.seal(&address, &seen, object.dots());
         let mut count = None;
-        if is_reset {
-            // An owner that is behind must also drop the earlier states of the totals that the reset replaces.
+        if sends_all {
             object = known.join(object);
-            count = Some(object.count(modified.millis));
+            count = is_reset.then(|| object.count(modified.millis));
         } else if increments && is_owner {
             // A fallback knows only its hints.
             count = Some(known.join(object.clone()).count(modified.millis));
@@ -187,6 +186,19 @@ impl Requests {
             merged: None,
         };
         self.start_write_round(cx, requester, plan, write, &options)
+    }
+}
+
+/// Whether the delta must have the whole key, and not only what the operation changes.
+///
+/// An owner that is behind may have versions that the coordinator knows as replaced: the earlier state of a total, or an element whose removal
+/// has reached only the coordinator. The operation must remove these too, and the coordinator no longer knows their dots.
+fn must_send_all(change: &Change, token: Option<&CausalContext>, known: &Object) -> bool {
+    match change {
+        Change::Reset(..) | Change::Replace(_) => true,
+        // If nothing was written since the client's read, the coordinator still has all versions that the client has seen.
+        Change::Remove(_) | Change::Unset(_) => token.is_some_and(|seen| !known.context().is_subset(seen)),
+        Change::Increment(_) | Change::Add(_) | Change::Set { .. } => false,
     }
 }
 
