@@ -35,12 +35,12 @@ pub enum Omit {
     Nothing,
     /// It says only that it has the same versions.
     Object {
-        /// That of the coordinator's object.
+        /// The digest of the coordinator's object.
         digest: u64,
     },
     /// It sends the rest of its object, which shows what it has seen replaced or deleted.
     Versions {
-        /// That of the coordinator's object.
+        /// The digest of the coordinator's object.
         digest: u64,
     },
 }

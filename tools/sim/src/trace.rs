@@ -124,6 +124,10 @@ fn shown(message: &Message) -> String {
             request,
             result: Ok(annulus_protocol::Known::Object(object)),
         } => format!("ReadDone #{request} {}", object_shown(object)),
+        Message::ReadDone {
+            request,
+            result: Ok(annulus_protocol::Known::SameVersions(rest)),
+        } => format!("ReadDone #{request} the same versions, context {:?}", rest.context()),
         other => {
             let mut text = format!("{other:?}");
             if text.len() > 300 {

@@ -10,7 +10,7 @@ use annulus_ring::{NodeId, Topology};
 pub(crate) struct Epochs {
     /// The epoch of each topology that was sent, by its fingerprint.
     seen: BTreeMap<u64, u64>,
-    /// Epochs that may be decided a second time, because their only voter has forgotten them.
+    /// Each time that the only voter has forgotten epochs, they may be decided once more.
     forgotten: Vec<RangeInclusive<u64>>,
     /// Requests that must be refused: the sender, the receiver and the number.
     outdated: BTreeSet<(usize, usize, u64)>,
@@ -18,7 +18,7 @@ pub(crate) struct Epochs {
 
 impl Epochs {
     /// # Errors
-    /// If the topology is invalid, or differs from an earlier one of the same epoch.
+    /// If the topology is invalid, or its epoch was decided again without being forgotten.
     pub(crate) fn topology(&mut self, bytes: &[u8]) -> Result<(), String> {
         // A topology is sent many times, and decoding it is slow.
         let hash = xxhash_rust::xxh3::xxh3_64(bytes);

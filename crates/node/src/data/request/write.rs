@@ -92,7 +92,7 @@ pub(crate) struct NewWrite {
     pub(crate) context: Option<CausalContext>,
     /// `None` if the client reached this node directly.
     pub(crate) forwarded: Option<Box<ForwardedWrite>>,
-    /// The result of the read that checked the condition. `None` without a condition.
+    /// The result of the read that preceded the write, if there was one.
     pub(crate) found: Option<Object>,
     /// See [`Written::unconfirmed`].
     pub(crate) unconfirmed: u8,
