@@ -172,6 +172,11 @@ impl Contribution {
         contribution
     }
 
+    /// Whether all versions of the key stay.
+    pub fn replaces_nothing(&self) -> bool {
+        self.context.is_empty()
+    }
+
     /// The delta, to be stored here and sent to the other owners. It takes a new dot of the coordinator for each version, or one if there is none.
     pub fn under(self, mut next_dot: impl FnMut() -> Dot) -> Object {
         let Contribution {

@@ -145,37 +145,33 @@ fn stored(world: &World, node: NodeId) -> usize {
     world.node(node).replica().read(&address("k")).unwrap().versions().len()
 }
 
-/// Another client's removal has reached only the coordinator, which then stops.
+/// The first removal has reached only the coordinator, which stops after the second.
 #[test]
-fn a_removal_holds_although_its_coordinator_had_nothing_left_to_remove() {
-    let cases = [
-        (ConflictPolicy::Set, [add("a"), add("b")], remove("a"), r#"["b"]"#),
-        (
-            ConflictPolicy::Map,
-            [set("a", "1"), set("b", "2")],
-            Change::Unset(field("a")),
-            r#"{"b":"2"}"#,
-        ),
-    ];
-    for (conflicts, additions, removal, expected) in cases {
-        let mut world = typed(3, conflicts);
-        let owners = nodes(&mut world);
-        for addition in additions {
-            change(&mut world, owners[0], addition).unwrap();
-        }
-        let token = world.get(owners[0], "k", from_all()).unwrap().token;
-        let deaf_to = |kind| [(owners[1], kind), (owners[2], kind)];
-        world.watch.deaf = [deaf_to("CaughtUp"), deaf_to("Write")].concat();
-        let alone = Options {
-            w: Some(Level::Count(1)),
-            ..Options::default()
-        };
-        world.ask(owners[0], post("k", removal.clone(), None, alone)).unwrap();
+fn a_repeated_removal_holds_although_it_finds_nothing() {
+    let set_case = (ConflictPolicy::Set, [add("a"), add("b")], remove("a"), r#"["b"]"#);
+    let fields = [set("a", "1"), set("b", "2")];
+    let map_case = (ConflictPolicy::Map, fields, Change::Unset(field("a")), r#"{"b":"2"}"#);
+    for (conflicts, additions, removal, expected) in [set_case, map_case] {
+        for has_token in [true, false] {
+            let mut world = typed(3, conflicts);
+            let owners = nodes(&mut world);
+            for addition in additions.clone() {
+                change(&mut world, owners[0], addition).unwrap();
+            }
+            let token = world.get(owners[0], "k", from_all()).unwrap().token;
+            let deaf_to = |kind| [(owners[1], kind), (owners[2], kind)];
+            world.watch.deaf = [deaf_to("CaughtUp"), deaf_to("Write")].concat();
+            let alone = Options {
+                w: Some(Level::Count(1)),
+                ..Options::default()
+            };
+            world.ask(owners[0], post("k", removal.clone(), None, alone)).unwrap();
 
-        world.watch.deaf = deaf_to("CaughtUp").to_vec();
-        change_with(&mut world, owners[0], removal, Some(&token)).unwrap();
-        world.kill(owners[0]);
-        assert_eq!(shown(&mut world, owners[1]).as_deref(), Some(expected));
+            world.watch.deaf = deaf_to("CaughtUp").to_vec();
+            change_with(&mut world, owners[0], removal.clone(), has_token.then_some(&token)).unwrap();
+            world.kill(owners[0]);
+            assert_eq!(shown(&mut world, owners[1]).as_deref(), Some(expected));
+        }
     }
 }
 

@@ -151,7 +151,7 @@ impl Requests {
         let contribution = changed
             .change(&change.change, coordinator, lifetime, change.context.as_ref())
             .map_err(limit_reached)?;
-        let sends_all = must_send_all(&change.change, change.context.as_ref(), &known);
+        let sends_all = must_send_all(&change.change, &contribution);
         // Allocate dots only after all checks. If one were not used, it would leave a gap in every clock.
         let (mut object, dots) = under_new_dots(cluster, cx.store, &address, contribution);
         let increments = matches!(change.change, Change::Increment(_));
@@ -193,11 +193,10 @@ impl Requests {
 ///
 /// An owner that is behind may have versions that the coordinator knows as replaced: the earlier state of a total, or an element whose removal
 /// has reached only the coordinator. The operation must remove these too, and the coordinator no longer knows their dots.
-fn must_send_all(change: &Change, token: Option<&CausalContext>, known: &Object) -> bool {
+fn must_send_all(change: &Change, contribution: &Contribution) -> bool {
     match change {
         Change::Reset(..) | Change::Replace(_) => true,
-        // If nothing was written since the client's read, the coordinator still has all versions that the client has seen.
-        Change::Remove(_) | Change::Unset(_) => token.is_some_and(|seen| !known.context().is_subset(seen)),
+        Change::Remove(_) | Change::Unset(_) => contribution.replaces_nothing(),
         Change::Increment(_) | Change::Add(_) | Change::Set { .. } => false,
     }
 }
