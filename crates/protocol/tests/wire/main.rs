@@ -14,5 +14,6 @@ mod links;
 mod members;
 mod messages;
 mod packed;
+mod reads;
 mod samples;
 mod strategies;

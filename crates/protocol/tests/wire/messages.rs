@@ -1,8 +1,8 @@
 //! Tests of encoding and decoding messages.
 
 use allocation_counter::measure;
-use annulus_coordinator::{Answer, Failure, Omit};
-use annulus_protocol::{Message, MessageError, PROTOCOL_MAX, PeerRead};
+use annulus_coordinator::{Answer, Failure};
+use annulus_protocol::{Message, MessageError, PROTOCOL_MAX};
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -42,23 +42,6 @@ proptest! {
         prop_assert_eq!(&out[..4], &before);
         prop_assert_eq!(&out[4..], &encoded(&message));
     }
-}
-
-#[test]
-fn protocol_10_is_asked_for_its_whole_object_before_a_write() {
-    let read = samples::messages().into_iter().find_map(|message| match message {
-        Message::Read(read) => Some(read),
-        _ => None,
-    });
-    let with = |omit| {
-        Message::Read(PeerRead {
-            omit,
-            ..read.clone().unwrap()
-        })
-    };
-    let mut out = Vec::new();
-    with(Omit::Versions { digest: 7 }).encode(&mut out, 10);
-    assert_eq!(Message::decode(out.into(), 10), Ok(with(Omit::Nothing)));
 }
 
 #[test]

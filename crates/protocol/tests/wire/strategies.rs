@@ -7,14 +7,14 @@ use annulus_causality::{
 };
 use annulus_consensus::Ballot;
 use annulus_coordinator::{
-    Answer, BucketConfig, Condition, Durability, Failure, Found, KeyRequest, Level, Mode, NewValue, Omit, Operation,
-    Options, Outcome, Reply, Seen, Spread, Written,
+    Answer, BucketConfig, Condition, Durability, Failure, Found, KeyRequest, Level, Mode, NewValue, Operation, Options,
+    Outcome, Reply, Seen, Spread, Written,
 };
 use annulus_membership::Witnessed;
 use annulus_protocol::{
-    Asks, BallotStep, BucketRecord, Caught, CaughtObject, CaughtPart, ClockRange, ClosingStep, Delta, DeltaKind,
-    HintOffer, Known, Message, PartitionClock, PartitionDots, PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite,
-    Refusal, RequestId, StreamWant, Want, WireKey, WriteIdentity,
+    BallotStep, BucketRecord, Caught, CaughtObject, CaughtPart, ClockRange, ClosingStep, Delta, DeltaKind, HintOffer,
+    Message, PartitionClock, PartitionDots, PeerForward, PeerList, PeerRelay, PeerWrite, Refusal, RequestId,
+    StreamWant, Want, WireKey, WriteIdentity,
 };
 use annulus_ring::{Bucket, Key, MAX_PARTITIONS, NodeId, PartitionId, Placement};
 use bytes::Bytes;
@@ -98,11 +98,11 @@ pub(crate) fn version() -> impl Strategy<Value = Version> {
     )
 }
 
-fn object() -> impl Strategy<Value = Object> {
+pub(crate) fn object() -> impl Strategy<Value = Object> {
     (vec((dot(), version()), 0..4), context()).prop_map(|(versions, context)| Object::new(versions, context))
 }
 
-fn wire_key() -> impl Strategy<Value = WireKey> {
+pub(crate) fn wire_key() -> impl Strategy<Value = WireKey> {
     (placement(), any::<u8>(), bucket(), key()).prop_map(|(placement, divisions, bucket, key)| WireKey {
         placement,
         divisions,
@@ -505,11 +505,6 @@ fn peer_write() -> impl Strategy<Value = PeerWrite> {
 }
 
 fn data() -> impl Strategy<Value = Message> {
-    let known = prop_oneof![
-        Just(Known::Same),
-        object().prop_map(Known::SameVersions),
-        object().prop_map(Known::Object)
-    ];
     prop_oneof![
         peer_write().prop_map(Message::Write),
         (vec(node(), 0..4), peer_write()).prop_map(|(on, write)| Message::Relay(PeerRelay { on, write })),
@@ -525,17 +520,7 @@ fn data() -> impl Strategy<Value = Message> {
         (bucket(), option::of(rank())).prop_map(|(bucket, rank)| Message::Release { bucket, rank }),
         (bucket(), rank()).prop_map(|(bucket, rank)| Message::StillHeld { bucket, rank }),
         (number(), result(Just(()))).prop_map(|(request, result)| Message::WriteDone { request, result }),
-        (number(), instant(), number(), wire_key(), omit(), asks()).prop_map(
-            |(request, deadline, epoch, at, omit, asks)| Message::Read(PeerRead {
-                request,
-                deadline,
-                epoch,
-                at,
-                omit,
-                asks
-            })
-        ),
-        (number(), result(known)).prop_map(|(request, result)| Message::ReadDone { request, result }),
+        crate::reads::message(),
         vec(hint_offer(), 0..3).prop_map(|offers| Message::HintsWait { offers }),
         vec(number(), 0..5).prop_map(|sequences| Message::HintsWanted { sequences }),
         (number(), delta()).prop_map(|(sequence, delta)| Message::Hint {
@@ -667,23 +652,6 @@ fn requests() -> impl Strategy<Value = Message> {
         ),
     ]
     .boxed()
-}
-
-fn omit() -> impl Strategy<Value = Omit> {
-    prop_oneof![
-        Just(Omit::Nothing),
-        number().prop_map(|digest| Omit::Object { digest }),
-        number().prop_map(|digest| Omit::Versions { digest }),
-    ]
-}
-
-fn asks() -> impl Strategy<Value = Asks> {
-    let r = || 1..=16_u8;
-    prop_oneof![
-        r().prop_map(|r| Asks::Object { r }),
-        r().prop_map(|r| Asks::ObjectInRegion { r }),
-        Just(Asks::Hints)
-    ]
 }
 
 fn closing_step() -> impl Strategy<Value = ClosingStep> {
