@@ -2,7 +2,6 @@
 
 mod backup;
 mod quiet;
-mod ring;
 mod strong;
 mod verdict;
 
@@ -158,7 +157,10 @@ impl Run<'_> {
             run.world
                 .all_nodes(|usage| usage.serves || (may_wait && usage.ring_change.is_some()))
         })?;
-        self.end_ring_changes()?;
+        self.wait_until(CONVERGES_WITHIN, "ring changes end", |run| {
+            run.world
+                .all_nodes(|usage| usage.ring_change.is_none() && !usage.has_leftovers)
+        })?;
         self.settle_groups()?;
         self.check_liveness()?;
         self.converge()?;

@@ -45,9 +45,15 @@ pub(super) fn of_node(plan: &Plan, index: usize, partitions: Partitions) -> Sett
     } else {
         0
     };
-    settings.discard_pause = Duration::from_millis(200);
+    settings.discard_pause = discard_pause(plan);
     if let Some(strong) = &plan.strong {
         settings.strong_groups = strong.groups;
     }
     settings
+}
+
+/// The pause after each deleted record. Each call to a strong bucket can leave one, and all pauses must fit into the time for convergence.
+fn discard_pause(plan: &Plan) -> Duration {
+    let records = plan.strong.as_ref().map_or(0, |strong| strong.calls.len());
+    Duration::from_millis((120_000 / records.max(1) as u64).min(200))
 }
