@@ -248,7 +248,7 @@ impl ReadRound {
     /// An owner has reported that its digest equals the one it was sent.
     pub fn on_same(&mut self, from: NodeId, steps: &mut Vec<ReadStep>) {
         if self.whole.contains(&from) || self.local.is_some() {
-            // This owner was asked for more, so the answer is not valid.
+            // This owner was asked for its context, so the answer is not valid.
             return self.on_failure(from, steps);
         }
         if let (Some(owner), Some(digest)) = (self.quorum.answer(from), self.local_digest) {

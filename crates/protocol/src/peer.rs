@@ -46,7 +46,7 @@ pub struct PeerRead {
     pub epoch: u64,
     /// The key.
     pub at: WireKey,
-    /// What the sender already has.
+    /// What the answer may leave out, because the sender has it.
     pub omit: Omit,
     /// Whether to read an owner's object or a fallback's hints.
     pub asks: Asks,

@@ -57,7 +57,7 @@ wire_enum!(Refusal {
     10 => Trimmed,
 });
 
-/// An earlier version cannot omit only the versions, so it is asked for its whole object.
+/// Older nodes do not know [`Omit::Versions`], so they are asked for the whole object.
 const OMITS_VERSIONS_SINCE: u16 = 11;
 
 impl Wire for Omit {

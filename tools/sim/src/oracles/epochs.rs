@@ -10,7 +10,7 @@ use annulus_ring::{NodeId, Topology};
 pub(crate) struct Epochs {
     /// The epoch of each topology that was sent, by its fingerprint.
     seen: BTreeMap<u64, u64>,
-    /// Each time that the only voter has forgotten epochs, they may be decided once more.
+    /// Epochs that their only voter has forgotten. Each entry allows one more topology for them.
     forgotten: Vec<RangeInclusive<u64>>,
     /// Requests that must be refused: the sender, the receiver and the number.
     outdated: BTreeSet<(usize, usize, u64)>,
