@@ -24,6 +24,7 @@ mod recovery;
 mod sampling;
 mod scrub;
 mod shelf;
+mod spares;
 mod splitting;
 mod supply;
 mod voided;
@@ -53,6 +54,7 @@ pub use self::layout::LayoutError;
 use self::recovery::RecoveringPartitions;
 pub use self::sampling::Sample;
 pub use self::scrub::Scrubbed;
+use self::spares::Spares;
 pub use self::volume::Volume;
 use crate::batch_times::BatchTimes;
 use crate::clocks::Clocks;
@@ -225,6 +227,7 @@ pub struct Replica<E> {
     unchecked: Unchecked,
     abandoned: Abandoned,
     shelf: PartitionMap<shelf::Shelved>,
+    spares: Spares,
     next_batch: u64,
     /// See [`Replica::set_last_stamp`].
     last_stamp: Option<Timestamp>,
@@ -276,6 +279,7 @@ impl<E: Engine> Replica<E> {
             unchecked: Unchecked::default(),
             abandoned: Abandoned::default(),
             shelf: PartitionMap::default(),
+            spares: Spares::default(),
             next_batch: 1,
             last_stamp: None,
             layout_known: false,
@@ -312,6 +316,7 @@ impl<E: Engine> Replica<E> {
             .and_then(|()| self.load_unchecked())
             .and_then(|()| self.load_abandoned())
             .and_then(|()| self.load_known_ranges())
+            .and_then(|()| self.load_spares())
             .and_then(|()| self.load_history())
             .and_then(|()| self.load_hints());
         self.failed = loaded.clone().err();
@@ -540,6 +545,7 @@ impl<E: Engine> Replica<E> {
         } else if changed {
             let sizes = after.versions().iter().map(|(_, version)| version.value.len() + 64);
             let frame = record::seal_sized(Space::Object, key, 64 + sizes.sum::<usize>(), |out| after.encode(out));
+            self.stage_spare(key, &after, &frame);
             self.stage_record(key.clone(), Some(frame));
             if !planted(Mutant::DigestOutlivesWrite) {
                 self.remember_digest(key, &after);
@@ -568,7 +574,10 @@ impl<E: Engine> Replica<E> {
         }
         match frame {
             Some(frame) => self.staged.put(Space::Object, key, frame),
-            None => self.staged.delete(Space::Object, key),
+            None => {
+                self.drop_spare(&key);
+                self.staged.delete(Space::Object, key);
+            }
         }
     }
 

@@ -1,12 +1,13 @@
 //! A record or a file is damaged, and nobody has noticed. A change of the ring must not end by deleting the only good copies.
 
-use annulus_coordinator::{Level, Options, Request};
+use annulus_coordinator::{Level, Options, Patch, Request};
 use annulus_ring::NodeId;
 use annulus_storage::{EngineError, Finding};
 
 use crate::giving_back::{cancel, copied_in};
+use crate::patches::patch;
 use crate::ring_changes::{KEYS, add, await_state, begin, join, latest, read_all, write_all};
-use crate::testbed::{MINUTE, SECOND, World, id, strict, values};
+use crate::testbed::{MINUTE, SECOND, World, address, id, on_key, strict, values, write};
 
 /// The regular scrub would find the damage by luck.
 fn unscrubbed(nodes: usize, replicas: u8) -> World {
@@ -135,4 +136,41 @@ fn a_restart_replaces_a_check_that_has_no_room() {
     world.start(id("n4"));
     await_state(&mut world, "settled");
     read_all(&mut world, "v");
+}
+
+/// Only the record of a delete tells an owner that a value which it has never had is deleted. Owners that differ repair that by a stream, but
+/// a move does not wait for one.
+#[test]
+fn a_delete_survives_a_move_to_one_copy_if_one_of_its_records_has_vanished() {
+    for roles in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        let mut world = unscrubbed(3, 3);
+        let owners = world.preference("k").0;
+        let [alone, damaged, whole] = roles.map(|place| owners[place]);
+        world.put(alone, "other", "v", None, strict()).unwrap();
+        world.cut(alone, damaged);
+        world.cut(alone, whole);
+        world.advance(10 * SECOND);
+        let one = Options {
+            w: Some(Level::One),
+            ..Options::default()
+        };
+        let token = world.put(alone, "k", "v", None, one).unwrap().token;
+        let delete = on_key("b", "k", write(None, Some(&token), None), strict());
+        world.ask(damaged, delete).unwrap();
+        world.advance(SECOND);
+        world.lose_record(damaged, "k");
+        world.ask(whole, patch(|patch| patch.n = Patch::Set(1))).unwrap();
+
+        world.heal();
+        let clock = |world: &World, node| world.node(node).replica().clock(address("k").partition).clone();
+        while owners.iter().any(|owner| clock(&world, *owner) != clock(&world, whole)) {
+            world.advance(SECOND / 20);
+        }
+        world.watch.lose.push("CaughtUp");
+        world.advance(MINUTE);
+        world.watch.lose.clear();
+        world.advance(2 * MINUTE);
+        assert_eq!(world.preference("k").0.len(), 1);
+        assert_eq!(values(&world.get(whole, "k", strict()).unwrap()), [""; 0], "{roles:?}");
+    }
 }

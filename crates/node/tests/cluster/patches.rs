@@ -9,7 +9,7 @@ use annulus_coordinator::{
 
 use crate::testbed::{MINUTE, SECOND, World, bucket, id, strict, values};
 
-fn patch(adjust: impl FnOnce(&mut BucketPatch)) -> Request {
+pub(crate) fn patch(adjust: impl FnOnce(&mut BucketPatch)) -> Request {
     let mut patch = BucketPatch::default();
     adjust(&mut patch);
     Request::PatchBucket(bucket(), Box::new(patch))

@@ -234,13 +234,24 @@ impl World {
 
     /// Overwrites the stored record of a key.
     pub(crate) fn damage(&self, node: NodeId, key: &str) {
+        let damaged = Bytes::from_static(b"damaged");
+        self.change_record(node, key, |batch, found| {
+            batch.put(Space::Object, found, damaged.clone())
+        });
+    }
+
+    /// Removes the stored record of a key, as if it had never been written.
+    pub(crate) fn lose_record(&self, node: NodeId, key: &str) {
+        self.change_record(node, key, |batch, found| batch.delete(Space::Object, found));
+    }
+
+    fn change_record(&self, node: NodeId, key: &str, change: impl Fn(&mut Batch, Bytes)) {
         let mut batch = Batch::new();
         let mut engine = self.engine(node);
         let name = format!("\0{key}");
         let visit = &mut |found: &[u8], _: &[u8]| {
             if found.ends_with(name.as_bytes()) {
-                let damaged = Bytes::from_static(b"damaged");
-                batch.put(Space::Object, Bytes::copy_from_slice(found), damaged);
+                change(&mut batch, Bytes::copy_from_slice(found));
             }
             ControlFlow::Continue(())
         };

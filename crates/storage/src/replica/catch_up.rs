@@ -608,9 +608,11 @@ impl<E: Engine> Replica<E> {
             }
             ControlFlow::Continue(())
         })?;
-        let staged = self
-            .staged
-            .range(Space::Object, from, stopped.as_ref().unwrap_or(until));
+        let until = stopped.as_ref().unwrap_or(until);
+        for (key, frame) in self.spares.range(from, until).filter(|(key, _)| is_wanted(key)) {
+            frames.entry(key.clone()).or_insert_with(|| frame.clone());
+        }
+        let staged = self.staged.range(Space::Object, from, until);
         for (key, frame) in staged.filter(|(key, _)| is_wanted(key)) {
             match frame {
                 Some(frame) => _ = frames.insert(key.clone(), frame.clone()),

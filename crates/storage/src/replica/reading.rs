@@ -8,6 +8,7 @@ use annulus_ring::{Address, PartitionId};
 use bytes::Bytes;
 
 use super::Replica;
+use super::catch_up::read_object;
 use super::keys::{inline_object_key, partition_of, position_of};
 use crate::digests::tag_of;
 use crate::engine::{Engine, EngineError, Space};
@@ -81,9 +82,12 @@ impl<E: Engine> Replica<E> {
         }
     }
 
-    /// Returns an empty object for a key without a record, unless the index lists the key. Then the record was lost, and must not
-    /// read as a delete. Exception: the index of a recovered partition may still list keys that were lost before.
+    /// Returns the [spare](super::spares) of a key without a record, or else an empty object. But if the index lists the key, the record was
+    /// lost, and must not read as a delete. Exception: the index of a recovered partition may still list keys that were lost before.
     pub(super) fn absent(&self, key: &[u8]) -> Result<Object, EngineError> {
+        if let Some(frame) = self.spares.frame(key) {
+            return read_object(key, frame.clone());
+        }
         if partition_of(key, &self.layout).is_some_and(|partition| self.unchecked.contains(partition)) {
             return Ok(Object::default());
         }

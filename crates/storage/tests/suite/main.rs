@@ -9,6 +9,7 @@ mod fetching;
 mod hints;
 mod replica;
 mod scrub;
+mod spares;
 mod splitting;
 mod stopped;
 mod streams;
