@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 use annulus_backup::{Error, Generation, Keys, Moment, Point, Points, Selection, Time, Wanted};
 use annulus_causality::{Object, Origin, Reach};
 use annulus_coordinator::{
-    Asked, FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, HeldKeys, NoPage, SourceFacts,
+    Asked, Barrier, FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, HeldKeys, NoPage, SourceFacts,
 };
 use annulus_ring::{Bucket, Key};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -189,7 +189,7 @@ impl Source {
             knows_token: page.is_ok(),
             is_unanimous: true,
             // A switch waits for all writes of the real cluster, and a backup cannot know that it has them.
-            is_past_barrier: false,
+            barrier: Barrier::Ahead,
         });
         Followed {
             cluster: self.cluster.clone(),

@@ -140,8 +140,20 @@ pub struct SourceFacts {
     pub knows_token: bool,
     /// See [`ChangesPage::is_unanimous`](crate::ChangesPage::is_unanimous).
     pub is_unanimous: bool,
-    /// Whether the page's token is beyond [`Follower::barrier`].
-    pub is_past_barrier: bool,
+    /// Where the page's token is, compared with [`Follower::barrier`].
+    pub barrier: Barrier,
+}
+
+/// Whether a token has passed a barrier.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Barrier {
+    /// Not yet, or there is no barrier.
+    #[default]
+    Ahead = 0,
+    /// Its reader has everything that the owners had when they named the barrier.
+    Passed = 1,
+    /// The ring has changed since, so no token will pass it. The link needs a new one.
+    Outdated = 2,
 }
 
 /// A link of a source's bucket.
@@ -400,14 +412,8 @@ impl SourceFacts {
     fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.origin.0);
         fields::put_losses(out, self.losses);
-        let flags = [
-            self.is_declared,
-            self.knows_token,
-            self.is_unanimous,
-            self.is_past_barrier,
-            self.may_lack_links,
-        ];
-        out.extend(flags.map(u8::from));
+        out.extend([self.is_declared, self.knows_token, self.is_unanimous].map(u8::from));
+        out.extend([self.barrier as u8, u8::from(self.may_lack_links)]);
         put_varint(out, self.links.len().min(MAX_FACTS) as u64);
         self.links.iter().take(MAX_FACTS).for_each(|link| link.encode(out));
         put_varint(out, self.reach.0.len().min(MAX_FACTS) as u64);
@@ -424,7 +430,12 @@ impl SourceFacts {
             is_declared: flag(reader)?,
             knows_token: flag(reader)?,
             is_unanimous: flag(reader)?,
-            is_past_barrier: flag(reader)?,
+            barrier: match reader.u8("barrier")? {
+                0 => Barrier::Ahead,
+                1 => Barrier::Passed,
+                2 => Barrier::Outdated,
+                _ => return Err(reader.malformed("barrier")),
+            },
             may_lack_links: flag(reader)?,
             links: facts(reader, SourceLink::decode)?,
             reach: Reach(facts(reader, |reader| {

@@ -49,8 +49,8 @@ pub use explanation::{CopyState, Explanation, OwnerCopy, VersionState, VersionVi
 pub use failure::{Failure, Outcome};
 pub use feed_position::{FeedPosition, Place, SiblingsSeen};
 pub use follow::{
-    Divergence, FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, Losses, NoPage, Pairing, SourceAnswer,
-    SourceFacts, SourceLink, SourceRequest,
+    Barrier, Divergence, FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, Losses, NoPage, Pairing,
+    SourceAnswer, SourceFacts, SourceLink, SourceRequest,
 };
 pub use inventory::{
     Agreed, Confirmed, Inventory, InventoryRequest, InventoryWish, ListedBucket, Listing, LogEnd, Mark, SharedSettings,

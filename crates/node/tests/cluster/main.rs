@@ -3,6 +3,7 @@
 
 mod accounts;
 mod availability;
+mod barriers;
 mod clocks;
 mod closing;
 mod consumers;

@@ -6,7 +6,7 @@ use annulus_causality::{
     Actor, CausalContext, ConflictPolicy, Dot, Export, Keep, Lineage, Object, Origin, Reach, Reader, Timestamp, Version,
 };
 use annulus_coordinator::{
-    Agreed, Asked, Confirmed, Covers, Divergence, Durability, FollowRequest, Followed, FollowedPage, Follower,
+    Agreed, Asked, Barrier, Confirmed, Covers, Divergence, Durability, FollowRequest, Followed, FollowedPage, Follower,
     HeldKeys, Inventory, InventoryRequest, InventoryWish, Link, LinkCounts, LinkName, LinkOrder, LinkRole, LinkTask,
     ListedBucket, Listing, LogEnd, Losses, Mark, Mode, NoPage, Pairing, SharedSettings, SourceCredentials, SourceFacts,
     SourceLink, Verified,
@@ -432,7 +432,7 @@ fn the_second_version_of_these_bodies_matches_its_golden_files() {
             reach: Reach(vec![(Origin(3), 1_600_000_000_000)]),
             knows_token: true,
             is_unanimous: false,
-            is_past_barrier: true,
+            barrier: Barrier::Passed,
             may_lack_links: true,
         }),
     };

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use annulus_causality::Origin;
 use annulus_coordinator::{
-    Answer, Asked, ChangesPage, ChangesRequest, Event, Failure, FollowRequest, Followed, FollowedPage, Follower,
-    KeyEvent, KeyState, LinkState, NoPage, Part, Reply, Since, SourceFacts, Values,
+    Answer, Asked, Barrier, ChangesPage, ChangesRequest, Event, Failure, FollowRequest, Followed, FollowedPage,
+    Follower, KeyEvent, KeyState, LinkState, NoPage, Part, Reply, Since, SourceFacts, Values,
 };
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::Bucket;
+use annulus_ring::{Bucket, Topology};
 use bytes::Bytes;
 
 use super::backup::backup_reply;
@@ -134,20 +134,31 @@ fn source_facts(
             _ => true,
         },
         is_unanimous: page.is_some_and(|page| page.is_unanimous),
-        is_past_barrier: (follower.barrier.as_ref().zip(page))
-            .is_some_and(|(barrier, page)| is_past(cluster, bucket, &page.token, barrier)),
+        barrier: match (&follower.barrier, page) {
+            (Some(barrier), Some(page)) => compare(cluster, bucket, &page.token, barrier),
+            _ => Barrier::Ahead,
+        },
     })
 }
 
-/// Whether the reader of a token has everything that the bucket's owners had when they named the barrier.
-fn is_past(cluster: &Cluster, bucket: &Bucket, token: &str, barrier: &str) -> bool {
+fn compare(cluster: &Cluster, bucket: &Bucket, token: &str, barrier: &str) -> Barrier {
     let [Ok(position), Ok(barrier)] = [token, barrier].map(|token| cluster.open_feed_token(bucket, token)) else {
-        return false;
+        return Barrier::Ahead;
     };
+    if position.ring != barrier.ring {
+        // A token of a strong bucket may name no ring for one page.
+        let is_present = |topology: &Topology| topology.ring().fingerprint() == position.ring;
+        let has_changed = cluster.topology().is_some_and(is_present);
+        return if has_changed { Barrier::Outdated } else { Barrier::Ahead };
+    }
     let owners = cluster.owners_of(cluster.placement_of(bucket, position.placement));
     let mut ends = barrier.sources.iter().filter(|(node, _)| owners.contains(node));
     let is_covered = ends.all(|(node, end)| position.covered.get(node).is_some_and(|place| place >= end));
-    position.snapshot.is_none() && position.ring == barrier.ring && (is_covered || planted(Mutant::DrainedEarly))
+    if position.snapshot.is_none() && (is_covered || planted(Mutant::DrainedEarly)) {
+        Barrier::Passed
+    } else {
+        Barrier::Ahead
+    }
 }
 
 fn followed_page(page: ChangesPage, waited: Duration) -> FollowedPage {

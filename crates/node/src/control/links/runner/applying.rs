@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use annulus_causality::{Caution, ConflictPolicy, Difference, Doubt, Export, Instant, MergeEffect, Reach};
 use annulus_coordinator::{
-    Answer, Durability, Failure, Followed, FollowedPage, KeyRequest, Level, LinkTask, Mode, Operation, Options, Reply,
+    Answer, Barrier, Durability, Failure, Followed, FollowedPage, KeyRequest, Level, LinkTask, Mode, Operation,
+    Options, Reply,
 };
 use annulus_protocol::LinkPosition;
 use annulus_ring::Key;
@@ -74,6 +75,9 @@ impl Runner {
         let round_trip = tools.control.cluster.now().saturating_duration_since(sent.monotonic);
         self.size_for(errand).on_page(round_trip.saturating_sub(page.waited));
         let facts = followed.facts.as_ref();
+        if facts.is_some_and(|facts| facts.barrier == Barrier::Outdated) {
+            self.barrier = None;
+        }
         match errand {
             Errand::Follow if question.since.is_none() => {
                 if let LinkPosition::Checking(token) = &mut self.progress.position {
@@ -131,7 +135,7 @@ impl Runner {
             caution,
             expires: sent.monotonic + HEARTBEAT + tools.control.cluster.settings().link_delete_lifetime / 2,
             compared: compared(&question, &page),
-            drains: facts.map_or_else(|| is_quiet(&page), |facts| facts.is_past_barrier),
+            drains: facts.map_or_else(|| is_quiet(&page), |facts| facts.barrier == Barrier::Passed),
             waiting: page.keys.into_iter().rev().collect(),
             merging: BTreeMap::new(),
             refused: BTreeMap::new(),

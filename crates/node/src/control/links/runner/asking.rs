@@ -23,7 +23,7 @@ use crate::settings::Now;
 
 /// How long a link waits for changes while a check or an order has something to do soon.
 const SHORT_WAIT: Duration = Duration::from_millis(100);
-/// A link asks again where the logs end after this time. The ring may have changed, or a node may have restarted.
+/// A link asks again where the logs end after this time. A node of the source may have restarted.
 const BARRIER_LIFETIME: Duration = Duration::from_secs(10);
 
 /// A request to the source.
