@@ -150,7 +150,7 @@ pub enum Barrier {
     /// Not yet, or there is no barrier.
     #[default]
     Ahead = 0,
-    /// Its reader has everything that the owners had when they named the barrier.
+    /// The token's reader has everything that the owners had when they named the barrier.
     Passed = 1,
     /// The ring has changed since, so no token will pass it. The link needs a new one.
     Outdated = 2,

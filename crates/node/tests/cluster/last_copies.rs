@@ -138,7 +138,7 @@ fn a_restart_replaces_a_check_that_has_no_room() {
     read_all(&mut world, "v");
 }
 
-/// Only the record of a delete tells an owner that a value which it has never had is deleted. Owners that differ repair that by a stream, but
+/// An owner that never had the value knows of its delete only from this record. Owners that differ repair that by a stream, but
 /// a move does not wait for one.
 #[test]
 fn a_delete_survives_a_move_to_one_copy_if_one_of_its_records_has_vanished() {

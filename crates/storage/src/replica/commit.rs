@@ -25,7 +25,7 @@ impl<E: Engine> Replica<E> {
         {
             return Ok(None);
         }
-        self.drop_covered_spares();
+        self.drop_unneeded_spares();
         let number = self.next_batch;
         self.next_batch += 1;
         self.stage_log(number);

@@ -85,23 +85,23 @@ impl<E: Engine> Replica<E> {
     /// Returns the [spare](super::spares) of a key without a record, or else an empty object. But if the index lists the key, the record was
     /// lost, and must not read as a delete. Exception: the index of a recovered partition may still list keys that were lost before.
     pub(super) fn absent(&self, key: &[u8]) -> Result<Object, EngineError> {
-        if let Some(frame) = self.spares.frame(key) {
-            return read_object(key, frame.clone());
-        }
+        let spare = self.spares.frame(key).map(|frame| read_object(key, frame.clone()));
         if partition_of(key, &self.layout).is_some_and(|partition| self.unchecked.contains(partition)) {
-            return Ok(Object::default());
+            return spare.unwrap_or_else(|| Ok(Object::default()));
         }
-        let known = self
-            .staged
-            .read(&self.engine, Space::Index, &index::scope_of(key))
-            .and_then(|indexed| match indexed {
-                None => Ok(Object::default()),
-                Some(_) => Err(record::damaged(
-                    Space::Object,
-                    key,
-                    "it is missing, although the index lists the key",
-                )),
-            });
+        let scope = index::scope_of(key);
+        let indexed = self.staged.read_frame(&self.engine, Space::Index, &scope);
+        let known = indexed.and_then(|indexed| match (indexed, spare) {
+            (None, None) => Ok(Object::default()),
+            (None, Some(spare)) => spare,
+            // Only if the key is listed as deleted. An earlier version may have stored a value, and left the spare.
+            (Some(frame), Some(spare)) if matches!(index::open(&scope, &frame), Ok((_, Some(_)))) => spare,
+            (Some(_), _) => Err(record::damaged(
+                Space::Object,
+                key,
+                "it is missing, although the index lists the key",
+            )),
+        });
         if matches!(known, Err(EngineError::Damaged { .. })) {
             self.lost.borrow_mut().insert(Bytes::copy_from_slice(key));
         }

@@ -1,7 +1,7 @@
-//! Keeps a second copy of the record of a delete, until the clock covers all that it has deleted.
+//! Keeps a second copy of the record of a delete, until the clock covers the deleted writes.
 //!
 //! Until then, only this record keeps a deleted value out if that arrives late. It has no versions, so no index or fingerprint would show that it
-//! has vanished. Other owners would then take the delete's dot from here without its effect. So reads use the *spare* if the record is missing.
+//! has vanished. Other owners would then learn the delete's dot from this replica, and keep the value. So reads use the *spare* if the record is missing.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -19,7 +19,7 @@ use crate::record;
 const PREFIX: &[u8] = b"spare/";
 const AFTER_PREFIX: &[u8] = b"spare0";
 
-/// Limit of the memory for all spares. It is enough for about 50,000 deletes.
+/// Limit of the memory for all spares, roughly. It is enough for about 50,000 deletes. Further ones get no spare.
 const MAX_BYTES: usize = 32 << 20;
 
 /// What a spare takes in memory besides its key and its frame, roughly.
@@ -66,7 +66,6 @@ impl Spares {
 
     fn insert(&mut self, key: Bytes, spare: Spare) {
         self.bytes += spare.bytes(&key);
-        self.added += 1;
         self.by_key.insert(key, spare);
     }
 }
@@ -100,6 +99,7 @@ impl<E: Engine> Replica<E> {
         let name = name_of(key);
         let sealed = record::seal(Space::Meta, &name, |out| out.extend_from_slice(frame));
         self.staged.put(Space::Meta, name, sealed);
+        self.spares.added += 1;
         // A copy, because the frame may be a part of a larger buffer.
         let (frame, context) = (Bytes::copy_from_slice(frame), object.context().clone());
         self.spares
@@ -113,8 +113,8 @@ impl<E: Engine> Replica<E> {
         }
     }
 
-    /// Drops some of the spares that the clocks cover by now. The next call goes on after them.
-    pub(super) fn drop_covered_spares(&mut self) {
+    /// Drops some of the spares that are no longer needed. The next call goes on after them.
+    pub(super) fn drop_unneeded_spares(&mut self) {
         if self.spares.by_key.is_empty() {
             return;
         }
@@ -124,16 +124,21 @@ impl<E: Engine> Replica<E> {
             Bound::Unbounded,
         );
         let next: Vec<_> = self.spares.by_key.range(after).take(most).collect();
-        let is_covered = |key: &[u8], spare: &Spare| {
-            partition_of(key, &self.layout).is_none_or(|partition| spare.context.is_subset(self.clocks.get(partition)))
-        };
-        let covered = next.iter().filter(|(key, spare)| is_covered(key, spare));
-        let covered: Vec<Bytes> = covered.map(|(key, _)| Bytes::clone(key)).collect();
+        let unneeded = next.iter().filter(|(key, spare)| !self.needs_spare(key, spare));
+        let unneeded: Vec<Bytes> = unneeded.map(|(key, _)| Bytes::clone(key)).collect();
         // With fewer, this was the end, and the next call begins again.
         if let Some((last, _)) = next.get(most - 1) {
             self.spares.looked_at = Bytes::clone(last);
         }
-        covered.iter().for_each(|key| self.drop_spare(key));
+        unneeded.iter().for_each(|key| self.drop_spare(key));
+    }
+
+    fn needs_spare(&self, key: &[u8], spare: &Spare) -> bool {
+        partition_of(key, &self.layout).is_some_and(|partition| {
+            let clock = self.clocks.get(partition);
+            let is_handed_over = clock.is_empty() && !self.is_recovering(partition);
+            !is_handed_over && !spare.context.is_subset(clock)
+        })
     }
 }
 

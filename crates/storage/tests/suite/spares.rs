@@ -58,16 +58,20 @@ fn keys(engine: &MemoryEngine, space: Space, prefix: &[u8]) -> Vec<Bytes> {
     keys
 }
 
+fn lose_record(engine: &mut MemoryEngine) {
+    let [record] = keys(engine, Space::Object, b"").try_into().unwrap();
+    let mut batch = Batch::new();
+    batch.delete(Space::Object, record);
+    engine.apply(batch).unwrap();
+}
+
 #[test]
 fn reads_and_other_owners_get_a_delete_whose_record_has_vanished() {
     for restarts in [false, true] {
         let mut engine = MemoryEngine::default();
         let mut replica = open(&engine);
         delete_value(&mut replica, 0);
-        let [record] = keys(&engine, Space::Object, b"").try_into().unwrap();
-        let mut batch = Batch::new();
-        batch.delete(Space::Object, record);
-        engine.apply(batch).unwrap();
+        lose_record(&mut engine);
         if restarts {
             replica = open(&engine);
         }
@@ -112,4 +116,33 @@ fn spares_go_once_the_clock_covers_them_although_their_keys_stay_untouched() {
     let open = (0..100).filter(is_open).count();
     assert!(open > 0);
     assert_eq!(keys(&engine, Space::Meta, b"spare/").len(), open);
+}
+
+#[test]
+fn a_spare_that_an_earlier_version_has_left_does_not_hide_the_loss_of_a_value() {
+    let mut engine = MemoryEngine::default();
+    let mut replica = open(&engine);
+    delete_value(&mut replica, 0);
+    let [name] = keys(&engine, Space::Meta, b"spare/").try_into().unwrap();
+    let mut left = Batch::new();
+    left.put(
+        Space::Meta,
+        name.clone(),
+        engine.get(Space::Meta, &name).unwrap().unwrap(),
+    );
+    let version = Version::new("later".into(), None, Vec::new(), Timestamp::default(), None);
+    apply(&mut replica, 0, dot_of_value(7), Some(version), &CausalContext::new());
+    engine.apply(left).unwrap();
+    lose_record(&mut engine);
+    open(&engine).read(&address(0)).unwrap_err();
+}
+
+#[test]
+fn the_spares_of_a_partition_go_when_it_is_handed_over() {
+    let engine = MemoryEngine::default();
+    let mut replica = open(&engine);
+    delete_value(&mut replica, 0);
+    replica.forget(address(0).partition);
+    replica.commit().unwrap();
+    assert_eq!(keys(&engine, Space::Meta, b"spare/").len(), 0);
 }

@@ -146,7 +146,7 @@ fn compare(cluster: &Cluster, bucket: &Bucket, token: &str, barrier: &str) -> Ba
         return Barrier::Ahead;
     };
     if position.ring != barrier.ring {
-        // A token of a strong bucket may name no ring for one page.
+        // A strong bucket's token can have ring 0 for one page, which is no change of the ring.
         let is_present = |topology: &Topology| topology.ring().fingerprint() == position.ring;
         let has_changed = cluster.topology().is_some_and(is_present);
         return if has_changed { Barrier::Outdated } else { Barrier::Ahead };
