@@ -55,9 +55,11 @@ impl World {
             return;
         }
         let others = disks_in_use(&self.processes, disk.owner());
-        let topology = latest_topology(&self.processes, &self.watch.forks);
+        // During a blackout, only the disks say who owns what, and in which region.
+        let topology = latest_topology(&self.processes, &self.watch.forks).cloned();
+        let topology = topology.or_else(|| self.stored_topology());
         self.losses
-            .change(&disk, others, (&self.layout, topology), check, change);
+            .change(&disk, others, (&self.layout, topology.as_ref()), check, change);
         self.harm.nodes.insert(disk.owner());
     }
 
