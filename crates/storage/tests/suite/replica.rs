@@ -52,6 +52,14 @@ struct TwinHint {
     due: u64,
 }
 
+impl TwinHint {
+    /// The actor of its writes, if it also carries versions of other writes.
+    fn folds_by(&self) -> Option<Actor> {
+        let carries_others = self.delta.0.keys().any(|dot| !self.dots.contains(dot));
+        self.dots.first().filter(|_| carries_others).map(|dot| dot.actor)
+    }
+}
+
 /// A naive model of a replica, made of plain sets.
 #[derive(Clone, Debug, Default)]
 struct Twin {
@@ -88,6 +96,25 @@ impl Twin {
             }
         }
         self.objects.insert(key, (keep, &my_context | &context));
+    }
+
+    /// Keeps a hint, and folds the last one of its owner, key and actor into it.
+    fn hint(&mut self, owner: NodeId, sequence: u64, mut hint: TwinHint) {
+        let mut earlier = self.hints.range((owner, 0)..(owner, sequence)).rev();
+        let folded = earlier.find(|(_, earlier)| {
+            earlier.key == hint.key && hint.folds_by().is_some() && earlier.folds_by() == hint.folds_by()
+        });
+        if let Some(earlier) = folded
+            .map(|(place, _)| *place)
+            .and_then(|place| self.hints.remove(&place))
+        {
+            let context = &earlier.delta.1 | &hint.delta.1;
+            hint.delta = (join(earlier.delta, hint.delta), context);
+            hint.dots.extend(earlier.dots);
+            hint.expires = hint.expires.min(earlier.expires);
+            hint.due = hint.expires;
+        }
+        self.hints.insert((owner, sequence), hint);
     }
 
     fn is_live(&self, key: usize, wall_ms: u64) -> bool {
@@ -282,10 +309,8 @@ impl Side {
                 let delta = write.delta.clone();
                 let kept = (versions_of(&delta), dots_of(delta.context()));
                 let owner = NodeId(owner);
-                self.replica
-                    .hint(owner, &address(write.key), &write.dots, delta, expires)
-                    .unwrap();
-                let hints = self.replica.hints(owner, 0, usize::MAX).unwrap();
+                let at = address(write.key);
+                let sequence = self.replica.hint(owner, &at, &write.dots, delta, expires).unwrap();
                 let hint = TwinHint {
                     key: write.key,
                     dots: dots_of(&write.dots),
@@ -293,7 +318,7 @@ impl Side {
                     expires,
                     due: expires,
                 };
-                self.twin.hints.insert((owner, hints.last().unwrap().sequence), hint);
+                self.twin.hint(owner, sequence, hint);
             }
             Step::Deliver(_) | Step::Hint { .. } => {}
             Step::Forget { owner, sequence } => {
