@@ -1,6 +1,7 @@
 //! The replica: a node's objects, clocks, log and hints, which change together in atomic batches.
 
 mod abandoned;
+mod applying;
 mod catch_up;
 mod changed_buckets;
 mod changes;
@@ -30,17 +31,17 @@ mod supply;
 mod voided;
 mod volume;
 
-use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use annulus_causality::{Actor, CausalContext, Dot, Object, Span, Timestamp};
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::{Address, Dividing, Layout, PartitionId, PartitionMap, Partitions};
+use annulus_ring::{Dividing, Layout, PartitionId, PartitionMap, Partitions};
 use bytes::Bytes;
 
 use self::abandoned::Abandoned;
+pub use self::applying::{Applied, Brings};
 use self::catch_up::Stream;
 pub use self::catch_up::{StreamRequest, Streamed, StreamedPart, Supplied, Supply};
 pub use self::changes::{LogPosition, LoggedChange, LoggedChanges};
@@ -48,7 +49,7 @@ pub use self::expiry::Expiring;
 pub use self::groups::{GroupEntry, GroupState, StoredGroup};
 use self::index_check::Unchecked;
 pub use self::index_pages::IndexPage;
-use self::keys::{InlineKey, object_key, parse_scope, position_of, shared_object_key};
+use self::keys::{InlineKey, object_key, parse_scope, position_of};
 pub(crate) use self::keys::{SCOPE_OFFSET, parse_listed, placement_of};
 pub use self::layout::LayoutError;
 use self::recovery::RecoveringPartitions;
@@ -131,33 +132,6 @@ enum Source<'a> {
         /// Whether feeds need no event if that changes nothing.
         may_be_quiet: bool,
     },
-}
-
-/// A delta without its values.
-#[derive(Clone, Copy, Debug)]
-pub struct Brings<'a> {
-    /// All of its dots, including those of its versions.
-    pub dots: &'a CausalContext,
-    /// The dots of its versions.
-    pub live: &'a CausalContext,
-    /// Its context.
-    pub context: &'a CausalContext,
-}
-
-/// The effect of applying a delta.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Applied {
-    /// Whether the stored object changed.
-    pub changed: bool,
-    /// Whether the partition's clock gained a dot.
-    pub new_dots: bool,
-}
-
-impl Applied {
-    /// Whether anything was staged. If not, the delta had been applied before.
-    pub fn staged(self) -> bool {
-        self.changed || self.new_dots
-    }
 }
 
 /// The size of a replica's data.
@@ -392,116 +366,6 @@ impl<E: Engine> Replica<E> {
                 detail: error.to_string(),
             }),
         }
-    }
-
-    /// Whether applying this delta would change neither the object nor the clock.
-    pub fn has(&self, address: &Address, brings: Brings<'_>) -> Result<bool, EngineError> {
-        let Brings { dots, live, context } = brings;
-        // Check the clock first: the object may be large.
-        if !dots.is_subset(self.clock(address.partition)) {
-            return Ok(false);
-        }
-        let object = self.read(address)?;
-        let mut replaced = object
-            .dots()
-            .filter(|dot| context.contains(*dot) && !live.contains(*dot));
-        Ok(context.is_subset(object.context()) && replaced.next().is_none())
-    }
-
-    /// Joins a filled delta into the stored object and stages the result.
-    ///
-    /// The partition's clock gains `dots` and the dots of the delta's versions, but not the delta's context: the replica may not
-    /// have the writes that the context covers. Applying a delta again changes nothing.
-    pub fn apply(&mut self, address: &Address, delta: Object, dots: &CausalContext) -> Result<Applied, ApplyError> {
-        self.apply_delta(address, delta, dots, Source::Unknown)
-    }
-
-    /// [`Replica::apply`] for a single write. If it adds a version, the log does not take its other dots for removals.
-    pub fn apply_write(
-        &mut self,
-        address: &Address,
-        delta: Object,
-        dots: &CausalContext,
-    ) -> Result<Applied, ApplyError> {
-        self.apply_delta(address, delta, dots, Source::Write(dots))
-    }
-
-    /// [`Replica::apply`] for a node's removal of expired versions. The log tells it from a client's delete.
-    pub fn apply_expiry(
-        &mut self,
-        address: &Address,
-        delta: Object,
-        dots: &CausalContext,
-    ) -> Result<Applied, ApplyError> {
-        self.apply_delta(address, delta, dots, Source::Expiry)
-    }
-
-    /// [`Replica::apply`] for the write that merges a key from a linked cluster. If it changes nothing that feeds show, they get no event.
-    /// Otherwise it would echo between the clusters for ever.
-    pub fn apply_merge(
-        &mut self,
-        address: &Address,
-        delta: Object,
-        dots: &CausalContext,
-    ) -> Result<Applied, ApplyError> {
-        // A version that is new here needs an event even if it was replaced already: a reader may have got it from another owner.
-        let clock = self.clocks.get(address.partition);
-        let may_be_quiet = delta.dots().all(|dot| clock.contains(dot));
-        self.apply_delta(address, delta, dots, Source::Merge { dots, may_be_quiet })
-    }
-
-    fn apply_delta(
-        &mut self,
-        address: &Address,
-        delta: Object,
-        dots: &CausalContext,
-        source: Source<'_>,
-    ) -> Result<Applied, ApplyError> {
-        self.check()?;
-        debug_assert!(
-            address.partition.is_one_of(self.layout.partitions()),
-            "the address must follow the layout"
-        );
-        let (own, mut dots) = (dots, Cow::Borrowed(dots));
-        if !delta.dots().all(|dot| dots.contains(dot)) {
-            dots.to_mut().extend(delta.dots());
-        }
-        if planted(Mutant::ClockBeforeObjects) {
-            dots.to_mut().union(delta.context());
-        }
-        check_plausible(&dots)?;
-        // A delta may carry versions of other writes. Only its own dots decide whether it is skipped, if the caller names any.
-        if self.are_closed(address.partition, if own.is_empty() { &dots } else { own }) {
-            return Ok(Applied::default());
-        }
-        let key = shared_object_key(address);
-        let (before, joined) = self.joined(address.partition, &key, delta)?;
-        let brought = Brought {
-            key: &key,
-            dots: &dots,
-            before: &before,
-            after: &joined,
-            source,
-        };
-        let new_dots = self.incorporate(address.partition, [brought]);
-        let changed = self.stage_object(address.partition, &key, before, joined);
-        Ok(Applied { changed, new_dots })
-    }
-
-    /// Whether all of these dots belong to closed actors. Such a write is incorporated already, or never happened and must not
-    /// replace anything.
-    fn are_closed(&self, partition: PartitionId, dots: &CausalContext) -> bool {
-        let clock = self.clocks.get(partition);
-        let mut spans = dots.spans().peekable();
-        spans.peek().is_some() && spans.all(|span| clock.is_closed(span.dots().start().actor))
-    }
-
-    /// Returns the stored object, and the result of joining a filled delta into it.
-    fn joined(&self, partition: PartitionId, key: &Bytes, delta: Object) -> Result<(Object, Object), EngineError> {
-        let before = self.stored(key)?;
-        let known = self.known(partition, key);
-        let joined = before.joined_with(&known, delta);
-        Ok((before, joined))
     }
 
     /// Adds the dots of each key to the clock and the log. Returns whether any was new.
