@@ -36,6 +36,7 @@ mod token;
 mod total;
 mod typed;
 mod version;
+mod void;
 
 pub use abridged::Abridged;
 pub use birth::{Birth, Origin, Replaced};

@@ -56,6 +56,7 @@ use self::recovery::RecoveringPartitions;
 pub use self::sampling::Sample;
 pub use self::scrub::Scrubbed;
 use self::spares::Spares;
+pub use self::voided::Sender;
 pub use self::volume::Volume;
 use crate::batch_times::BatchTimes;
 use crate::clocks::Clocks;
@@ -202,6 +203,8 @@ pub struct Replica<E> {
     abandoned: Abandoned,
     shelf: PartitionMap<shelf::Shelved>,
     spares: Spares,
+    /// The first batch since the replica was opened.
+    first_batch: u64,
     next_batch: u64,
     /// See [`Replica::set_last_stamp`].
     last_stamp: Option<Timestamp>,
@@ -254,6 +257,7 @@ impl<E: Engine> Replica<E> {
             abandoned: Abandoned::default(),
             shelf: PartitionMap::default(),
             spares: Spares::default(),
+            first_batch: 1,
             next_batch: 1,
             last_stamp: None,
             layout_known: false,
@@ -266,6 +270,8 @@ impl<E: Engine> Replica<E> {
             digests: Digests::default(),
         };
         replica.reload()?;
+        replica.first_batch = replica.next_batch;
+        replica.hints.mark_inherited();
         Ok(replica)
     }
 

@@ -119,7 +119,7 @@ fn shown(message: &Message) -> String {
             delta_shown(delta),
             hint_for.map(|owner| format!(" for {owner}")).unwrap_or_default()
         ),
-        Message::Hint { sequence, delta } => format!("Hint #{sequence} {}", delta_shown(delta)),
+        Message::Hint { sequence, delta, .. } => format!("Hint #{sequence} {}", delta_shown(delta)),
         Message::ReadDone {
             request,
             result: Ok(annulus_protocol::Known::Object(object)),

@@ -135,6 +135,9 @@ impl Store {
             gap_since_ms,
         } = Memory::load(&replica)?;
         replica.set_log_limit(cluster.settings().max_log_entries);
+        if cluster.waits_after_restore() {
+            replica.mark_hints_outdated();
+        }
         witness.end_incarnation(last_incarnation, replica.last_batch());
         records::put_last_batches(&mut replica, witness.last_batches());
         let mut store = Store {

@@ -240,7 +240,7 @@ impl Node {
         }
     }
 
-    fn fetches_for_part(&self, Caught { partition, part }: &Caught) -> Vec<Fetch> {
+    fn fetches_for_part(&self, Caught { partition, part, .. }: &Caught) -> Vec<Fetch> {
         let replica = self.store.replica();
         match part {
             CaughtPart::Objects { objects, .. } => {

@@ -52,5 +52,6 @@ mod strong;
 mod testbed;
 mod traffic;
 mod typed;
+mod void_writes;
 mod windows;
 mod world;

@@ -48,7 +48,7 @@ wire_struct!(CaughtObject {
     object
 });
 
-wire_struct!(Caught { partition, part });
+wire_struct!(Caught { partition, part, is_recovering since 11 });
 
 wire_enum!(CaughtPart {
     0 => Refused,

@@ -325,6 +325,7 @@ pub(crate) fn messages() -> Vec<Message> {
         Message::Hint {
             sequence: 12,
             delta: delta().into(),
+            is_outdated: true,
         },
         Message::HintTaken { sequence: 12 },
         Message::ClockHashes {
@@ -517,6 +518,7 @@ fn caught_up() -> Message {
     let caught = parts.into_iter().map(|part| Caught {
         partition: PARTITION,
         part,
+        is_recovering: true,
     });
     Message::CaughtUp {
         request: 77,

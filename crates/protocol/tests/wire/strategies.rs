@@ -175,7 +175,11 @@ fn caught() -> impl Strategy<Value = Caught> {
             }
         }),
     ];
-    (partition(), part).prop_map(|(partition, part)| Caught { partition, part })
+    (partition(), part, any::<bool>()).prop_map(|(partition, part, is_recovering)| Caught {
+        partition,
+        part,
+        is_recovering,
+    })
 }
 
 fn delta() -> impl Strategy<Value = Delta> {
@@ -526,9 +530,10 @@ fn data() -> impl Strategy<Value = Message> {
         crate::reads::message(),
         vec(hint_offer(), 0..3).prop_map(|offers| Message::HintsWait { offers }),
         vec(number(), 0..5).prop_map(|sequences| Message::HintsWanted { sequences }),
-        (number(), delta()).prop_map(|(sequence, delta)| Message::Hint {
+        (number(), delta(), any::<bool>()).prop_map(|(sequence, delta, is_outdated)| Message::Hint {
             sequence,
-            delta: delta.into()
+            delta: delta.into(),
+            is_outdated
         }),
         number().prop_map(|sequence| Message::HintTaken { sequence }),
         (witnessed(), number(), number(), vec(clock_range(), 0..3)).prop_map(|(durable, synced, epoch, ranges)| {

@@ -8,7 +8,7 @@ use annulus_ring::{Address, PartitionId};
 use bytes::Bytes;
 
 use super::keys::shared_object_key;
-use super::{ApplyError, Brought, Replica, Source, check_plausible};
+use super::{ApplyError, Brought, Replica, Sender, Source, check_plausible};
 use crate::engine::{Engine, EngineError};
 
 /// A delta without its values.
@@ -58,7 +58,18 @@ impl<E: Engine> Replica<E> {
     /// The partition's clock gains `dots` and the dots of the delta's versions, but not the delta's context: the replica may not
     /// have the writes that the context covers. Applying a delta again changes nothing.
     pub fn apply(&mut self, address: &Address, delta: Object, dots: &CausalContext) -> Result<Applied, ApplyError> {
-        self.apply_delta(address, delta, dots, Source::Unknown)
+        self.apply_from(Sender::Current, address, delta, dots)
+    }
+
+    /// [`Replica::apply`] for a hint, which may be outdated.
+    pub fn apply_from(
+        &mut self,
+        sender: Sender,
+        address: &Address,
+        delta: Object,
+        dots: &CausalContext,
+    ) -> Result<Applied, ApplyError> {
+        self.apply_delta(address, delta, dots, Source::Unknown, sender)
     }
 
     /// [`Replica::apply`] for a single write. If it adds a version, the log does not take its other dots for removals.
@@ -68,7 +79,7 @@ impl<E: Engine> Replica<E> {
         delta: Object,
         dots: &CausalContext,
     ) -> Result<Applied, ApplyError> {
-        self.apply_delta(address, delta, dots, Source::Write(dots))
+        self.apply_delta(address, delta, dots, Source::Write(dots), Sender::Current)
     }
 
     /// [`Replica::apply`] for a node's removal of expired versions. The log tells it from a client's delete.
@@ -78,7 +89,7 @@ impl<E: Engine> Replica<E> {
         delta: Object,
         dots: &CausalContext,
     ) -> Result<Applied, ApplyError> {
-        self.apply_delta(address, delta, dots, Source::Expiry)
+        self.apply_delta(address, delta, dots, Source::Expiry, Sender::Current)
     }
 
     /// [`Replica::apply`] for the write that merges a key from a linked cluster. If it changes nothing that feeds show, they get no event.
@@ -92,7 +103,13 @@ impl<E: Engine> Replica<E> {
         // A version that is new here needs an event even if it was replaced already: a reader may have got it from another owner.
         let clock = self.clocks.get(address.partition);
         let may_be_quiet = delta.dots().all(|dot| clock.contains(dot));
-        self.apply_delta(address, delta, dots, Source::Merge { dots, may_be_quiet })
+        self.apply_delta(
+            address,
+            delta,
+            dots,
+            Source::Merge { dots, may_be_quiet },
+            Sender::Current,
+        )
     }
 
     pub(super) fn apply_delta(
@@ -101,6 +118,7 @@ impl<E: Engine> Replica<E> {
         delta: Object,
         dots: &CausalContext,
         source: Source<'_>,
+        sender: Sender,
     ) -> Result<Applied, ApplyError> {
         self.check()?;
         debug_assert!(
@@ -120,7 +138,7 @@ impl<E: Engine> Replica<E> {
             return Ok(Applied::default());
         }
         let key = shared_object_key(address);
-        let (before, joined) = self.joined(address.partition, &key, delta)?;
+        let (before, joined) = self.joined(address.partition, &key, delta, sender)?;
         let brought = Brought {
             key: &key,
             dots: &dots,
@@ -147,10 +165,13 @@ impl<E: Engine> Replica<E> {
         partition: PartitionId,
         key: &Bytes,
         delta: Object,
+        sender: Sender,
     ) -> Result<(Object, Object), EngineError> {
         let before = self.stored(key)?;
         let known = self.known(partition, key);
-        let joined = before.joined_with(&known, delta);
+        let nothing = CausalContext::new();
+        let joined = self.join_around_void_write((partition, key), (&before, &known), (&delta, &nothing), sender);
+        let joined = joined.unwrap_or_else(|| before.joined_with(&known, delta));
         Ok((before, joined))
     }
 }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::keys::{address_of, first_key, placement_of};
 use super::{
-    ApplyError, Brought, Replica, SCOPE_OFFSET, Source, check_clock, check_plausible, object_key, position_of,
+    ApplyError, Brought, Replica, SCOPE_OFFSET, Sender, Source, check_clock, check_plausible, object_key, position_of,
 };
 use crate::engine::{Engine, EngineError, Space};
 use crate::fingerprint::{self, SUB_RANGES, first_position, sub_range_of, sub_ranges};
@@ -208,6 +208,7 @@ impl<E: Engine> Replica<E> {
         partition: PartitionId,
         clock: &CausalContext,
         objects: Vec<Supplied>,
+        sender: Sender,
     ) -> Result<(), ApplyError> {
         self.check()?;
         let is_here = |supplied: &Supplied| supplied.address.partition == partition;
@@ -218,7 +219,7 @@ impl<E: Engine> Replica<E> {
             .collect::<Result<Vec<_>, _>>()?;
         let joined = here
             .into_iter()
-            .map(|supplied| self.join_supplied(partition, supplied, clock));
+            .map(|supplied| self.join_supplied(partition, supplied, clock, sender));
         let joined = joined.collect::<Result<Vec<_>, _>>()?;
         self.incorporate_all(partition, &joined);
         for Joined { key, before, after, .. } in joined {
@@ -253,10 +254,11 @@ impl<E: Engine> Replica<E> {
         partition: PartitionId,
         supplied: Supplied,
         clock: &CausalContext,
+        sender: Sender,
     ) -> Result<Joined, ApplyError> {
         let dots = brought(supplied.dots, &supplied.object)?;
         let key = object_key(&supplied.address);
-        let (before, after) = self.joined(partition, &key, supplied.object.fill(clock))?;
+        let (before, after) = self.joined(partition, &key, supplied.object.fill(clock), sender)?;
         Ok(Joined {
             key,
             dots,
@@ -405,6 +407,7 @@ impl<E: Engine> Replica<E> {
         partition: PartitionId,
         sent: &[u64; SUB_RANGES],
         mut part: Streamed,
+        sender: Sender,
     ) -> Result<StreamedPart, ApplyError> {
         self.check()?;
         check_clock(&part.clock)?;
@@ -432,7 +435,7 @@ impl<E: Engine> Replica<E> {
         let until = &part.until;
         let is_last = until.is_none();
         let end = until.clone().unwrap_or_else(|| self.partition_end(partition));
-        let joined = self.join_piece(partition, part, &end)?;
+        let joined = self.join_piece(partition, part, &end, sender)?;
         self.incorporate_all(partition, &joined);
         if !clock.is_subset(self.clocks.get(partition)) {
             let known = KnownRange {
@@ -472,10 +475,15 @@ impl<E: Engine> Replica<E> {
 
     /// Joins a piece with the stored objects between its beginning and `end`. The result includes objects that only this replica
     /// has. Does not stage anything.
-    fn join_piece(&self, partition: PartitionId, part: Streamed, end: &Bytes) -> Result<Vec<Joined>, ApplyError> {
+    fn join_piece(
+        &self,
+        partition: PartitionId,
+        part: Streamed,
+        end: &Bytes,
+        sender: Sender,
+    ) -> Result<Vec<Joined>, ApplyError> {
         let (mut held, _) = self.frames(partition, &part.from, end, usize::MAX)?;
         let mut known = KnownCache::default();
-        let voided = self.voided(partition, &part.clock);
         let mut joined = Vec::with_capacity(part.objects.len());
         for Supplied { address, dots, object } in part.objects {
             let key = object_key(&address);
@@ -487,10 +495,9 @@ impl<E: Engine> Replica<E> {
                 .remove(&key)
                 .map_or(Ok(Object::default()), |frame| read_object(&key, frame))?;
             let known = known.of(self, partition, &key);
-            let after = match &voided {
-                Some(voided) if voided.is_in(&key, (&before, known), &object) => object,
-                _ => before.clone().join_stripped(known, object, &part.clock),
-            };
+            let after =
+                self.join_around_void_write((partition, &key), (&before, known), (&object, &part.clock), sender);
+            let after = after.unwrap_or_else(|| before.clone().join_stripped(known, object, &part.clock));
             // Keep the piece's clock as context of live versions: the clock added at the end of the stream may not cover
             // everything they replaced.
             let after = if after.versions().is_empty() {

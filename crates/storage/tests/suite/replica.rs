@@ -50,6 +50,8 @@ struct TwinHint {
     delta: (Versions, Dots),
     expires: u64,
     due: u64,
+    /// Whether it was on the disk when the replica was opened. Then it is not folded.
+    is_inherited: bool,
 }
 
 impl TwinHint {
@@ -102,7 +104,10 @@ impl Twin {
     fn hint(&mut self, owner: NodeId, sequence: u64, mut hint: TwinHint) {
         let mut earlier = self.hints.range((owner, 0)..(owner, sequence)).rev();
         let folded = earlier.find(|(_, earlier)| {
-            earlier.key == hint.key && hint.folds_by().is_some() && earlier.folds_by() == hint.folds_by()
+            !earlier.is_inherited
+                && earlier.key == hint.key
+                && hint.folds_by().is_some()
+                && earlier.folds_by() == hint.folds_by()
         });
         if let Some(earlier) = folded
             .map(|(place, _)| *place)
@@ -317,6 +322,7 @@ impl Side {
                     delta: kept,
                     expires,
                     due: expires,
+                    is_inherited: false,
                 };
                 self.twin.hint(owner, sequence, hint);
             }
@@ -369,6 +375,7 @@ impl Side {
                 self.engine.crash();
                 self.replica = Replica::open(self.engine.clone(), partitions()).unwrap();
                 self.actor.incarnation += 1;
+                self.synced.hints.values_mut().for_each(|hint| hint.is_inherited = true);
                 (self.twin, self.committed) = (self.synced.reopened(), self.synced.clone());
             }
         }

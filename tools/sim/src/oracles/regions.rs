@@ -61,7 +61,7 @@ impl CrossRegionWrites {
         let Message::CaughtUp { caught, .. } = message else {
             return Ok(());
         };
-        for Caught { partition, part } in caught {
+        for Caught { partition, part, .. } in caught {
             if let CaughtPart::Objects { objects, .. } | CaughtPart::Streamed { objects, .. } = part {
                 for object in objects {
                     let position = Position::of(&object.bucket, &object.key);

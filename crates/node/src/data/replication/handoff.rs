@@ -15,7 +15,7 @@ use annulus_causality::{CausalContext, Instant};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Delta, DeltaKind, HintOffer, Message};
 use annulus_ring::{NodeId, PartitionId};
-use annulus_storage::{Brings, Hint, OverdueHint};
+use annulus_storage::{Brings, Hint, OverdueHint, Sender};
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
@@ -226,6 +226,7 @@ impl Handoff {
                 Message::Hint {
                     sequence: hint.sequence + offset,
                     delta: Arc::new(delta),
+                    is_outdated: hint.sender == Sender::Outdated,
                 },
             );
             if planted(Mutant::HintForgottenWhenSent) {
@@ -286,7 +287,7 @@ fn take_own_hints(cx: &mut Context<'_>) {
                 taken += usize::from(reassign_hint(cx, hint).is_some());
             } else if cx
                 .store
-                .apply(cluster, cx.outbox, &hint.address, hint.object, &hint.dots)
+                .apply(cluster, cx.outbox, &hint.address, hint.object, &hint.dots, hint.sender)
                 .is_ok()
             {
                 cx.store.replica.forget_hint(me, sequence);
@@ -377,9 +378,15 @@ fn reassign_hint(cx: &mut Context<'_>, hint: OverdueHint) -> Option<usize> {
     }
     if recipients.contains(&cluster.me()) {
         let Hint {
-            address, dots, object, ..
+            address,
+            dots,
+            object,
+            sender,
+            ..
         } = stored;
-        cx.store.apply(cluster, cx.outbox, &address, object, &dots).ok()?;
+        cx.store
+            .apply(cluster, cx.outbox, &address, object, &dots, sender)
+            .ok()?;
     }
     cx.store.replica.forget_hint(owner, sequence);
     cx.outbox.counters.hints_reassigned += 1;
@@ -443,7 +450,7 @@ pub(crate) fn on_hints_wait(cx: &mut Context<'_>, from: NodeId, offers: Vec<Hint
     cx.outbox.send(from, Message::HintsWanted { sequences });
 }
 
-pub(crate) fn on_hint(cx: &mut Context<'_>, from: NodeId, sequence: u64, delta: &Delta) {
+pub(crate) fn on_hint(cx: &mut Context<'_>, from: NodeId, sequence: u64, delta: &Delta, is_outdated: bool) {
     let cluster = cx.cluster;
     let Some(address) = cx.store.address_of(cluster, &delta.at) else {
         return;
@@ -457,9 +464,16 @@ pub(crate) fn on_hint(cx: &mut Context<'_>, from: NodeId, sequence: u64, delta: 
         return;
     }
     observe_stamps(cx, delta);
+    // A node outside the ring may not know yet that it was declared lost.
+    let is_outside = cluster.topology().is_some_and(|ring| ring.member(from).is_none());
+    let sender = if is_outdated || is_outside {
+        Sender::Outdated
+    } else {
+        Sender::Current
+    };
     match cx
         .store
-        .apply(cluster, cx.outbox, &address, delta.object.clone(), &delta.dots)
+        .apply(cluster, cx.outbox, &address, delta.object.clone(), &delta.dots, sender)
     {
         Ok(()) => {
             cx.outbox.counters.hints_taken += 1;

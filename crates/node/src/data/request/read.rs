@@ -12,6 +12,8 @@ use annulus_protocol::{Asks, Delta, DeltaKind, Known, Message, PeerRead, PeerRel
 use annulus_ring::{Address, Layout, NodeId, Topology};
 
 use crate::catalog::origins::origin;
+use annulus_storage::Sender;
+
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
 use crate::data::participants::regional::required_near;
@@ -567,9 +569,14 @@ fn repair(cx: &mut Context<'_>, address: &Address, merged: Object, mut stale: Ve
     if stale.contains(&cluster.me()) {
         // If the record is damaged, `apply` has already started the recovery of its partition. If this node has stopped being an
         // owner meanwhile, there is nothing to repair.
-        let _ = cx
-            .store
-            .apply(cluster, cx.outbox, address, delta.object.clone(), &delta.dots);
+        let _ = cx.store.apply(
+            cluster,
+            cx.outbox,
+            address,
+            delta.object.clone(),
+            &delta.dots,
+            Sender::Current,
+        );
     }
     send_unasked(cluster, cx.outbox, stale, &delta);
 }

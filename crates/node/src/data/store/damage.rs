@@ -151,6 +151,7 @@ impl Store {
     pub(crate) fn recover_all(&mut self, cluster: &Cluster, outbox: &mut Outbox) {
         self.unconfirm_all(cluster);
         self.replica.recover_all();
+        self.replica.mark_hints_outdated();
         self.recovery.has_begun_for_all = true;
         self.note_loss(Loss::Certain);
         self.doubt_data(cluster);

@@ -89,6 +89,9 @@ impl Store {
         let was_left_behind =
             has_missed_epochs && had_data && !is_member && !has_handed_over(before, topology, cluster.me());
         let is_lost = topology.is_lost(cluster.me()) || was_left_behind;
+        if is_lost {
+            self.replica.mark_hints_outdated();
+        }
         if is_lost && !records::is_declared_lost(&self.replica) {
             records::put_declared_lost(&mut self.replica);
             let text = "This node was declared lost, and the ring has changed without it. It serves requests, but stores no data for the \

@@ -104,7 +104,11 @@ impl CatchUp {
             } else {
                 CaughtPart::Refused
             };
-            caught.push(Caught { partition, part });
+            caught.push(Caught {
+                partition,
+                part,
+                is_recovering: cx.store.is_recovering(partition),
+            });
         }
         cx.outbox.send(
             from,
