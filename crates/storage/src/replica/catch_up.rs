@@ -616,8 +616,12 @@ impl<E: Engine> Replica<E> {
             ControlFlow::Continue(())
         })?;
         let until = stopped.as_ref().unwrap_or(until);
-        for (key, frame) in self.spares.range(from, until).filter(|(key, _)| is_wanted(key)) {
-            frames.entry(key.clone()).or_insert_with(|| frame.clone());
+        for (key, frame) in self
+            .spares_in(from, until)?
+            .into_iter()
+            .filter(|(key, _)| is_wanted(key))
+        {
+            frames.entry(key).or_insert(frame);
         }
         let staged = self.staged.range(Space::Object, from, until);
         for (key, frame) in staged.filter(|(key, _)| is_wanted(key)) {

@@ -29,7 +29,11 @@ impl<E: Engine> Replica<E> {
         let number = self.next_batch;
         self.next_batch += 1;
         self.stage_log(number);
-        let applied = self.engine.apply(self.staged.take()).and_then(|()| self.bound_log());
+        let applied = self
+            .engine
+            .apply(self.staged.take())
+            .and_then(|()| self.bound_log())
+            .and_then(|()| self.refill_spares());
         self.failed = applied.as_ref().err().cloned();
         applied.map(|()| Some(number))
     }

@@ -85,7 +85,7 @@ impl<E: Engine> Replica<E> {
     /// Returns the [spare](super::spares) of a key without a record, or else an empty object. But if the index lists the key, the record was
     /// lost, and must not read as a delete. Exception: the index of a recovered partition may still list keys that were lost before.
     pub(super) fn absent(&self, key: &[u8]) -> Result<Object, EngineError> {
-        let spare = self.spares.frame(key).map(|frame| read_object(key, frame.clone()));
+        let spare = self.spare(key)?.map(|frame| read_object(key, frame));
         if partition_of(key, &self.layout).is_some_and(|partition| self.unchecked.contains(partition)) {
             return spare.unwrap_or_else(|| Ok(Object::default()));
         }

@@ -19,7 +19,7 @@ use crate::record;
 const PREFIX: &[u8] = b"spare/";
 const AFTER_PREFIX: &[u8] = b"spare0";
 
-/// Limit of the memory for all spares, roughly. It is enough for about 50,000 deletes. Further ones get no spare.
+/// Limit of the memory for spares, roughly. It is enough for about 50,000 deletes. Further spares are read from the disk.
 const MAX_BYTES: usize = 32 << 20;
 
 /// What a spare takes in memory besides its key and its frame, roughly.
@@ -36,16 +36,28 @@ struct Spare {
 }
 
 impl Spare {
+    /// `None` if it is damaged.
+    fn open(name: &[u8], sealed: Bytes) -> Option<Spare> {
+        let frame = record::open(Space::Meta, name, sealed).ok()?;
+        let context = read_object(&name[PREFIX.len()..], frame.clone())
+            .ok()?
+            .context()
+            .clone();
+        Some(Spare { frame, context })
+    }
+
     fn bytes(&self, key: &[u8]) -> usize {
         key.len() + self.frame.len() + ENTRY_BYTES
     }
 }
 
-/// All spares, by the keys of their objects.
+/// The spares in memory, by the keys of their objects.
 #[derive(Debug, Default)]
 pub(super) struct Spares {
     by_key: BTreeMap<Bytes, Spare>,
     bytes: usize,
+    /// From this key on, the disk may have further spares.
+    unloaded_from: Option<Bytes>,
     /// The last key that a batch has looked at.
     looked_at: Bytes,
     /// How many were added since the last batch.
@@ -53,15 +65,13 @@ pub(super) struct Spares {
 }
 
 impl Spares {
-    pub(super) fn frame(&self, key: &[u8]) -> Option<&Bytes> {
-        self.by_key.get(key).map(|spare| &spare.frame)
+    fn is_full(&self) -> bool {
+        self.bytes >= MAX_BYTES
     }
 
-    /// The frames in `from <= key < until`.
-    pub(super) fn range(&self, from: &[u8], until: &[u8]) -> impl Iterator<Item = (&Bytes, &Bytes)> {
-        let range = (Bound::Included(from), Bound::Excluded(until.max(from)));
-        let spares = self.by_key.range::<[u8], _>(range);
-        spares.map(|(key, spare)| (key, &spare.frame))
+    /// Whether this key may have a spare that is not in memory.
+    fn may_be_unloaded(&self, key: &[u8]) -> bool {
+        self.unloaded_from.as_ref().is_some_and(|from| **from <= *key) && !self.by_key.contains_key(key)
     }
 
     fn insert(&mut self, key: Bytes, spare: Spare) {
@@ -71,44 +81,114 @@ impl Spares {
 }
 
 impl<E: Engine> Replica<E> {
-    /// Loads the spares, and drops damaged ones.
+    /// Loads as many spares as fit into memory.
     pub(super) fn load_spares(&mut self) -> Result<(), EngineError> {
-        self.spares = Spares::default();
+        self.spares = Spares {
+            unloaded_from: Some(Bytes::new()),
+            ..Spares::default()
+        };
+        self.load_more_spares(usize::MAX)
+    }
+
+    /// Loads some spares if there is room again. Call it just after a commit, when the engine has all of them.
+    pub(super) fn refill_spares(&mut self) -> Result<(), EngineError> {
+        self.load_more_spares(LOOKED_AT)
+    }
+
+    /// Drops the damaged ones.
+    fn load_more_spares(&mut self, mut most: usize) -> Result<(), EngineError> {
         let (spares, staged) = (&mut self.spares, &mut self.staged);
+        let Some(from) = spares.unloaded_from.as_ref().filter(|_| !spares.is_full()) else {
+            return Ok(());
+        };
+        let mut stopped = None;
         self.engine
-            .scan(Space::Meta, PREFIX, Some(AFTER_PREFIX), &mut |name, frame| {
+            .scan(Space::Meta, &name_of(from), Some(AFTER_PREFIX), &mut |name, sealed| {
                 let key = Bytes::copy_from_slice(&name[PREFIX.len()..]);
-                let spare = record::open(Space::Meta, name, Bytes::copy_from_slice(frame)).and_then(|frame| {
-                    let context = read_object(&key, frame.clone())?.context().clone();
-                    Ok(Spare { frame, context })
-                });
-                match spare {
-                    Ok(spare) => spares.insert(key, spare),
-                    Err(_) => staged.delete(Space::Meta, Bytes::copy_from_slice(name)),
+                if most == 0 || spares.is_full() {
+                    stopped = Some(key);
+                    return ControlFlow::Break(());
+                }
+                most -= 1;
+                if !spares.by_key.contains_key(&key) {
+                    match Spare::open(name, Bytes::copy_from_slice(sealed)) {
+                        Some(spare) => spares.insert(key, spare),
+                        None => staged.delete(Space::Meta, Bytes::copy_from_slice(name)),
+                    }
                 }
                 ControlFlow::Continue(())
-            })
+            })?;
+        spares.unloaded_from = stopped;
+        Ok(())
+    }
+
+    /// The spare of a key's record.
+    pub(super) fn spare(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        if !self.spares.may_be_unloaded(key) {
+            return Ok(self.spares.by_key.get(key).map(|spare| spare.frame.clone()));
+        }
+        let name = name_of(key);
+        let sealed = self.staged.read_frame(&self.engine, Space::Meta, &name)?;
+        Ok(sealed.and_then(|sealed| Some(Spare::open(&name, sealed)?.frame)))
+    }
+
+    /// The spares of the records in `from <= key < until`.
+    pub(super) fn spares_in(&self, from: &[u8], until: &[u8]) -> Result<BTreeMap<Bytes, Bytes>, EngineError> {
+        let until = until.max(from);
+        let loaded = self
+            .spares
+            .by_key
+            .range::<[u8], _>((Bound::Included(from), Bound::Excluded(until)));
+        let mut frames: BTreeMap<_, _> = loaded.map(|(key, spare)| (key.clone(), spare.frame.clone())).collect();
+        if self.spares.unloaded_from.as_ref().is_some_and(|first| **first < *until) {
+            // A staged change of a spare comes with one of its record, so the caller sees it anyway.
+            self.engine.scan(
+                Space::Meta,
+                &name_of(from),
+                Some(&name_of(until)),
+                &mut |name, sealed| {
+                    if let Some(spare) = Spare::open(name, Bytes::copy_from_slice(sealed))
+                        && !self.staged.changes(Space::Meta, name)
+                    {
+                        frames.insert(Bytes::copy_from_slice(&name[PREFIX.len()..]), spare.frame);
+                    }
+                    ControlFlow::Continue(())
+                },
+            )?;
+        }
+        Ok(frames)
     }
 
     /// Call this when `frame` becomes the record of `object`.
     pub(super) fn stage_spare(&mut self, key: &[u8], object: &Object, frame: &Bytes) {
         self.drop_spare(key);
-        if !object.versions().is_empty() || object.context().is_empty() || self.spares.bytes >= MAX_BYTES {
+        if !object.versions().is_empty() || object.context().is_empty() {
             return;
         }
         let name = name_of(key);
         let sealed = record::seal(Space::Meta, &name, |out| out.extend_from_slice(frame));
         self.staged.put(Space::Meta, name, sealed);
         self.spares.added += 1;
-        // A copy, because the frame may be a part of a larger buffer.
-        let (frame, context) = (Bytes::copy_from_slice(frame), object.context().clone());
-        self.spares
-            .insert(Bytes::copy_from_slice(key), Spare { frame, context });
+        // Copies, because key and frame may be parts of larger buffers.
+        let key = Bytes::copy_from_slice(key);
+        if self.spares.is_full() {
+            let earlier = self.spares.unloaded_from.take().filter(|from| *from < key);
+            self.spares.unloaded_from = earlier.or(Some(key));
+        } else {
+            let (frame, context) = (Bytes::copy_from_slice(frame), object.context().clone());
+            self.spares.insert(key, Spare { frame, context });
+        }
     }
 
     pub(super) fn drop_spare(&mut self, key: &[u8]) {
-        if let Some(spare) = self.spares.by_key.remove(key) {
-            self.spares.bytes -= spare.bytes(key);
+        let is_stored = match self.spares.by_key.remove(key) {
+            Some(spare) => {
+                self.spares.bytes -= spare.bytes(key);
+                true
+            }
+            None => self.spares.may_be_unloaded(key) && self.spare(key) != Ok(None),
+        };
+        if is_stored {
             self.staged.delete(Space::Meta, name_of(key));
         }
     }

@@ -146,3 +146,72 @@ fn the_spares_of_a_partition_go_when_it_is_handed_over() {
     replica.commit().unwrap();
     assert_eq!(keys(&engine, Space::Meta, b"spare/").len(), 0);
 }
+
+#[test]
+fn spares_that_do_not_fit_into_memory_work_like_the_others() {
+    const DELETES: u64 = 1000;
+    // Each spare takes more than 40 kB.
+    let actors = (10..4000).map(|node| Actor {
+        node: node << 48,
+        incarnation: 1,
+    });
+    let unseen: CausalContext = actors.map(|actor| Dot::new(actor, 1)).collect();
+    let mut engine = MemoryEngine::default();
+    let mut replica = open(&engine);
+    for key in 0..DELETES {
+        let dot = replica.next_dot(
+            address(key).partition,
+            Actor {
+                node: 2,
+                incarnation: 1,
+            },
+        );
+        let mut seen = unseen.clone();
+        seen.insert(dot_of_value(key));
+        apply(&mut replica, key, dot, None, &seen);
+    }
+    let mut batch = Batch::new();
+    for record in keys(&engine, Space::Object, b"") {
+        batch.delete(Space::Object, record);
+    }
+    engine.apply(batch).unwrap();
+
+    for replica in [&replica, &open(&engine)] {
+        for key in 0..DELETES {
+            assert!(
+                replica
+                    .read(&address(key))
+                    .unwrap()
+                    .context()
+                    .contains(dot_of_value(key)),
+                "{key}"
+            );
+        }
+        let objects_of = |partition| {
+            replica
+                .stream(partition, None, &[1; SUB_RANGES], &mut (1 << 30))
+                .unwrap()
+                .objects
+                .len()
+        };
+        assert_eq!(replica.partitions().map(objects_of).sum::<usize>() as u64, DELETES);
+    }
+
+    // A new value takes the place of a spare at once. The other spares go once nobody needs them.
+    let version = Version::new("new".into(), None, Vec::new(), Timestamp::default(), None);
+    apply(
+        &mut replica,
+        DELETES - 1,
+        dot_of_value(DELETES),
+        Some(version),
+        &CausalContext::new(),
+    );
+    assert_eq!(keys(&engine, Space::Meta, b"spare/").len() as u64, DELETES - 1);
+    let partitions: Vec<_> = replica.partitions().collect();
+    partitions.into_iter().for_each(|partition| replica.forget(partition));
+    for _ in 0..DELETES / 4 {
+        replica.put_meta("something", &[]);
+        replica.commit().unwrap();
+    }
+    assert_eq!(keys(&engine, Space::Meta, b"spare/").len(), 0);
+}
