@@ -15,7 +15,7 @@ use rand::{RngExt, SeedableRng};
 
 use serde::{Deserialize, Serialize};
 
-use crate::faults::{self, Bursts, Weakens, forked_ring, late_return};
+use crate::faults::{self, Bursts, Weakens, forked_ring, late_return, missed_ballot};
 use crate::queue::{MICROSECOND, MILLISECOND, Nanos, SECOND};
 use crate::workloads::{self, Style};
 use backup::PlannedBackup;
@@ -293,8 +293,9 @@ impl Plan {
         plan.draw_moves(scope);
         match seed % 6 {
             _ if !scope.faults.is_empty() => {}
-            1 | 4 => plan.vary_loss(late_return::NAME),
-            2 if plan.can_fork() => plan.vary_loss(forked_ring::NAME),
+            1 | 4 => plan.vary_loss("declared-lost", late_return::NAME),
+            2 if plan.can_fork() => plan.vary_loss("declared-lost", forked_ring::NAME),
+            0 | 5 if plan.linked.is_none() => plan.vary_loss("yesterday", missed_ballot::NAME),
             _ => {}
         }
         plan
@@ -308,12 +309,9 @@ impl Plan {
         self.linked.is_none() && !moves_disks
     }
 
-    /// Turns the first fault `declared-lost` into this one. Plans with an upgrade stay, because old nodes neither withdraw a proposal nor notice a fork.
-    fn vary_loss(&mut self, fault: &str) {
-        let first = self
-            .faults
-            .iter()
-            .position(|fault| fault.fault == fault_named("declared-lost"));
+    /// Turns the first fault of the `usual` kind into a rarer one. Plans with an upgrade stay, because old nodes do not survive these.
+    fn vary_loss(&mut self, usual: &str, fault: &str) {
+        let first = self.faults.iter().position(|fault| fault.fault == fault_named(usual));
         if let Some(first) = first.filter(|_| !self.has_fault("upgrade")) {
             let planned = &mut self.faults[first];
             planned.fault = fault_named(fault);

@@ -27,6 +27,7 @@ mod lone_hints;
 mod lone_writes;
 mod lost_answer;
 mod lost_record;
+pub(crate) mod missed_ballot;
 mod moved_bucket;
 mod moved_copies;
 mod moved_voters;
@@ -134,7 +135,7 @@ pub(crate) trait Fault: Sync {
     fn end(&self, _world: &mut World, _dice: Dice) {}
 }
 
-pub(crate) const ALL: [&dyn Fault; 61] = [
+pub(crate) const ALL: [&dyn Fault; 62] = [
     &administrators::Administrators,
     &astray::Astray,
     &bit_rot::BitRot,
@@ -163,6 +164,7 @@ pub(crate) const ALL: [&dyn Fault; 61] = [
     &lone_writes::LoneWrites,
     &lost_answer::LostAnswer,
     &lost_record::LostRecord,
+    &missed_ballot::MissedBallot,
     &moved_bucket::MovedBucket,
     &moved_copies::MovedCopies,
     &reshaped::MOVED_NODE,
