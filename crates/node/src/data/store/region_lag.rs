@@ -367,7 +367,8 @@ impl Store {
         }
         let (there, own) = (cluster.region_of(peer), &self.region_lags.own);
         if there == cluster.region_of(cluster.me()) {
-            let is_recovering = self.replica.is_any_recovering();
+            // A restored node begins to recover only once a peer has contradicted its disk.
+            let is_recovering = self.replica.is_any_recovering() || cluster.waits_after_restore();
             return Some(RegionReport {
                 is_recovering,
                 ..own.clone()

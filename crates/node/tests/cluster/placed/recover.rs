@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::lost_nodes::recover;
+use crate::restored::{put_back_after, start_restored};
 use crate::ring_changes::{add, begin, names, read_all, write_all};
 
 fn mostly_eu() -> World {
@@ -131,4 +132,29 @@ fn a_node_that_was_being_added_stays_if_it_is_the_last_one_of_its_region() {
     await_stage(&mut world, "n1", None);
     world.advance(5 * SECOND);
     assert_eq!(values(&read(&mut world, "n1", "eve", strict()).unwrap()), ["apple"]);
+}
+
+/// No running node has seen the later state of the restored disk, so it does not recover.
+#[test]
+fn an_emptied_node_does_not_rely_on_a_restored_neighbour() {
+    let mut world = mostly_eu();
+    declare(&mut world, "carts", regions(&[("eu", 2), ("us", 1)], None)).unwrap();
+    store(&mut world, "n1", "eve", "apple", level(Level::All)).unwrap();
+    put_back_after(&mut world, &[id("n1")], |world| {
+        store(world, "n1", "eve", "pear", level(Level::All)).unwrap();
+        world.advance(2 * SECOND);
+    });
+    world.wipe(id("n2"));
+    start_restored(&mut world, &[id("n1")]);
+    world.start(id("n2"));
+    world.advance(30 * SECOND);
+    let found = read(&mut world, "n2", "eve", recovery::from_one());
+    assert!(!found.as_ref().is_ok_and(|found| found.unconfirmed == 0), "{found:?}");
+
+    world.start(id("n3"));
+    world.advance(30 * SECOND);
+    assert_eq!(
+        values(&read(&mut world, "n2", "eve", recovery::from_one()).unwrap()),
+        ["pear"]
+    );
 }
