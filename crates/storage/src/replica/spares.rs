@@ -95,7 +95,7 @@ impl<E: Engine> Replica<E> {
         self.load_more_spares(LOOKED_AT)
     }
 
-    /// Drops the damaged ones.
+    /// Looks at the next spares on the disk. Loads the intact ones, and drops the others.
     fn load_more_spares(&mut self, mut most: usize) -> Result<(), EngineError> {
         let (spares, staged) = (&mut self.spares, &mut self.staged);
         let Some(from) = spares.unloaded_from.as_ref().filter(|_| !spares.is_full()) else {
@@ -140,22 +140,20 @@ impl<E: Engine> Replica<E> {
             .by_key
             .range::<[u8], _>((Bound::Included(from), Bound::Excluded(until)));
         let mut frames: BTreeMap<_, _> = loaded.map(|(key, spare)| (key.clone(), spare.frame.clone())).collect();
-        if self.spares.unloaded_from.as_ref().is_some_and(|first| **first < *until) {
-            // A staged change of a spare comes with one of its record, so the caller sees it anyway.
-            self.engine.scan(
-                Space::Meta,
-                &name_of(from),
-                Some(&name_of(until)),
-                &mut |name, sealed| {
-                    if let Some(spare) = Spare::open(name, Bytes::copy_from_slice(sealed))
-                        && !self.staged.changes(Space::Meta, name)
-                    {
-                        frames.insert(Bytes::copy_from_slice(&name[PREFIX.len()..]), spare.frame);
-                    }
-                    ControlFlow::Continue(())
-                },
-            )?;
-        }
+        let Some(first) = self.spares.unloaded_from.as_deref().filter(|first| *first < until) else {
+            return Ok(frames);
+        };
+        let (from, until) = (name_of(from.max(first)), name_of(until));
+        self.engine
+            .scan(Space::Meta, &from, Some(&until), &mut |name, sealed| {
+                // A staged spare can be left out, because its record is staged too.
+                if !self.staged.changes(Space::Meta, name)
+                    && let Some(spare) = Spare::open(name, Bytes::copy_from_slice(sealed))
+                {
+                    frames.insert(Bytes::copy_from_slice(&name[PREFIX.len()..]), spare.frame);
+                }
+                ControlFlow::Continue(())
+            })?;
         Ok(frames)
     }
 
