@@ -40,6 +40,11 @@ impl Abridged {
         })
     }
 
+    /// Whether a [completed](Abridged::completed_by) object has all versions of the whole one. Otherwise its replica takes some for removed.
+    pub fn is_whole_in(&self, completed: &Object) -> bool {
+        self.live.count() == completed.versions.len() as u64
+    }
+
     /// Appends the encoding: the dots of the versions, then the object without them.
     pub fn encode(&self, out: &mut Vec<u8>) {
         self.live.encode(out);

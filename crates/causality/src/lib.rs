@@ -58,3 +58,4 @@ pub use typed::{
     MAX_ENTRIES, MAX_FIELD_BYTES,
 };
 pub use version::{MAX_REVISION, Version};
+pub use void::Side;

@@ -4,7 +4,7 @@
 //! drop the write, because the owners' clocks cover it. It would also drop what the write has replaced, because the old disk covers that. The key would
 //! then have neither value.
 //!
-//! Two concurrent removals can look the same. So these functions are only for an object whose disk may have missed a ballot.
+//! Two concurrent removals can look the same. So ask for a void write only if a disk may have missed a ballot.
 
 use annulus_mutants::{Mutant, planted};
 
@@ -12,34 +12,47 @@ use crate::context::CausalContext;
 use crate::dot::Dot;
 use crate::object::Object;
 
-impl Object {
-    /// Whether this object may have a void write in place of a version of `current`. Each object comes with the clock of its replica.
-    pub fn may_have_void_write(&self, my_clock: &CausalContext, current: &Self, their_clock: &CausalContext) -> bool {
-        let has_closed = |object: &Self, clock: &CausalContext, dot: Dot| {
-            clock.is_closed(dot.actor) || object.context.is_closed(dot.actor)
-        };
-        let is_void =
-            |dot| has_closed(current, their_clock, dot) && !has_closed(self, my_clock, dot) && !current.has(dot);
-        let is_replaced = |dot| self.covers(my_clock, dot) && !self.has(dot);
-        self.dots().any(is_void) && current.dots().any(is_replaced) && !planted(Mutant::VoidWriteReplaces)
+/// One side of a join.
+#[derive(Clone, Copy, Debug)]
+pub struct Side<'a> {
+    /// Its object, which may be stripped.
+    pub object: &'a Object,
+    /// The clock that fills the object.
+    pub clock: &'a CausalContext,
+}
+
+impl Side<'_> {
+    /// Whether this side may have a void write in place of a version of the other one.
+    pub fn may_have_void_write(self, other: Side<'_>) -> bool {
+        let is_void = |dot| other.has_closed(dot) && !self.has_closed(dot) && !other.has(dot);
+        let is_replaced = |dot| self.covers(dot) && !self.has(dot);
+        self.object.dots().any(is_void) && other.object.dots().any(is_replaced) && !planted(Mutant::VoidWriteReplaces)
     }
 
-    /// Like [`Object::join_stripped`], but `outdated` removes none of this object's versions.
-    pub fn join_without_removals(self, my_clock: &CausalContext, outdated: Self) -> Self {
-        let Self {
-            mut versions, context, ..
-        } = outdated;
-        versions.retain(|(dot, _)| !self.covers(my_clock, *dot) && !self.has(*dot));
+    /// Like [`Object::join_stripped`], but `outdated` removes none of this side's versions.
+    pub fn join_without_removals(self, outdated: &Object) -> Object {
+        let unseen = outdated
+            .versions
+            .iter()
+            .filter(|(dot, _)| !self.covers(*dot) && !self.has(*dot));
         let nothing = CausalContext::new();
-        let unseen = Self::new(versions, nothing.clone());
-        self.join_stripped(my_clock, unseen, &nothing).covering(&context)
+        let unseen = Object::new(unseen.cloned().collect(), nothing.clone());
+        let joined = self.object.clone().join_stripped(self.clock, unseen, &nothing);
+        joined.covering(&outdated.context)
     }
 
-    fn has(&self, dot: Dot) -> bool {
-        self.versions.binary_search_by_key(&dot, |(live, _)| *live).is_ok()
+    fn has(self, dot: Dot) -> bool {
+        self.object
+            .versions
+            .binary_search_by_key(&dot, |(live, _)| *live)
+            .is_ok()
     }
 
-    fn covers(&self, clock: &CausalContext, dot: Dot) -> bool {
-        clock.contains(dot) || self.context.contains(dot)
+    fn covers(self, dot: Dot) -> bool {
+        self.clock.contains(dot) || self.object.context.contains(dot)
+    }
+
+    fn has_closed(self, dot: Dot) -> bool {
+        self.clock.is_closed(dot.actor) || self.object.context.is_closed(dot.actor)
     }
 }

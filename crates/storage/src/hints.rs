@@ -6,7 +6,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use annulus_causality::{Actor, CausalContext, DecodeError, Object, Reader, put_bytes, put_u8, put_varint};
 use annulus_ring::{Address, Bucket, Key, Layout, NodeId, PartitionId};
@@ -53,7 +53,7 @@ pub struct Hint {
     pub object: Object,
     /// The deadline in milliseconds since the Unix epoch. After it, the hint may be delivered to any other owner.
     pub expires_wall_ms: u64,
-    /// Whether it is [outdated](crate::Replica::mark_hints_outdated).
+    /// [`Sender::Outdated`] if it was [marked](crate::Replica::mark_hints_outdated).
     pub sender: Sender,
 }
 
@@ -237,11 +237,17 @@ impl Hints {
 
     /// The limit for [`Hints::mark_outdated`] that covers all inherited hints. `None` if it would mark no further hint.
     pub(crate) fn end_of_inherited(&self) -> Option<u64> {
-        let unmarked = self.outdated_below..self.inherited_below;
+        self.has_any_in(self.outdated_below..self.inherited_below)
+            .then_some(self.inherited_below)
+    }
+
+    pub(crate) fn has_outdated(&self) -> bool {
+        self.has_any_in(0..self.outdated_below)
+    }
+
+    fn has_any_in(&self, sequences: Range<u64>) -> bool {
         let mut owners = self.owners.values();
-        let has_any =
-            !unmarked.is_empty() && owners.any(|(_, entries)| entries.range(unmarked.clone()).next().is_some());
-        has_any.then_some(self.inherited_below)
+        !sequences.is_empty() && owners.any(|(_, entries)| entries.range(sequences.clone()).next().is_some())
     }
 
     /// Marks the hints with smaller numbers than `below`.

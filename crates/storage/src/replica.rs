@@ -203,8 +203,8 @@ pub struct Replica<E> {
     abandoned: Abandoned,
     shelf: PartitionMap<shelf::Shelved>,
     spares: Spares,
-    /// The first batch since the replica was opened.
-    first_batch: u64,
+    /// See [`Replica::note_delete_in_recovery`]. It is rare, and kept only in memory.
+    deleted_in_recovery: BTreeMap<Bytes, CausalContext>,
     next_batch: u64,
     /// See [`Replica::set_last_stamp`].
     last_stamp: Option<Timestamp>,
@@ -257,7 +257,7 @@ impl<E: Engine> Replica<E> {
             abandoned: Abandoned::default(),
             shelf: PartitionMap::default(),
             spares: Spares::default(),
-            first_batch: 1,
+            deleted_in_recovery: BTreeMap::new(),
             next_batch: 1,
             last_stamp: None,
             layout_known: false,
@@ -270,7 +270,6 @@ impl<E: Engine> Replica<E> {
             digests: Digests::default(),
         };
         replica.reload()?;
-        replica.first_batch = replica.next_batch;
         replica.hints.mark_inherited();
         Ok(replica)
     }
@@ -289,6 +288,7 @@ impl<E: Engine> Replica<E> {
         self.digests = Digests::default();
         self.log = LogWriter::default();
         self.streams.clear();
+        self.deleted_in_recovery.clear();
         self.clear_shelf();
         let loaded = self
             .load_layout()

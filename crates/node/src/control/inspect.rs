@@ -253,7 +253,7 @@ fn key_finding(control: &mut Control<'_>, at: &WireKey) -> KeyFinding {
         hinted: control
             .store
             .replica()
-            .hinted(&address)
+            .all_hinted(&address)
             .map(|object| Outline::of(&object))
             .unwrap_or_default(),
         hinted_for: control.store.replica().hinted_owners(&address).into_iter().collect(),

@@ -1,5 +1,6 @@
 //! A write is lost with its disks, and its incarnation is closed. Then such a disk returns. The value that the write had replaced must stay.
 
+use annulus_causality::ConflictPolicy;
 use annulus_coordinator::Options;
 use annulus_ring::NodeId;
 
@@ -8,7 +9,7 @@ use crate::recovery::{copy, from_one, put_back};
 use crate::restored::start_restored;
 use crate::ring_changes::change;
 use crate::testbed::{MINUTE, SECOND, World, id, values};
-use crate::typed::{from_all, nodes};
+use crate::typed::{self, add, from_all, nodes, post, remove, shown, typed};
 
 /// Tokens for the key.
 struct Tokens {
@@ -171,4 +172,29 @@ fn a_write_reaches_an_old_disk_before_it_has_caught_up() {
     world.watch.lose.clear();
     check_owners_have(&mut world, &owners, &["old", "sibling", "third"]);
     assert_eq!(values(&world.get(owners[0], "k", from_all()).unwrap()).len(), 3);
+}
+
+/// The removal comes without the other elements, because owners usually have them.
+#[test]
+fn a_removal_from_a_set_reaches_an_old_disk_before_it_has_caught_up() {
+    let mut world = typed(3, ConflictPolicy::Set);
+    let owners = nodes(&mut world);
+    for element in ["a", "b"] {
+        typed::change(&mut world, owners[0], add(element)).unwrap();
+    }
+    world.watch.lose = vec!["Write", "CaughtUp"];
+    world.ask(owners[0], post("k", add("a"), None, from_one())).unwrap();
+    world.kill(owners[0]);
+    world.watch.lose.clear();
+    miss_a_ballot(&mut world, owners[0]);
+
+    world.watch.lose = vec!["CaughtUp"];
+    start_restored(&mut world, &owners[..1]);
+    world.advance(20 * SECOND);
+    typed::change(&mut world, owners[1], remove("b")).unwrap();
+    world.watch.lose.clear();
+    world.advance(MINUTE);
+    for owner in owners {
+        assert_eq!(shown(&mut world, owner).as_deref(), Some(r#"["a"]"#));
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use annulus_causality::{CausalContext, Object};
+use annulus_causality::{CausalContext, Object, Side};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Address, PartitionId};
 use bytes::Bytes;
@@ -138,7 +138,12 @@ impl<E: Engine> Replica<E> {
             return Ok(Applied::default());
         }
         let key = shared_object_key(address);
+        let is_new_delete = delta.versions().is_empty() && sender == Sender::Current;
+        let deleted = (is_new_delete && self.is_recovering(address.partition)).then(|| delta.context().clone());
         let (before, joined) = self.joined(address.partition, &key, delta, sender)?;
+        if let Some(deleted) = deleted.filter(|_| !joined.versions().is_empty()) {
+            self.note_delete_in_recovery(&key, &deleted);
+        }
         let brought = Brought {
             key: &key,
             dots: &dots,
@@ -169,8 +174,15 @@ impl<E: Engine> Replica<E> {
     ) -> Result<(Object, Object), EngineError> {
         let before = self.stored(key)?;
         let known = self.known(partition, key);
-        let nothing = CausalContext::new();
-        let joined = self.join_around_void_write((partition, key), (&before, &known), (&delta, &nothing), sender);
+        let ours = Side {
+            object: &before,
+            clock: &known,
+        };
+        let theirs = Side {
+            object: &delta,
+            clock: &CausalContext::new(),
+        };
+        let joined = self.join_around_void_write(partition, key, ours, theirs, sender);
         let joined = joined.unwrap_or_else(|| before.joined_with(&known, delta));
         Ok((before, joined))
     }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use annulus_causality::{CausalContext, Object};
+use annulus_causality::{CausalContext, Object, Side};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Address, PartitionId, Placement};
 use bytes::Bytes;
@@ -495,8 +495,15 @@ impl<E: Engine> Replica<E> {
                 .remove(&key)
                 .map_or(Ok(Object::default()), |frame| read_object(&key, frame))?;
             let known = known.of(self, partition, &key);
-            let after =
-                self.join_around_void_write((partition, &key), (&before, known), (&object, &part.clock), sender);
+            let ours = Side {
+                object: &before,
+                clock: known,
+            };
+            let theirs = Side {
+                object: &object,
+                clock: &part.clock,
+            };
+            let after = self.join_around_void_write(partition, &key, ours, theirs, sender);
             let after = after.unwrap_or_else(|| before.clone().join_stripped(known, object, &part.clock));
             // Keep the piece's clock as context of live versions: the clock added at the end of the stream may not cover
             // everything they replaced.

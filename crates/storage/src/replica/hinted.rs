@@ -45,7 +45,7 @@ impl<E: Engine> Replica<E> {
     }
 
     /// Marks the hints that were on the disk when the replica was opened. Call it if the cluster may have gone on without this disk: the hints may then
-    /// have [void writes](Object::may_have_void_write). They are still delivered, but [`Replica::hinted`] leaves them out.
+    /// have [void writes](annulus_causality::Side::may_have_void_write). They are still delivered, but [`Replica::hinted`] leaves them out.
     pub fn mark_hints_outdated(&mut self) {
         if let Some(below) = self.hints.end_of_inherited() {
             self.stage_outdated(below);
@@ -95,7 +95,8 @@ impl<E: Engine> Replica<E> {
     /// As [`Replica::hint`].
     pub fn copy_hint(&mut self, hint: &Hint, owner: NodeId, expires_wall_ms: u64) -> Result<u64, HintError> {
         let sequence = if self.hints.is_inherited(hint.sequence) {
-            // An earlier copy may be damaged.
+            // This takes the place of an earlier copy that is damaged.
+            self.damaged_hints.get_mut().remove(&hints::key(owner, hint.sequence));
             self.forget_hint(owner, hint.sequence);
             hint.sequence
         } else {
@@ -220,6 +221,11 @@ impl<E: Engine> Replica<E> {
         if self.hints.remove(owner, sequence) {
             self.staged.delete(Space::Hint, hints::key(owner, sequence));
         }
+        // An earlier version would use these numbers again.
+        if self.hints.is_outdated(sequence) && !self.hints.has_outdated() {
+            self.hints.mark_outdated(0);
+            self.staged.delete(Space::Meta, Bytes::from_static(OUTDATED));
+        }
     }
 
     /// Returns hints that have passed their deadline, oldest first, at most 4096.
@@ -243,7 +249,8 @@ impl<E: Engine> Replica<E> {
     }
 
     /// Joins all hints for a key, also outdated ones.
-    pub(crate) fn all_hinted(&self, address: &Address) -> Result<Object, EngineError> {
+    pub fn all_hinted(&self, address: &Address) -> Result<Object, EngineError> {
+        self.check()?;
         let scope = address.scope();
         let mut hints = self.hints.of_scope(&scope);
         hints.try_fold(Object::default(), |joined, (owner, sequence)| {

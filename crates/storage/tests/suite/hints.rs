@@ -2,8 +2,9 @@
 
 use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Timestamp, Version};
 use annulus_ring::{Address, Bucket, Key, NodeId, Partitions, Placement};
-use annulus_storage::Replica;
 use annulus_storage::engine::memory::MemoryEngine;
+use annulus_storage::engine::{Batch, Space};
+use annulus_storage::{Engine as _, Replica, Sender};
 use proptest::prelude::*;
 
 fn empty() -> (Address, Replica<MemoryEngine>) {
@@ -92,4 +93,63 @@ fn a_hint_keeps_its_number_once_it_has_256_writes() {
     let hints = replica.hints(NodeId(0), 0, usize::MAX).unwrap();
     let found: Vec<_> = hints.iter().map(|hint| (hint.sequence, hint.dots.count())).collect();
     assert_eq!(found, [(256, 256), (512, 256), (600, 88)]);
+}
+
+/// An engine with one hint, which has the number 1, for node 0.
+fn engine_with_a_hint(address: &Address) -> MemoryEngine {
+    let engine = MemoryEngine::new();
+    let mut replica = open(&engine);
+    let (dot, delta) = write(&Object::default(), 1, 1);
+    replica
+        .hint(NodeId(0), address, &CausalContext::from_iter([dot]), delta, 0)
+        .unwrap();
+    replica.commit().unwrap();
+    engine
+}
+
+fn open(engine: &MemoryEngine) -> Replica<MemoryEngine> {
+    Replica::open(engine.clone(), Partitions::default()).unwrap()
+}
+
+#[test]
+fn hints_from_before_the_start_and_their_copies_stay_outdated_until_they_are_gone() {
+    let (address, _) = empty();
+    let engine = engine_with_a_hint(&address);
+    let mut replica = open(&engine);
+    let [old] = replica.hints(NodeId(0), 0, usize::MAX).unwrap().try_into().unwrap();
+    replica.copy_hint(&old, NodeId(1), 0).unwrap();
+    replica.forget_hint(NodeId(0), old.sequence);
+    let (dot, delta) = write(&Object::default(), 2, 1);
+    let new = replica
+        .hint(NodeId(1), &address, &CausalContext::from_iter([dot]), delta.clone(), 0)
+        .unwrap();
+    replica.mark_hints_outdated();
+    replica.commit().unwrap();
+
+    let mut replica = open(&engine);
+    let hints = replica.hints(NodeId(1), 0, usize::MAX).unwrap();
+    let senders: Vec<_> = hints.iter().map(|hint| hint.sender).collect();
+    assert_eq!(senders, [Sender::Outdated, Sender::Current]);
+    assert_eq!(replica.hinted(&address).unwrap(), delta);
+    assert_eq!(replica.all_hinted(&address).unwrap().versions().len(), 2);
+
+    [old.sequence, new]
+        .into_iter()
+        .for_each(|sequence| replica.forget_hint(NodeId(1), sequence));
+    replica.commit().unwrap();
+    assert_eq!(engine.get(Space::Meta, b"outdated-hints"), Ok(None));
+}
+
+#[test]
+fn a_copy_of_an_old_hint_takes_the_place_of_a_damaged_one() {
+    let (address, _) = empty();
+    let mut engine = engine_with_a_hint(&address);
+    let mut batch = Batch::new();
+    batch.put(Space::Hint, [1_u64, 1].map(u64::to_be_bytes).concat(), "damaged");
+    engine.apply(batch).unwrap();
+    let mut replica = open(&engine);
+    let [old] = replica.hints(NodeId(0), 0, usize::MAX).unwrap().try_into().unwrap();
+    replica.copy_hint(&old, NodeId(1), 0).unwrap();
+    replica.drop_damaged_hints();
+    assert_eq!(replica.hints(NodeId(1), 0, usize::MAX).unwrap(), [old]);
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use annulus_causality::Object;
 use annulus_coordinator::Durability;
 use annulus_protocol::{Delta, Message, PeerRelay, PeerWrite, Refusal};
 use annulus_ring::NodeId;
@@ -101,7 +102,10 @@ fn store_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite) -> Res
         // for the whole key: that write handles the error.
         let own = cx.store.replica.read_to_write(&address).ok();
         let completed = own.and_then(|own| abridged.completed_by(own.join(delta.object.clone())));
-        delta.object = completed.ok_or(Refusal::LacksVersions)?;
+        // A recovering replica may take a version for removed only because of a void write. It notices that if it gets the version.
+        let is_enough =
+            |completed: &Object| !cx.store.is_recovering(address.partition) || abridged.is_whole_in(completed);
+        delta.object = completed.filter(is_enough).ok_or(Refusal::LacksVersions)?;
     }
     match hint_for {
         Some(owner) => cx

@@ -10,10 +10,9 @@ use annulus_coordinator::{
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Asks, Delta, DeltaKind, Known, Message, PeerRead, PeerRelay, PeerWrite, Refusal};
 use annulus_ring::{Address, Layout, NodeId, Topology};
-
-use crate::catalog::origins::origin;
 use annulus_storage::Sender;
 
+use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
 use crate::data::participants::regional::required_near;
