@@ -203,8 +203,8 @@ pub struct Replica<E> {
     abandoned: Abandoned,
     shelf: PartitionMap<shelf::Shelved>,
     spares: Spares,
-    /// See [`Replica::note_delete_in_recovery`]. It is rare, and kept only in memory.
-    deleted_in_recovery: BTreeMap<Bytes, CausalContext>,
+    /// See [`Replica::note_real_removals`]. They are rare, and kept only in memory.
+    real_removals: BTreeMap<Bytes, CausalContext>,
     next_batch: u64,
     /// See [`Replica::set_last_stamp`].
     last_stamp: Option<Timestamp>,
@@ -257,7 +257,7 @@ impl<E: Engine> Replica<E> {
             abandoned: Abandoned::default(),
             shelf: PartitionMap::default(),
             spares: Spares::default(),
-            deleted_in_recovery: BTreeMap::new(),
+            real_removals: BTreeMap::new(),
             next_batch: 1,
             last_stamp: None,
             layout_known: false,
@@ -288,7 +288,7 @@ impl<E: Engine> Replica<E> {
         self.digests = Digests::default();
         self.log = LogWriter::default();
         self.streams.clear();
-        self.deleted_in_recovery.clear();
+        self.real_removals.clear();
         self.clear_shelf();
         let loaded = self
             .load_layout()

@@ -174,9 +174,8 @@ fn a_write_reaches_an_old_disk_before_it_has_caught_up() {
     assert_eq!(values(&world.get(owners[0], "k", from_all()).unwrap()).len(), 3);
 }
 
-/// The removal comes without the other elements, because owners usually have them.
-#[test]
-fn a_removal_from_a_set_reaches_an_old_disk_before_it_has_caught_up() {
+/// A set has "a" and "b". Only the first owner gets another addition of "a", misses a ballot, and is down.
+fn with_void_write_in_a_set() -> (World, Vec<NodeId>) {
     let mut world = typed(3, ConflictPolicy::Set);
     let owners = nodes(&mut world);
     for element in ["a", "b"] {
@@ -187,14 +186,42 @@ fn a_removal_from_a_set_reaches_an_old_disk_before_it_has_caught_up() {
     world.kill(owners[0]);
     world.watch.lose.clear();
     miss_a_ballot(&mut world, owners[0]);
+    (world, owners)
+}
 
+fn check_only_a_is_left(world: &mut World, owners: Vec<NodeId>) {
+    world.advance(MINUTE);
+    for owner in owners {
+        assert_eq!(shown(world, owner).as_deref(), Some(r#"["a"]"#));
+    }
+}
+
+/// The removal comes without the other elements, because owners usually have them.
+#[test]
+fn a_removal_from_a_set_reaches_an_old_disk_before_it_has_caught_up() {
+    let (mut world, owners) = with_void_write_in_a_set();
     world.watch.lose = vec!["CaughtUp"];
     start_restored(&mut world, &owners[..1]);
     world.advance(20 * SECOND);
     typed::change(&mut world, owners[1], remove("b")).unwrap();
     world.watch.lose.clear();
-    world.advance(MINUTE);
-    for owner in owners {
-        assert_eq!(shown(&mut world, owner).as_deref(), Some(r#"["a"]"#));
+    check_only_a_is_left(&mut world, owners);
+}
+
+/// Nobody has told the node that its disk is old. It keeps the removal as a hint for itself.
+#[test]
+fn a_removal_holds_that_an_old_disk_has_taken_alone() {
+    for restarts in [false, true] {
+        let (mut world, owners) = with_void_write_in_a_set();
+        owners[1..].iter().for_each(|other| world.cut(owners[0], *other));
+        world.start(owners[0]);
+        world.advance(10 * SECOND);
+        world.ask(owners[0], post("k", remove("b"), None, from_one())).unwrap();
+        if restarts {
+            world.kill(owners[0]);
+            world.start(owners[0]);
+        }
+        world.heal();
+        check_only_a_is_left(&mut world, owners);
     }
 }

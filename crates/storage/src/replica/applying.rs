@@ -138,12 +138,10 @@ impl<E: Engine> Replica<E> {
             return Ok(Applied::default());
         }
         let key = shared_object_key(address);
-        let is_new_delete = delta.versions().is_empty() && sender == Sender::Current;
-        let deleted = (is_new_delete && self.is_recovering(address.partition)).then(|| delta.context().clone());
+        let is_recovering = self.is_recovering(address.partition);
+        let is_new_delete = is_recovering && delta.versions().is_empty() && sender == Sender::Current;
+        let deleted = is_new_delete.then(|| delta.context().clone());
         let (before, joined) = self.joined(address.partition, &key, delta, sender)?;
-        if let Some(deleted) = deleted.filter(|_| !joined.versions().is_empty()) {
-            self.note_delete_in_recovery(&key, &deleted);
-        }
         let brought = Brought {
             key: &key,
             dots: &dots,
@@ -151,6 +149,9 @@ impl<E: Engine> Replica<E> {
             after: &joined,
             source,
         };
+        if is_recovering {
+            self.note_real_removals(brought, deleted, sender);
+        }
         let new_dots = self.incorporate(address.partition, [brought]);
         let changed = self.stage_object(address.partition, &key, before, joined);
         Ok(Applied { changed, new_dots })

@@ -203,7 +203,7 @@ impl<E: Engine> Replica<E> {
         let dropped = damaged.map(|key| {
             let place = hints::parse_key(&key);
             if let Some((owner, sequence)) = place {
-                self.hints.remove(owner, sequence);
+                self.forget_hint(owner, sequence);
             }
             self.staged.delete(Space::Hint, key);
             place.map(|(owner, _)| owner)

@@ -143,7 +143,7 @@ impl<E: Engine> Replica<E> {
             return;
         }
         if !self.is_any_recovering() {
-            self.deleted_in_recovery.clear();
+            self.real_removals.clear();
         }
         let frame = record::seal(Space::Meta, RECOVERING, |out| self.recovering.encode(out));
         self.staged.put(Space::Meta, Bytes::from_static(RECOVERING), frame);

@@ -8,7 +8,7 @@ use annulus_causality::{CausalContext, Object, Side};
 use annulus_ring::PartitionId;
 use bytes::Bytes;
 
-use super::Replica;
+use super::{Brought, Replica, Source};
 use crate::engine::Engine;
 
 /// Whether a received object may come from a disk that has missed a ballot.
@@ -33,18 +33,39 @@ impl<E: Engine> Replica<E> {
     ) -> Option<Object> {
         if self.is_recovering(partition) && ours.may_have_void_write(theirs) {
             let joined = theirs.join_without_removals(ours.object);
-            let deleted = self.deleted_in_recovery.get(key).cloned().unwrap_or_default();
-            return Some(joined.join(Object::new(Vec::new(), deleted)));
+            let removed = self.real_removals.get(key).cloned().unwrap_or_default();
+            return Some(joined.join(Object::new(Vec::new(), removed)));
         }
         let may_be_theirs = sender == Sender::Outdated && theirs.may_have_void_write(ours);
         may_be_theirs.then(|| ours.join_without_removals(theirs.object))
     }
 
-    /// Remembers a delete that has reached a recovering partition, and has left a version that may be void. The delete itself is not, so it must hold.
-    pub(super) fn note_delete_in_recovery(&mut self, key: &[u8], deleted: &CausalContext) {
-        self.deleted_in_recovery
-            .entry(Bytes::copy_from_slice(key))
-            .or_default()
-            .union(deleted);
+    /// Remembers what a delta has removed from a key of a recovering partition, if no void write can have done that. These removals hold, even if a
+    /// remaining version is void. `deleted` is the context of a new delete, which may cover a value that is no longer here.
+    ///
+    /// Other writes from current owners need no note: they bring the closed incarnations along, and so the void write is gone.
+    pub(super) fn note_real_removals(&mut self, brought: Brought<'_>, deleted: Option<CausalContext>, sender: Sender) {
+        let Brought {
+            key,
+            before,
+            after,
+            source,
+            ..
+        } = brought;
+        let mut removed = deleted.unwrap_or_default();
+        if matches!(source, Source::Unknown) {
+            let [before, after]: [CausalContext; 2] = [before, after].map(|object| object.dots().collect());
+            // A void write would bring its version.
+            if sender == Sender::Current || after.is_subset(&before) {
+                removed.union(&before.difference(&after));
+            }
+        }
+        let is_old = |dot| before.versions().binary_search_by_key(&dot, |(old, _)| *old).is_ok();
+        if !removed.is_empty() && after.dots().any(is_old) {
+            self.real_removals
+                .entry(Bytes::copy_from_slice(key))
+                .or_default()
+                .union(&removed);
+        }
     }
 }
