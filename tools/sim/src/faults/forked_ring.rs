@@ -148,7 +148,10 @@ pub(crate) fn empty_forked_nodes(world: &mut World) -> bool {
     let Some(chosen) = world.stored_topology() else {
         return true;
     };
-    let is_forked = |node: &usize| topology_of(world, *node).is_some_and(|own| own.conflicts_with(&chosen));
+    // After a restore, such a node is kept out instead. It then tells the operator the same.
+    let is_kept_out = |own: &Topology| world.watch.forks.contains(own) && own.generation() < chosen.generation();
+    let is_forked =
+        |node: &usize| topology_of(world, *node).is_some_and(|own| own.conflicts_with(&chosen) || is_kept_out(own));
     let forked: Vec<usize> = (0..world.count()).filter(is_forked).collect();
     for &node in &forked {
         let process = &world.processes[node];
