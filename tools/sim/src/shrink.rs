@@ -1,7 +1,8 @@
 //! Shrinks a plan that breaks a promise: fewer faults, fewer requests, fewer nodes, no random losses.
 //!
 //! The method is delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", TSE 2002).
-//! A smaller plan is accepted if it breaks the same promise, even if it does so in another way.
+//! A smaller plan is accepted if it breaks the same promise, even if it does so in another way. A request must still succeed in it,
+//! because the test of saved plans refuses one that does nothing.
 
 use crate::plan::Plan;
 use crate::plan::regions::PlannedRegions;
@@ -87,7 +88,7 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Runs a smaller plan, and keeps it if it breaks the promise. Returns whether it does.
+    /// Runs a smaller plan, and keeps it if it is accepted. Returns whether it is.
     fn attempt(&mut self, smaller: Plan) -> bool {
         if self.left == 0 {
             return false;
@@ -98,11 +99,12 @@ impl Search<'_> {
             .violations
             .iter()
             .any(|violation| violation.promise == self.promise);
-        if breaks {
+        let is_accepted = breaks && (report.succeeded > 0 || self.report.succeeded == 0);
+        if is_accepted {
             self.best = smaller;
             self.report = report;
         }
-        breaks
+        is_accepted
     }
 
     /// Removes pieces of the plan, halving their size, until no single item can be removed.
@@ -224,4 +226,25 @@ fn no_machines(plan: &Plan) -> Option<Plan> {
         has_machines: false,
         ..plan.clone()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::oracles::Violation;
+
+    #[test]
+    fn a_plan_that_fails_without_requests_keeps_one() {
+        let run = |plan: &Plan| Report {
+            violations: vec![Violation {
+                promise: "progress",
+                detail: String::new(),
+            }],
+            succeeded: plan.calls.len() as u64,
+            ..Report::default()
+        };
+        let plan = Plan::draw(3, &Default::default());
+        let (smallest, _) = shrink(&plan, run(&plan), "progress", &run);
+        assert_eq!((smallest.calls.len(), smallest.faults.len()), (1, 0));
+    }
 }
