@@ -6,6 +6,7 @@
 
 mod claims;
 pub(crate) mod closed;
+mod election;
 mod expiry;
 mod judge;
 mod lifetime;
@@ -85,7 +86,7 @@ struct Held {
     writers: VecDeque<Waiter>,
     /// A snapshot that waits until catching up has brought its writes, with its sender.
     snapshot: Option<(NodeId, Envelope)>,
-    election: Option<tending::Election>,
+    election: Option<election::Election>,
 }
 
 /// Groups that need the same work, and when it is due.

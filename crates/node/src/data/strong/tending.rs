@@ -1,17 +1,17 @@
 //! Looks after each replica once a second, and more often while it waits for something: elections, handovers, and repeating what was lost.
 //!
-//! **Elections.** If no node that can be reached claims a group, its voters campaign in turn, the preferred one first.
+//! **Elections.** If no node that can be reached claims a group, its voters campaign in turn (`election.rs`), the preferred one first.
 //!
 //! **Handovers.** A voter asks for the leadership, because only it knows whether its copy is complete.
 
 use std::time::Duration;
 
-use annulus_causality::Instant;
 use annulus_consensus::log::Member;
 use annulus_protocol::Successor;
 use annulus_ring::{Group, NodeId};
 use rand::RngExt;
 
+use super::election::Turns;
 use super::moving::wanted;
 use super::serving::Lead;
 use super::{Groups, Held};
@@ -22,24 +22,10 @@ use crate::data::store::Store;
 
 /// Pause before a replica that waits for something is looked at again.
 pub(super) const TEND_AFTER: Duration = Duration::from_millis(50);
-/// How long a voter has for its campaign before the next one begins, beyond the round trips and syncs. It grows if there is no winner.
-const TURN: Duration = Duration::from_millis(200);
-const LONGEST_TURNS: u32 = 4;
-/// A vote takes up to two syncs of a disk that does not count as stuck.
-const LONGEST_VOTE: Duration = Duration::from_millis(4500);
 /// How long a leader waits for its successor, beyond the round trips. It takes no requests meanwhile.
 const HANDOVER: Duration = Duration::from_secs(1);
 /// How long busy peers may need to hear of a handover, beyond the round trips.
 const HANDOVER_NOTICE: Duration = Duration::from_millis(250);
-
-/// A voter's plan to campaign.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Election {
-    /// Its term when it made the plan. A later one shows that somebody else is about to win.
-    term: u64,
-    at: Instant,
-    attempts: u32,
-}
 
 impl Held {
     /// Whether the voters that can be reached, and that can store this, are a majority.
@@ -287,7 +273,7 @@ impl Groups {
 
 impl Held {
     fn campaign_in_turn(&mut self, cx: &mut Context<'_>, is_fit: bool) {
-        let (cluster, group, term) = (cx.cluster, self.group, self.replica.term());
+        let (cluster, group) = (cx.cluster, self.group);
         let voters = self
             .replica
             .config()
@@ -297,46 +283,24 @@ impl Held {
         let ranks: Vec<usize> = voters.map(|voter| rank(cluster, group, NodeId(voter.node))).collect();
         let own = rank(cluster, group, cluster.me());
         let after_the_fit = if is_fit { 0 } else { ranks.len() };
-        let place = (after_the_fit + ranks.iter().filter(|other| **other < own).count()) as u32;
-        // The candidate and then a voter each need a sync, and may first have to wait for one that is running.
-        let turn = TURN + 3 * self.round_trip(cluster) + 4 * cx.store.sync_time();
-        let turns = |count: u32, attempts: u32| cluster.now() + turn * count * attempts.clamp(1, LONGEST_TURNS);
-        // Voters that take the same place would otherwise split the vote again and again.
-        let mut again = |count: u32, attempts: u32| turns(count, attempts) + turn.mul_f64(cx.rng.random());
+        let turns = Turns {
+            place: (after_the_fit + ranks.iter().filter(|other| **other < own).count()) as u32,
+            voters: ranks.len() as u32,
+            round_trip: self.round_trip(cluster),
+            sync_time: cx.store.sync_time(),
+        };
+        let (now, term) = (cluster.now(), self.replica.term());
         self.election = Some(match self.election {
             // After a handover, the successor's votes or its claim are on their way.
-            None => Election {
-                term,
-                at: turns(place + u32::from(self.replica.is_candidate()), 1) + self.round_trip(cluster) + TEND_AFTER,
-                attempts: 0,
-            },
-            Some(Election {
-                attempts,
-                term: planned,
-                ..
-            }) if planned < term => Election {
-                term,
-                at: again(place + 1, attempts).max(cluster.now() + wait_for_votes(attempts)),
-                attempts,
-            },
-            Some(Election { at, attempts, .. }) if at <= cluster.now() => {
+            None => turns.first(now + TEND_AFTER, term, self.replica.is_candidate()),
+            Some(planned) if planned.term < term => turns.after_new_term(planned, now, term, cx.rng.random()),
+            Some(planned) if planned.at <= now => {
                 self.replica.campaign();
-                let at = again(ranks.len() as u32, attempts + 1);
-                Election {
-                    term,
-                    at,
-                    attempts: attempts + 1,
-                }
+                turns.after_campaign(planned, now, cx.rng.random())
             }
             Some(planned) => planned,
         });
     }
-}
-
-/// The least time that an election gets after a voter has campaigned so often. It does not know how slow the disks of the others are.
-fn wait_for_votes(attempts: u32) -> Duration {
-    TURN.saturating_mul(2_u32.saturating_pow(attempts) - 1)
-        .min(LONGEST_VOTE)
 }
 
 /// The lower this is, the more the ring prefers a node as the leader: first its owners at `home`, then the others, each in their order.
