@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::disk::Disk;
 use crate::faults::forked_ring::{Forks, note_fork};
-use crate::losses::LastCheck;
+use crate::losses::{LastCheck, Other};
 use crate::oracles::moves;
 use crate::process::{Process, WITNESSED_WITHIN};
 use crate::world::{Death, World};
@@ -46,8 +46,8 @@ impl World {
             topology.as_ref().map(Topology::epoch)
         };
         let latest = chosen_epoch(&self.processes[node].disk);
-        let knows_ring = |disk: &Disk| {
-            let epoch = chosen_epoch(disk);
+        let knows_ring = |other: Other<'_>| {
+            let epoch = chosen_epoch(other.disk);
             epoch.is_some() && epoch >= latest
         };
         let disk = self.processes[node].disk.clone();
@@ -225,11 +225,14 @@ fn node_record(disk: &Disk, partitions: Partitions, name: &str) -> Option<Bytes>
 }
 
 /// The disks of all nodes but this one and those that were declared lost. Disks may be in each other's machines, so their owners count.
-fn disks_in_use(processes: &[Process], without: NodeId) -> impl Iterator<Item = &Disk> {
+fn disks_in_use(processes: &[Process], without: NodeId) -> impl Iterator<Item = Other<'_>> {
     let is_lost = |owner| {
         let mut lost = processes.iter().filter(|process| process.is_declared_lost);
         lost.any(|process| process.id == owner)
     };
-    let disks = processes.iter().map(|process| &process.disk);
-    disks.filter(move |disk| disk.owner() != without && !is_lost(disk.owner()))
+    let others = processes.iter().map(|process| Other {
+        disk: &process.disk,
+        running: process.node.as_ref(),
+    });
+    others.filter(move |other| other.disk.owner() != without && !is_lost(other.disk.owner()))
 }

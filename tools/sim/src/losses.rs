@@ -9,9 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_causality::{CausalContext, Dot, TokenKey};
 use annulus_coordinator::Operation;
+use annulus_node::Node;
 use annulus_protocol::Message;
 use annulus_ring::{Address, Layout, MAX_HALVINGS, NodeId, PartitionId, Topology};
-use annulus_storage::Replica;
+use annulus_storage::{Engine, Replica};
 
 use crate::clients::read_value;
 use crate::disk::Disk;
@@ -67,6 +68,14 @@ pub(crate) struct Losses {
     without_context: Dots,
 }
 
+/// A disk beside the one that loses data.
+#[derive(Clone, Copy)]
+pub(crate) struct Other<'a> {
+    pub(crate) disk: &'a Disk,
+    /// Its node, if that runs.
+    pub(crate) running: Option<&'a Node>,
+}
+
 /// The dots that one disk holds durably.
 #[derive(Debug, Default)]
 struct Held {
@@ -99,7 +108,7 @@ impl Losses {
     pub(crate) fn change<'a>(
         &mut self,
         disk: &Disk,
-        others: impl Iterator<Item = &'a Disk>,
+        others: impl Iterator<Item = Other<'a>>,
         (layout, topology): (&Layout, Option<&Topology>),
         check: LastCheck,
         change: impl FnOnce(&Disk),
@@ -149,7 +158,7 @@ impl Losses {
     pub(crate) fn record_writes_since_damage<'a>(
         &mut self,
         disk: &Disk,
-        others: impl Iterator<Item = &'a Disk>,
+        others: impl Iterator<Item = Other<'a>>,
         (layout, topology): (&Layout, Option<&Topology>),
         noticed: &Dots,
     ) {
@@ -172,25 +181,27 @@ impl Losses {
     /// What the other disks hold when that of `lost` loses data.
     fn held_by<'a>(
         &self,
-        others: impl Iterator<Item = &'a Disk>,
+        others: impl Iterator<Item = Other<'a>>,
         lost: NodeId,
         (layout, topology): (&Layout, Option<&Topology>),
     ) -> Vec<Held> {
-        let of_other = |other: &Disk| {
+        let of_other = |other: Other<'_>| {
+            let node = other.disk.owner();
             let is_outdated = |topology: &&Topology| {
-                self.restored.contains(&other.owner())
-                    || ring_epoch(&other.after_power_loss(), layout.partitions().original()) < Some(topology.epoch())
+                self.restored.contains(&node)
+                    || ring_epoch(&other.disk.after_power_loss(), layout.partitions().original())
+                        < Some(topology.epoch())
             };
             let mut held = match topology.filter(is_outdated) {
                 // A backup, or a node that has not heard of the end of a change, can have partitions that are handed over. Nobody may use
                 // these: they would undo deletes.
                 Some(topology) if topology.ring().layout() == layout => Held::in_ring(other, topology),
-                _ => Held::on(other.after_power_loss(), layout, Damage::Excluded),
+                _ => Held::lasting(other, layout),
             };
             if let Some(topology) = topology {
-                held.stand_in((layout, topology), other.owner(), lost);
+                held.stand_in((layout, topology), node, lost);
             }
-            let noticed = self.noticed.get(&other.owner()).into_iter().flatten();
+            let noticed = self.noticed.get(&node).into_iter().flatten();
             held.reduced = noticed.filter(|part| held.recovering.contains(part)).copied().collect();
             held
         };
@@ -198,7 +209,7 @@ impl Losses {
     }
 
     /// Records the writes that only this disk holds. Its node was declared lost, so nobody asks it for them any more.
-    pub(crate) fn abandon<'a>(&mut self, disk: &Disk, others: impl Iterator<Item = &'a Disk>, topology: &Topology) {
+    pub(crate) fn abandon<'a>(&mut self, disk: &Disk, others: impl Iterator<Item = Other<'a>>, topology: &Topology) {
         let before = Held::on(disk.copy(), topology.ring().layout(), Damage::Ignored);
         let left: Vec<Held> = others.map(|other| Held::in_ring(other, topology)).collect();
         self.count += 1;
@@ -323,21 +334,32 @@ impl Held {
                 held.recovering.extend(smallest.parts_of(partition));
             }
         }
-        for owner in replica.hint_summary().into_keys() {
-            for mut hint in replica.hints(owner, 0, usize::MAX).unwrap_or_default() {
-                hint.address.relocate(&smallest);
-                held.hinted.entry(hint.address.partition).or_default().union(&hint.dots);
+        held.hinted = hinted(&replica, layout).unwrap_or_default();
+        held
+    }
+
+    /// Reads a disk as after a power loss. A hint that its node has dropped is no copy, even before its deletion is synced.
+    fn lasting(other: Other<'_>, layout: &Layout) -> Held {
+        let mut held = Held::on(other.disk.after_power_loss(), layout, Damage::Excluded);
+        if let Some(replica) = other.running.map(Node::replica).filter(|_| !held.hinted.is_empty())
+            && let Some(kept) = hinted(replica, layout)
+        {
+            for (part, dots) in &mut held.hinted {
+                // The node may have stored the write as an owner instead.
+                let clock = replica.clock(layout.whole_in(replica.layout().partitions(), *part));
+                let dropped = without(dots, kept.get(part)).difference(clock);
+                *dots = dots.difference(&dropped);
             }
         }
         held
     }
 
-    /// Reads a disk as after a power loss. What its node has handed over is no copy, even if it has not deleted it yet.
-    fn in_ring(disk: &Disk, topology: &Topology) -> Held {
+    /// Like [`Held::lasting`], but what the node has handed over is no copy, even if it has not deleted it yet.
+    fn in_ring(other: Other<'_>, topology: &Topology) -> Held {
         let layout = topology.ring().layout();
-        let mut held = Held::on(disk.after_power_loss(), layout, Damage::Excluded);
+        let mut held = Held::lasting(other, layout);
         held.owned
-            .retain(|part, _| topology.is_holder(disk.owner(), layout.whole_in(layout.partitions(), *part)));
+            .retain(|part, _| topology.is_holder(other.disk.owner(), layout.whole_in(layout.partitions(), *part)));
         held
     }
 
@@ -374,6 +396,18 @@ impl Held {
     fn all(&self) -> impl Iterator<Item = (&PartitionId, &CausalContext)> {
         self.owned.iter().chain(&self.hinted)
     }
+}
+
+/// The dots of all hints. `None` if they cannot be read.
+fn hinted<E: Engine>(replica: &Replica<E>, layout: &Layout) -> Option<Dots> {
+    let (mut dots, smallest) = (Dots::new(), smallest(layout));
+    for owner in replica.hint_summary().into_keys() {
+        for mut hint in replica.hints(owner, 0, usize::MAX).ok()? {
+            hint.address.relocate(&smallest);
+            dots.entry(hint.address.partition).or_default().union(&hint.dots);
+        }
+    }
+    Some(dots)
 }
 
 /// The same splits, with partitions that cannot be halved any more.
