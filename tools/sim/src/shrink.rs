@@ -1,8 +1,8 @@
 //! Shrinks a plan that breaks a promise: fewer faults, fewer requests, fewer nodes, no random losses.
 //!
 //! The method is delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", TSE 2002).
-//! A smaller plan is accepted if it breaks the same promise, even if it does so in another way. A request must still succeed in it,
-//! because the test of saved plans refuses one that does nothing.
+//! A smaller plan is accepted if it breaks the same promise, even if it does so in another way. If a request succeeded before, one must
+//! still succeed: `tests/regressions.rs` rejects a plan without one.
 
 use crate::plan::Plan;
 use crate::plan::regions::PlannedRegions;
@@ -234,7 +234,7 @@ mod tests {
     use crate::oracles::Violation;
 
     #[test]
-    fn a_plan_that_fails_without_requests_keeps_one() {
+    fn shrinking_keeps_one_successful_request() {
         let run = |plan: &Plan| Report {
             violations: vec![Violation {
                 promise: "progress",

@@ -1,7 +1,7 @@
 //! When each voter of a group without a leader campaigns.
 //!
-//! **The rule.** A voter's place and a random delay are added last, after every other wait. Otherwise voters that have split a vote would
-//! campaign at the same moment again, for ever.
+//! **The rule.** After a new term, a voter's place and a random delay are added last, after every other wait. Otherwise voters that have split a vote
+//! would campaign at the same moment again, for ever.
 
 use std::time::Duration;
 
@@ -27,9 +27,9 @@ pub(super) struct Election {
 pub(super) struct Turns {
     /// How many turns come before its own.
     pub(super) place: u32,
-    /// The voters that can be reached.
-    pub(super) voters: u32,
-    /// The longest round trip to one of them.
+    /// How many voters can be reached, itself included. Those that are leaving do not count.
+    pub(super) live_voters: u32,
+    /// The longest round trip to another replica.
     pub(super) round_trip: Duration,
     pub(super) sync_time: Duration,
 }
@@ -47,27 +47,27 @@ impl Turns {
     /// The plan after this voter or another one has become a candidate. `draw` is a random number from 0 to 1.
     pub(super) fn after_new_term(self, before: Election, now: Instant, term: u64, draw: f64) -> Election {
         let attempts = before.attempts;
-        let over = now + self.length(attempts).max(wait_for_votes(attempts));
+        let votes_due = now + self.length(attempts).max(wait_for_votes(attempts));
         Election {
             term,
-            at: self.after(over, self.place, attempts, draw),
+            at: self.after(votes_due, self.place, attempts, draw),
             attempts,
         }
     }
 
-    /// The plan after this voter has asked whether it could win. All others get a turn first.
+    /// The plan after this voter has asked whether it could win. It waits one turn for each voter.
     pub(super) fn after_campaign(self, before: Election, now: Instant, draw: f64) -> Election {
         let attempts = before.attempts + 1;
         Election {
             term: before.term,
-            at: self.after(now, self.voters, attempts, draw),
+            at: self.after(now, self.live_voters, attempts, draw),
             attempts,
         }
     }
 
-    /// So many turns after `start`, and a random part of one more, because two voters can take the same place.
-    fn after(self, start: Instant, turns: u32, attempts: u32, draw: f64) -> Instant {
-        start + self.length(attempts) * turns + self.length(0).mul_f64(draw)
+    /// Adds `count` turns to `start`, and a random delay, because two voters can have the same place.
+    fn after(self, start: Instant, count: u32, attempts: u32, draw: f64) -> Instant {
+        start + self.length(attempts) * count + self.length(0).mul_f64(draw)
     }
 
     fn length(self, attempts: u32) -> Duration {
@@ -76,7 +76,7 @@ impl Turns {
     }
 }
 
-/// The least time that an election gets after a voter has campaigned so often. It does not know how slow the disks of the others are.
+/// The least time that an election gets after `attempts` campaigns. A voter does not know how slow the disks of the others are.
 fn wait_for_votes(attempts: u32) -> Duration {
     TURN.saturating_mul(2_u32.saturating_pow(attempts) - 1)
         .min(LONGEST_VOTE)
@@ -90,7 +90,7 @@ mod tests {
     fn after_split_vote(place: u32, attempts: u32, draw: f64) -> Instant {
         let turns = Turns {
             place,
-            voters: 2,
+            live_voters: 2,
             round_trip: Duration::from_millis(20),
             sync_time: Duration::from_millis(5),
         };

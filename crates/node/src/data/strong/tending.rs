@@ -285,7 +285,7 @@ impl Held {
         let after_the_fit = if is_fit { 0 } else { ranks.len() };
         let turns = Turns {
             place: (after_the_fit + ranks.iter().filter(|other| **other < own).count()) as u32,
-            voters: ranks.len() as u32,
+            live_voters: ranks.len() as u32,
             round_trip: self.round_trip(cluster),
             sync_time: cx.store.sync_time(),
         };
