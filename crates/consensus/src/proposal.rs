@@ -109,10 +109,15 @@ impl<V: Clone> Proposal<V> {
         }
     }
 
+    /// Whether [`Proposal::stop_waiting`] would go on.
+    pub fn may_stop_waiting(&self) -> bool {
+        self.phase == Phase::Preparing && self.agreed.len() >= majority(self.voters.len())
+    }
+
     /// Goes on with the answers that have arrived, if they suffice. A majority has promised, but the others could still show that the
     /// proposer need not adopt an accepted value. Call this if they do not answer soon.
     pub fn stop_waiting(&mut self) -> Progress<V> {
-        if self.phase != Phase::Preparing || self.agreed.len() < majority(self.voters.len()) {
+        if !self.may_stop_waiting() {
             return Progress::Waiting;
         }
         self.contenders = self.find_contenders().into_iter().cloned().collect();

@@ -5,6 +5,7 @@
 
 mod attempt;
 pub(crate) mod awaited;
+mod backoff;
 mod founding;
 mod machines;
 mod moving;
@@ -27,10 +28,10 @@ use annulus_protocol::{BallotStep, Message};
 use annulus_ring::{NodeId, Topology};
 use bytes::Bytes;
 use rand::RngExt;
-use rand::rngs::StdRng;
 
 use self::attempt::{Attempt, Next, Obstacle, Wish, Withdrawn, encode, outranking, refusal_after_return, undecided};
 use self::awaited::awaited;
+use self::backoff::Backoff;
 use self::plan::plan_change;
 use self::view::change_view;
 use crate::cluster::Cluster;
@@ -41,8 +42,6 @@ use crate::control::topology::{advertise, on_decided};
 use crate::data::store::durable::Completion;
 use crate::requester::Requester;
 
-/// An attempt without a decision begins again after at least this time, with a later ballot.
-const RETRY: Duration = Duration::from_secs(1);
 /// How long to go on with a proposal after its client was told that there was no decision.
 const FINISH: Duration = Duration::from_secs(30);
 /// The first reachable voter proposes the next stage at once. If there is still no decision, the second one proposes it after this
@@ -55,6 +54,7 @@ pub(crate) struct RingChanges {
     relearning: Option<RelearningVotes>,
     /// The highest ballot round that this node has seen or used.
     highest_round: u64,
+    backoff: Backoff,
     /// The epoch in which all members have finished their work, and when this node noticed it.
     done: Option<(u64, Instant)>,
     /// Declarations of buckets that wait for the end of a change.
@@ -208,28 +208,32 @@ impl RingChanges {
     }
 
     fn propose(&mut self, control: &mut Control<'_>, wish: Wish, topology: &Topology) {
-        // A next stage may delete data, and the operator may still choose the other ring.
-        if matches!(wish, Wish::Advance(_)) && control.cluster.yields_to_fork() {
+        if wish.yields_to_fork(control.cluster) {
             return;
+        }
+        // A client has time for only a few ballots, so it does not inherit the waits of this node's own steps.
+        if !matches!(wish, Wish::Advance(_)) {
+            self.backoff = Backoff::default();
         }
         self.attempt = Some(Attempt::new(control, wish, topology));
         self.begin_ballot(control);
     }
 
-    fn next_ballot(&mut self, rng: &mut StdRng) -> Ballot {
+    fn next_ballot(&mut self, control: &mut Control<'_>) -> Ballot {
+        self.backoff.note_ballot(control.cluster.epoch() + 1);
         self.highest_round += 1;
         Ballot {
             round: self.highest_round,
-            nonce: rng.random(),
+            nonce: control.rng.random(),
         }
     }
 
     fn begin_ballot(&mut self, control: &mut Control<'_>) {
-        let ballot = self.next_ballot(control.rng);
+        let ballot = self.next_ballot(control);
         let voters = control.cluster.voters();
         let Some(attempt) = &mut self.attempt else { return };
         // Two proposers that outbid each other must not try again at the same time.
-        let pause = patience(control.cluster) + RETRY.mul_f64(control.rng.random());
+        let pause = self.backoff.patience(control) + self.backoff.max_jitter().mul_f64(control.rng.random());
         attempt.retry_at = control.cluster.now() + pause;
         attempt.proposal = Proposal::new(
             ballot,
@@ -246,9 +250,8 @@ impl RingChanges {
         let Some(attempt) = &mut self.attempt else { return };
         let topology = attempt.choose_topology(control.cluster, topology);
         self.attempt.take_if(|attempt| {
-            matches!(attempt.wish, Wish::Advance(Next::Stage))
-                && attempt.topology == topology
-                && !is_stage_done(control)
+            let is_next_stage = matches!(attempt.wish, Wish::Advance(Next::Stage)) && attempt.topology == topology;
+            (is_next_stage && !is_stage_done(control)) || attempt.wish.yields_to_fork(control.cluster)
         });
         let Some(attempt) = &mut self.attempt else { return };
         attempt.obstacle =
@@ -319,7 +322,7 @@ impl RingChanges {
     /// If this node has forgotten its votes, asks the other voters for what they know. It does so before a vote is needed, because later
     /// more voters may have lost their disks.
     fn relearn(&mut self, control: &mut Control<'_>) {
-        let cluster = &mut *control.cluster;
+        let cluster = &*control.cluster;
         let (epoch, now) = (cluster.epoch() + 1, cluster.now());
         let is_asking = |votes: &RelearningVotes| votes.epoch == epoch && now < votes.retry_at;
         if !cluster.must_relearn(epoch) || self.relearning.as_ref().is_some_and(is_asking) {
@@ -330,16 +333,18 @@ impl RingChanges {
         // This ballot must be later than all that this node has promised and forgotten. Other rounds count up by 1 from the latest known
         // one, so the present time is ahead of them.
         self.highest_round = self.highest_round.max(cluster.wall_millis());
-        let ballot = self.next_ballot(control.rng);
-        let Some(relearning) = Relearning::new(ballot, &ids, cluster.me().0) else {
-            return cluster.relearn_votes(control.store, epoch, annulus_consensus::Vote::default(), false);
+        let me = cluster.me();
+        let ballot = self.next_ballot(control);
+        let Some(relearning) = Relearning::new(ballot, &ids, me.0) else {
+            return control
+                .cluster
+                .relearn_votes(control.store, epoch, annulus_consensus::Vote::default(), false);
         };
         self.relearning = Some(RelearningVotes {
             epoch,
             relearning,
-            retry_at: now + patience(cluster),
+            retry_at: now + self.backoff.patience(control),
         });
-        let me = cluster.me();
         for voter in voters.into_iter().filter(|voter| *voter != me) {
             let step = BallotStep::Prepare;
             control.outbox.send(voter, Message::Ballot { epoch, ballot, step });
@@ -359,6 +364,7 @@ impl RingChanges {
         }
         if let BallotStep::Refused { promised } = step {
             self.highest_round = self.highest_round.max(promised.round);
+            self.backoff.note_setback(epoch);
         }
         if let BallotStep::Promised {
             accepted: Some((_, topology)),
@@ -381,10 +387,11 @@ impl RingChanges {
             }
             return;
         }
-        let Some(attempt) = &mut self.attempt else { return };
-        if (attempt.epoch, attempt.proposal.ballot()) != (epoch, ballot) {
-            return;
-        }
+        let is_awaited = |attempt: &&mut Attempt| (attempt.epoch, attempt.proposal.ballot()) == (epoch, ballot);
+        let Some(attempt) = self.attempt.as_mut().filter(is_awaited) else {
+            // The answer came too late.
+            return self.backoff.note_setback(epoch);
+        };
         let Some(answer) = answer else {
             attempt.forgetful.insert(from);
             return;
@@ -512,7 +519,7 @@ impl RingChanges {
         self.relearn(control);
         self.withdraw_if_outdated(control);
         let now = control.cluster.now();
-        if let Some(attempt) = self.attempt.take_if(|attempt| attempt.deadline <= now) {
+        if let Some(attempt) = self.attempt.take_if(|attempt| attempt.is_over(now)) {
             let failure = undecided(control.cluster, &attempt);
             match (attempt.wish, Topology::decode(&attempt.topology)) {
                 (Wish::Recover(requester, view), Ok(topology)) => {
@@ -535,9 +542,7 @@ impl RingChanges {
         }
         self.retry(control);
         self.skip_past_rivals(control);
-        if self.attempt.is_none() {
-            self.place_waiting(control);
-        }
+        self.place_waiting(control);
         if self.attempt.is_none()
             && let Some(next) = control.cluster.generation_to_begin()
         {
@@ -579,7 +584,7 @@ impl RingChanges {
             return;
         };
         if let Progress::Accept(topology) = attempt.proposal.stop_waiting() {
-            attempt.retry_at = now + patience(control.cluster);
+            attempt.retry_at = now + self.backoff.patience(control);
             return self.offer(control, topology);
         }
         self.begin_ballot(control);
@@ -588,15 +593,6 @@ impl RingChanges {
 
 fn is_stage_done(control: &Control<'_>) -> bool {
     awaited(control.cluster, control.catalog, control.store).is_empty() || planted(Mutant::StageTooEarly)
-}
-
-/// How long to wait for the voters before asking again. A decision takes two round trips.
-fn patience(cluster: &Cluster) -> Duration {
-    let round_trips = cluster
-        .voters()
-        .into_iter()
-        .filter_map(|voter| cluster.round_trips().to(voter));
-    RETRY + 2 * round_trips.max().unwrap_or_default()
 }
 
 /// Begins a change without the voters, because most of them are lost.

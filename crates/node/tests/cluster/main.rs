@@ -46,6 +46,7 @@ mod sessions;
 mod shelf;
 mod sizes;
 mod slow_reads;
+mod slow_voters;
 mod stale_votes;
 mod streams;
 mod strong;

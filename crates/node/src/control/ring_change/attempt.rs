@@ -39,6 +39,11 @@ pub(super) enum Wish {
 }
 
 impl Wish {
+    /// Whether it must wait. A next stage may delete data, and the operator may still choose the other ring.
+    pub(super) fn yields_to_fork(&self, cluster: &Cluster) -> bool {
+        matches!(self, Wish::Advance(_)) && cluster.yields_to_fork()
+    }
+
     /// Tells the client, if one waits.
     pub(super) fn fail(self, control: &mut Control<'_>, failure: Failure) {
         let requester = match self {
@@ -155,6 +160,12 @@ impl Attempt {
             // The client must learn the reason before its own timeout, and deadlines are checked only once a second.
             deadline: now + timeout.saturating_sub(Duration::from_millis(1100)).max(timeout / 2),
         }
+    }
+
+    /// Whether the attempt must end. A [`Wish::Advance`] has no client, so it may finish its ballot after the deadline.
+    pub(super) fn is_over(&self, now: Instant) -> bool {
+        let is_waiting = now < self.retry_at || self.proposal.may_stop_waiting();
+        self.deadline <= now && !(is_waiting && matches!(self.wish, Wish::Advance(_)))
     }
 
     /// A member that the attempt would give up, but that is back. The attempt must not go on then.
