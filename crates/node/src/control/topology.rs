@@ -1,14 +1,16 @@
 //! Adopts a new ring, and tells the data, the peers and the data directory what follows from it.
 
-use crate::control::merging::refuse_older_peers;
 use annulus_membership::{Advertised, ClusterId, Secret};
-use annulus_ring::{MachineName, NodeId, PlanError, Ring, Stage, Topology};
+use annulus_ring::{MachineName, NodeId, PlanError, Ring, Stage, Topology, generation_of};
 
 use crate::cluster::epoch::ConfirmedBy;
+use crate::cluster::ring::DurableTopology;
 use crate::cluster::{Cluster, records};
 use crate::control::Control;
 use crate::control::ceiling::ceiling;
+use crate::control::merging::refuse_older_peers;
 use crate::control::ring_change::awaited::to_upgrade;
+use crate::data::replication::catch_up::send_clock_hashes;
 use crate::data::store::Store;
 use crate::data::store::durable::Completion;
 use crate::data::store::losses::Loss;
@@ -111,7 +113,8 @@ fn adopt(control: &mut Control<'_>, (id, key): (ClusterId, Secret), topology: To
         stage_in_words(&topology),
     );
     control.outbox.log(Severity::Info, text);
-    if control.cluster.topology().is_some() && control.cluster.generation() < topology.generation() {
+    let is_new_generation = is_new_generation(control.cluster.epoch(), epoch);
+    if is_new_generation {
         let text = "The ring has begun a new generation after a restore. Members that were added after the backups are now kept out.";
         control.outbox.log(Severity::Info, text.into());
     }
@@ -145,7 +148,36 @@ fn adopt(control: &mut Control<'_>, (id, key): (ClusterId, Secret), topology: To
     control.cluster.note_ring();
     control.cluster.persist_members(control.store);
     advertise(control);
+    if is_new_generation {
+        announce_generation(control);
+    }
     control.cluster.try_end_startup();
+}
+
+/// A topology is on the disk, so gossip may name its epoch.
+pub(crate) fn on_topology_durable(control: &mut Control<'_>, durable: DurableTopology) {
+    let before = control.cluster.durable_topology().epoch;
+    control.cluster.on_topology_durable(durable);
+    advertise(control);
+    // Since the first announcement, gossip may have named the old generation again.
+    if is_new_generation(before, durable.epoch) {
+        announce_generation(control);
+    }
+}
+
+/// A node without a ring is in no generation.
+fn is_new_generation(before: u64, epoch: u64) -> bool {
+    before > 0 && generation_of(before) < generation_of(epoch)
+}
+
+/// Peers may [ignore this node's requests](crate::cluster::generations) until they hear that it has their generation.
+fn announce_generation(control: &mut Control<'_>) {
+    let (_, cx) = &mut control.data_path();
+    let (me, members) = (cx.cluster.me(), cx.cluster.topology().map(Topology::members));
+    // One that is not reachable yet may have heard its gossip already.
+    for peer in members.into_iter().flatten().filter(|member| *member != me) {
+        send_clock_hashes(cx, peer, Vec::new());
+    }
 }
 
 /// Records the cluster's id and its smallest number of copies in the data directory, outside the engine.

@@ -15,7 +15,7 @@ use crate::control::merging::{
     compare_records, merge_cluster_progress, merge_link_progress, merge_records, on_declare,
 };
 use crate::control::peers::Fingerprints;
-use crate::control::topology::{advertise, confirm_epoch, on_topology};
+use crate::control::topology::{confirm_epoch, on_topology, on_topology_durable};
 use crate::data::feeds::majority::on_probe;
 use crate::data::replication::handoff::{on_hint, on_hints_wait};
 use crate::data::request::list::on_peer_list;
@@ -273,8 +273,7 @@ impl Node {
                 Completion::Declare(id) => on_declared(&mut self.control(), id, me),
                 Completion::PeerDeclare { peer, request } => self.outbox.send(peer, Message::Declared { request }),
                 Completion::Topology { epoch, fingerprint } => {
-                    self.cluster.on_topology_durable(DurableTopology { epoch, fingerprint });
-                    advertise(&mut self.control());
+                    on_topology_durable(&mut self.control(), DurableTopology { epoch, fingerprint })
                 }
                 Completion::Voted { number } => {
                     self.with_control(|plane, control| plane.ring_changes.on_voted(control, number))

@@ -1,6 +1,7 @@
 //! Nodes that are started with `--restored`.
 
 use annulus_coordinator::{Options, Request};
+use annulus_protocol::Message;
 use annulus_ring::{Address, NodeId, Placement};
 use bytes::Bytes;
 use rand::rngs::StdRng;
@@ -316,10 +317,10 @@ fn a_node_that_was_kept_out_remembers_it_and_gives_its_ring_to_nobody() {
     assert_eq!(values(&world.get(emptied, "k", strict()).unwrap()), ["new"]);
 }
 
-#[test]
-fn a_node_that_was_lost_before_the_restore_is_not_kept_out() {
-    let (mut world, lost) = (World::formed(4), id("n4"));
-    world.kill(lost);
+/// A ring of four has lost n4, and then begun a new generation. n4 is still down.
+fn restored_after_a_loss() -> World {
+    let mut world = World::formed(4);
+    world.kill(id("n4"));
     world.advance(20 * SECOND);
     change(&mut world, &lose(&["n4"]));
     put_back_after(&mut world, &[id("n1")], |_| {});
@@ -327,8 +328,35 @@ fn a_node_that_was_lost_before_the_restore_is_not_kept_out() {
     ["n2", "n3"].into_iter().for_each(|name| world.start(id(name)));
     world.advance(20 * SECOND);
     assert!(world.node(id("n1")).topology().unwrap().generation() > 0);
+    world
+}
+
+#[test]
+fn a_node_that_was_lost_before_the_restore_is_not_kept_out() {
+    let (mut world, lost) = (restored_after_a_loss(), id("n4"));
     world.start(lost);
     world.advance(10 * SECOND);
     change(&mut world, &add(&["n4"]));
     assert!(world.ready(lost));
+}
+
+#[test]
+fn all_members_listen_to_a_lost_node_as_soon_as_it_has_the_new_generation() {
+    let (mut world, lost) = (restored_after_a_loss(), id("n4"));
+    let members = ["n1", "n2", "n3"].map(id);
+    let keep_it_out = |world: &mut World| {
+        let views = members.map(|member| format!("{:?}", world.look(member, Request::Cluster)));
+        views.map(|view| view.contains("kept out"))
+    };
+    // All of them hear its old epoch, and it gets the ring only between two rounds of gossip.
+    world.watch.deaf = vec![(lost, "Topology")];
+    // The last one has not called back yet.
+    world.cut_connection((members[2], lost));
+    world.start(lost);
+    world.advance(SECOND * 3 / 5);
+    assert_eq!(keep_it_out(&mut world), [true; 3]);
+    let mut ring = Vec::new();
+    world.node(members[0]).topology().unwrap().encode(&mut ring);
+    world.inject(members[0], lost, Message::Topology(ring.into()));
+    assert_eq!(keep_it_out(&mut world), [false; 3]);
 }

@@ -24,6 +24,7 @@ use annulus_ring::{NodeId, PartitionId, PartitionMap, Partitions, Placement};
 
 use self::covers::Covers;
 use self::cross_region::Window;
+pub(crate) use self::hashes::send_clock_hashes;
 use self::hashes::state_hash;
 use self::slices::Slices;
 use self::wants::{Wanted, Wants};

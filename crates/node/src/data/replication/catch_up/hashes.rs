@@ -199,7 +199,8 @@ impl CatchUp {
     }
 }
 
-fn send_clock_hashes(cx: &mut Context<'_>, to: NodeId, ranges: Vec<ClockRange>) {
+/// Even without ranges, this tells the peer the node's epoch, and how much it has on disk.
+pub(crate) fn send_clock_hashes(cx: &mut Context<'_>, to: NodeId, ranges: Vec<ClockRange>) {
     let durable = cx.store.report_of_disk(cx.cluster);
     let synced = cx.store.durable.last_synced();
     cx.outbox.send(
