@@ -3,7 +3,6 @@
 mod instance;
 mod layers;
 mod memory;
-mod units;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -11,22 +10,22 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use annulus_commands::{kafka::Schema, logs::LogFormat, units::LARGEST_VALUE_BYTES};
 use annulus_http::{Limits, Sites};
 use annulus_node::Settings;
 use annulus_ring::{Bucket, Capacity, MAX_REPLICAS, MachineName, NodeName, Partitions};
-use clap::ValueEnum;
 use clap::builder::BoolishValueParser;
 use serde::Serialize;
 
 use crate::engine::EngineKind;
-use crate::kafka::{Schema, parse_route};
+use crate::kafka::parse_route;
 use crate::logs;
 use crate::otlp::OtlpEndpoint;
 use crate::security::Plain;
 
+pub(crate) use annulus_commands::units::{Endpoint, Size, Span};
 pub(crate) use layers::Arguments;
 pub(crate) use memory::memory_limit;
-pub(crate) use units::{Endpoint, Size, Span};
 
 /// Why a configuration is invalid. `place` is the option, variable or file that is wrong.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,15 +45,6 @@ impl ConfigError {
             may_pass: false,
         }
     }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum LogFormat {
-    /// Plain text
-    Text,
-    /// One JSON object per line
-    Json,
 }
 
 /// Generates two structs from one list of options: `Options` for a layer, where any option may be missing, and `Config`.
@@ -489,8 +479,6 @@ const LARGEST_REGION_LATENCY: Span = Span(Duration::from_secs(2));
 
 /// A value must fit into a frame between nodes, together with its key, context and metadata.
 const LARGEST_VALUE_LIMIT: Size = Size(LARGEST_VALUE_BYTES);
-/// No node accepts a larger value.
-pub(crate) const LARGEST_VALUE_BYTES: u64 = 8 << 20;
 
 fn missing(field: &str) -> ConfigError {
     let option = field.replace('_', "-");

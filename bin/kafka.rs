@@ -10,44 +10,15 @@ use std::{
 };
 
 use annulus_client::Client;
-use annulus_connect::{Connector, ConnectorError, Progress, kafka::KafkaSink};
+use annulus_commands::kafka::Target;
+use annulus_connect::{Connector, ConnectorError, Progress};
 use annulus_security::Token;
-use clap::ValueEnum;
-use serde::Serialize;
 use tokio::{sync::watch, time::sleep};
 
-use crate::config::{Config, Endpoint};
+use crate::config::Config;
 
 /// Pause after an error that a person must correct, such as a missing topic.
 const PAUSE: Duration = Duration::from_secs(30);
-
-/// What a record says about its fields.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Schema {
-    /// Nothing
-    #[default]
-    None,
-    /// Each record contains its schema, as Kafka Connect and Debezium's transformations need it
-    Inline,
-}
-
-/// Where changes go, except for the topic.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Target {
-    pub(crate) brokers: Vec<Endpoint>,
-    pub(crate) schema: Schema,
-}
-
-impl Target {
-    pub(crate) fn sink(&self, topic: &str, bucket: &str) -> KafkaSink {
-        let sink = KafkaSink::new(self.brokers.iter().map(ToString::to_string).collect(), topic, bucket);
-        match self.schema {
-            Schema::None => sink,
-            Schema::Inline => sink.with_schema(),
-        }
-    }
-}
 
 /// What to copy.
 #[derive(Clone, Debug, Default)]

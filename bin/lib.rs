@@ -1,17 +1,11 @@
-//! The `annulus` program: it runs a node (`serve`), checks a configuration (`config check`), and has the client commands.
+//! The `annulus` program: it runs a node (`serve`), checks a configuration (`config check`), and calls the other commands, which are in `crates/commands`.
 //!
 //! It is a library so that Cargo compiles it beside the crates that it uses. A binary would wait for all of them.
 
-mod client;
 mod config;
 mod dev;
-mod engine;
-mod files;
 mod kafka;
-mod logs;
-mod migrate;
 mod otlp;
-mod outgoing;
 mod runtime;
 mod security;
 mod serve;
@@ -20,6 +14,7 @@ mod signals;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use annulus_commands::{engine, files, logs, migrate, outgoing};
 use clap::{CommandFactory as _, Parser, Subcommand};
 use config::{Arguments, Config, ConfigError};
 
@@ -48,7 +43,7 @@ enum Command {
     #[command(subcommand)]
     Config(ConfigCommand),
     #[command(flatten)]
-    Client(client::Command),
+    Client(annulus_commands::Command),
     /// Print a completion script for a shell
     Completions { shell: clap_complete::Shell },
     /// Write a man page for each command into a directory
@@ -79,7 +74,7 @@ pub fn main() -> ExitCode {
             print!("{}", config.to_toml());
             ExitCode::SUCCESS
         }),
-        Command::Client(command) => client::run(command),
+        Command::Client(command) => annulus_commands::run(command),
         Command::Completions { shell } => {
             // Written in one go: clap_complete panics if stdout is closed.
             let mut script = Vec::new();

@@ -85,7 +85,7 @@ pub(crate) fn run(config: &Config) -> ExitCode {
 
 /// Like [`run`], and calls `on_ready` with the node's address for clients as soon as it serves them.
 pub(crate) fn run_and(config: &Config, on_ready: impl FnOnce(&str) + 'static) -> ExitCode {
-    logs::start(&config.log, config.log_format);
+    logs::start(&config.log, config.log_format, crate::runtime::note_panic);
     match catch_unwind(AssertUnwindSafe(|| serve(config, on_ready))) {
         Ok(Ok(())) => {
             tracing::info!(node = %config.name, "stopped");

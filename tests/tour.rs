@@ -335,7 +335,7 @@ fn metrics(cluster: &Cluster) -> BTreeSet<String> {
 
 /// Those that `annulus backup run` serves.
 fn metrics_of_backups() -> BTreeSet<String> {
-    let source = fs::read_to_string(root().join("bin/client/backup/run.rs")).unwrap();
+    let source = fs::read_to_string(root().join("crates/commands/src/backup/run.rs")).unwrap();
     source
         .split('"')
         .filter(|text| text.starts_with("backup_"))

@@ -6,7 +6,7 @@ use std::path::Path;
 use walkdir::WalkDir;
 
 /// The allowed dependencies of each crate within this workspace.
-const MAY_USE: [(&str, &[&str]); 22] = [
+const MAY_USE: [(&str, &[&str]); 23] = [
     ("api", &[]),
     ("consensus", &["mutants"]),
     ("mutants", &[]),
@@ -46,6 +46,27 @@ const MAY_USE: [(&str, &[&str]); 22] = [
     ("backup", &["causality", "ring", "coordinator", "mutants"]),
     ("client", &["api", "pem", "time"]),
     ("connect", &["client", "time"]),
+    (
+        "commands",
+        &[
+            "backup",
+            "causality",
+            "client",
+            "connect",
+            "coordinator",
+            "http",
+            "membership",
+            "metrics",
+            "node",
+            "pem",
+            "protocol",
+            "ring",
+            "security",
+            "storage",
+            "time",
+            "workload",
+        ],
+    ),
     (
         "sim",
         &[

@@ -1,0 +1,294 @@
+//! `annulus restore`: makes keys what they were at a point of a backup.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use annulus_backup::{Backup, Error, Moment, Point, Points, Span, Time};
+use annulus_client::{BackupAccess, Client, Options, Quorum};
+use serde::Serialize;
+
+use super::{At, Location, Progress, catalog, lacks, live::LiveChanges, storage::Storage};
+use crate::{
+    archive::{FromBackup, Load, NOTHING, Selection, SelectionArgs},
+    failure::Failure,
+    output,
+    patience::{Patience, TransferOptions},
+    report::{Counts, Outcome, Report},
+    target::Target,
+    until_interrupted,
+    when::now_ms,
+};
+
+const REPEAT: &str = "Once the cause is gone, run the command again, with --replace. Give it absolute times, because \"10m ago\" is then a later one.";
+
+/// Make keys what they were at some time, from a backup
+///
+/// The cluster may be another one, of any size. The selected keys get their old values by new writes, and only if they differ. Those that did
+/// not exist, or have expired by now, are deleted. Other keys stay. Buckets that are not declared get their old declaration.
+///
+/// Everything is checked before anything is written. That needs as much space in TMPDIR as the selected keys take in the backup. An interrupted
+/// restore can be repeated with --replace.
+#[derive(clap::Args)]
+pub(crate) struct Restore {
+    #[command(flatten)]
+    location: Location,
+    #[command(flatten)]
+    at: At,
+    /// Only this bucket
+    #[arg(long, short, help_heading = "Selection")]
+    bucket: Option<String>,
+    #[command(flatten)]
+    selection: SelectionArgs,
+    /// Also undo deletes that happened in the span, but that the backup had not stored by its end
+    #[arg(long, requires = "changed_until", help_heading = "Selection")]
+    late_deletes: bool,
+    /// Undo a span although a cluster that this one follows may have later changes, which may then be lost
+    #[arg(long, help_heading = "Selection")]
+    ignore_links: bool,
+    /// Overwrite and delete the selected keys that the cluster has. Without it, nothing is written if there are any
+    #[arg(long)]
+    replace: bool,
+    /// Also create the accounts that are missing, with their old tokens, and revoke the certificates that were revoked
+    #[arg(long)]
+    accounts: bool,
+    #[command(flatten)]
+    transfer: TransferOptions,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Serialize)]
+struct Document<'a> {
+    time: String,
+    complete_until: Option<String>,
+    #[serde(flatten)]
+    counts: Counts<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    accounts: Option<u64>,
+}
+
+/// All that a restore reads before it writes.
+struct Prepared {
+    point: Point,
+    backup: FromBackup,
+    /// What the cluster lacks, if accounts are wanted.
+    access: Option<BackupAccess>,
+}
+
+impl Restore {
+    pub(crate) async fn run(mut self) -> Result<(), Failure> {
+        if self.selection.needs_bucket() && self.bucket.is_none() {
+            return Err(Failure::Usage("--prefix, --key and --into need --bucket".to_owned()));
+        }
+        // Wrong arguments are named even if no node answers.
+        self.selection.clone().resolve(self.bucket.clone(), now_ms())?;
+        let backup = self.location.open().await.map_err(|failure| failure.and(NOTHING))?;
+        let client = self.target.client()?;
+        let cluster = client.cluster().await?;
+        // The cluster's clock decides what has expired. An account may not be allowed to read it.
+        let now_ms = client
+            .backup_survey(None)
+            .await
+            .map_or_else(|_| now_ms(), |survey| survey.time_ms);
+        let mut selection = self.selection.clone().resolve(self.bucket.take(), now_ms)?;
+        if let Some(span) = &mut selection.changed {
+            span.has_late_deletes = self.late_deletes;
+        }
+        let is_in_place = cluster.cluster == backup.cluster() && selection.keeps_names();
+        let point = self
+            .at
+            .point(&self.location, &backup, now_ms)
+            .await
+            .map_err(|failure| failure.and(NOTHING))?;
+        // A span without a beginning has every point before its end.
+        let begun_ms = |span: Span| if span.from_ms > 0 { span.from_ms } else { span.until_ms };
+        if selection.into.is_none() && selection.changed.is_some_and(|span| point.time_ms > begun_ms(span)) {
+            eprintln!(
+                "note: the point at {} may already have changes of the span; to undo all of them, give an --at before it",
+                Time(point.time_ms)
+            );
+        }
+        let prepared = self
+            .prepare(&client, (&backup, point), &selection, is_in_place.then_some(now_ms))
+            .await;
+        let Prepared { point, backup, access } = prepared.map_err(|failure| failure.and(NOTHING))?;
+
+        let mut report = Report::new("restore", "restored", None);
+        report.advise(REPEAT);
+        let is_dry = selection.is_dry;
+        if is_dry {
+            report.only_pretend("would restore");
+        }
+        let load = Load {
+            client: self
+                .target
+                .client_with(Client::builder().attempts(u32::MAX).deadline(self.transfer.deadline))?,
+            selection,
+            dating: None,
+            // One replica that is behind must not hide a difference, and a hint is no restored key.
+            options: Options {
+                r: Some(Quorum::LocalQuorum),
+                sloppy: Some(false),
+                ..Options::default()
+            },
+            patience: Patience::new(self.transfer.deadline),
+            concurrency: self.transfer.concurrency.into(),
+            now_ms,
+        };
+        let restored = until_interrupted(async { Ok(load.run_backup(&backup, &mut report).await) }).await;
+        restored.map_err(|_| Failure::Failed {
+            message: format!("interrupted: {}", report.summary()),
+            advice: Some(REPEAT),
+        })??;
+        if report.is_empty() {
+            eprintln!("note: no key was selected");
+        }
+        let mut accounts = access.as_ref().map(|access| access.accounts.len() as u64);
+        if let Some(access) = access.filter(|_| !is_dry) {
+            accounts = Some(restore_access(&client, &access, &mut report).await);
+        }
+        let time = Time(point.time_ms).to_string();
+        let summary = if self.target.json {
+            let complete_until = point.complete_until_ms.map(|until_ms| Time(until_ms).to_string());
+            output::to_json(&Document {
+                time,
+                complete_until,
+                counts: report.counts(),
+                accounts,
+            })?
+        } else {
+            let accounts = accounts
+                .map(|count| format!("; accounts {}: {count}", if is_dry { "to create" } else { "created" }))
+                .unwrap_or_default();
+            format!("{}, as of {time}{accounts}", report.summary())
+        };
+        report.finish_with(&summary)
+    }
+
+    /// `in_place_at` is the present time, if the keys go back to the buckets that they came from.
+    async fn prepare(
+        &self,
+        client: &Client,
+        (backup, point): (&Backup<Storage>, Point),
+        selection: &Selection,
+        in_place_at: Option<u64>,
+    ) -> Result<Prepared, Failure> {
+        let location = &self.location;
+        let is_selected = |bucket: &String| selection.bucket.as_ref().is_none_or(|selected| selected == bucket);
+        let buckets = point.buckets.iter().filter(|(bucket, _)| is_selected(bucket));
+        let buckets: BTreeMap<_, _> = buckets
+            .map(|(bucket, generation)| (bucket.clone(), generation.facts))
+            .collect();
+        if let Some(bucket) = selection.bucket.as_ref().filter(|_| buckets.is_empty()) {
+            return Err(location.failed(lacks(&point, bucket)));
+        }
+        let catalog::Catalog {
+            mut declarations,
+            access,
+        } = catalog::read(backup, &point)
+            .await
+            .map_err(|why| location.failed(why))?;
+        declarations.retain(|bucket, _| buckets.contains_key(bucket));
+        for (bucket, _) in declarations.iter().filter(|(_, known)| known.lacks_keys == Some(true)) {
+            let why = format!("this is a backup of a standby, which gets no keys of the strong bucket {bucket}");
+            if self.replace {
+                return Err(location.failed(format!(
+                    "{why}; --replace would delete them; use a backup of the primary, or name another bucket with --bucket"
+                )));
+            }
+            eprintln!("warning: {why}");
+        }
+        let access = if self.accounts {
+            Some(self.missing_access(client, backup, access).await?)
+        } else {
+            None
+        };
+        let wanted = annulus_backup::Selection {
+            bucket: selection.bucket.clone(),
+            keys: selection.keys.clone(),
+        };
+        let (keys, in_place) = match (selection.changed, in_place_at) {
+            (None, _) => (location.keys(backup, &point, &wanted, Points::One).await?, None),
+            (Some(_), None) => (location.keys(backup, &point, &wanted, Points::UntilNewest).await?, None),
+            (Some(span), Some(now_ms)) => {
+                let progress = Progress::new("reading");
+                let present = backup
+                    .present(&point, &wanted, &|done, total| progress.show(done, total))
+                    .await;
+                let mut present = present.map_err(|error| match error {
+                    Error::Missing(_) | Error::Damaged { .. } => {
+                        location.failed(error).and("a span needs all files since its point")
+                    }
+                    _ => location.failed(error),
+                })?;
+                if self.ignore_links {
+                    present.ignore_links();
+                }
+                let (keys, undo, changes) =
+                    LiveChanges::begin(client, present, span, now_ms, self.transfer.deadline).await?;
+                drop(progress);
+                for bucket in buckets.keys() {
+                    if let Some(why) = undo.doubt(bucket) {
+                        eprintln!("warning: in bucket {bucket}, nothing that was removed comes back, because {why}");
+                    }
+                }
+                (keys, Some((undo, Arc::new(changes))))
+            }
+        };
+        let backup = FromBackup {
+            keys,
+            buckets,
+            declarations,
+            in_place,
+            may_replace: self.replace,
+        };
+        Ok(Prepared { point, backup, access })
+    }
+
+    /// The accounts of the point that the cluster lacks. A certificate stays revoked, so revocations come from the newest state.
+    async fn missing_access(
+        &self,
+        client: &Client,
+        backup: &Backup<Storage>,
+        mut access: BackupAccess,
+    ) -> Result<BackupAccess, Failure> {
+        let newest = backup
+            .point(Moment::Sloppy(None))
+            .await
+            .map_err(|error| self.location.failed(error))?;
+        access.revoked = catalog::read(backup, &newest)
+            .await
+            .map_err(|why| self.location.failed(why))?
+            .access
+            .revoked;
+        for account in client.accounts().await? {
+            access.accounts.remove(&account.name);
+        }
+        let revoked: std::collections::BTreeSet<String> = client
+            .revocations()
+            .await?
+            .into_iter()
+            .map(|known| known.serial)
+            .collect();
+        access.revoked.retain(|serial| !revoked.contains(serial));
+        Ok(access)
+    }
+}
+
+/// Returns the number of accounts that were created.
+async fn restore_access(client: &Client, access: &BackupAccess, report: &mut Report) -> u64 {
+    for serial in &access.revoked {
+        if let Err(error) = client.revoke(serial).await {
+            report.add(format!("certificate {serial}"), 0, Outcome::Failed(error.to_string()));
+        }
+    }
+    let mut created = 0;
+    for (name, account) in &access.accounts {
+        match client.restore_account(name, account).await {
+            Ok(()) => created += 1,
+            // Somebody has created it meanwhile.
+            Err(error) if error.status() == Some(412) => {}
+            Err(error) => report.add(format!("account {name}"), 0, Outcome::Failed(error.to_string())),
+        }
+    }
+    created
+}
