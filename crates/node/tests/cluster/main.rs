@@ -53,6 +53,10 @@ mod strong;
 mod testbed;
 mod traffic;
 mod typed;
+mod units;
 mod void_writes;
 mod windows;
 mod world;
+
+// The modules in `units` import these from the root of their crate.
+use units::{io, requester, settings};

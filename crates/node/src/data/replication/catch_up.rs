@@ -23,7 +23,7 @@ use annulus_protocol::{Message, PartitionClock, SUB_RANGES, Want};
 use annulus_ring::{NodeId, PartitionId, PartitionMap, Partitions, Placement};
 
 use self::covers::Covers;
-use self::cross_region::Window;
+use self::cross_region::{MAX_QUEUED, Window};
 pub(crate) use self::hashes::send_clock_hashes;
 use self::hashes::state_hash;
 use self::slices::Slices;
@@ -63,8 +63,6 @@ const FULL_CONNECTION_PAUSE: Duration = Duration::from_millis(10);
 const MAX_WANTS: usize = 16;
 /// Requests to one peer that are not answered, or whose answers are not durable yet.
 const MAX_PENDING: usize = 8;
-/// No node answers more requests from one peer at a time. A [`Window`] can grow to this.
-const MAX_QUEUED: usize = 64;
 /// Approximate size of the clocks in one message.
 const CLOCKS_BYTES: usize = 128 << 10;
 

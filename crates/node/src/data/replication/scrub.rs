@@ -1,11 +1,14 @@
 //! Checks the stored data in the background. A partition with a damaged record [recovers](crate::data::store::damage).
 
+mod rate;
+
 use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_ring::PartitionId;
 use annulus_storage::Scrubbed;
 
+use self::rate::{LEISURE, daily_rate};
 use crate::data::Context;
 use crate::data::replication::pace::Pace;
 use crate::data::store::Store;
@@ -33,16 +36,6 @@ pub(crate) struct Scrub {
 struct LastCopyCheck {
     pace: Pace,
     readahead: Readahead,
-}
-
-/// While the scrub competes with clients, a node with little data checks it at its rate divided by this.
-const LEISURE: f64 = 16.0;
-/// A node with more data is faster, so that it checks all of it within this time, if its rate allows that.
-const DAY: Duration = Duration::from_secs(24 * 3600);
-
-/// The bytes per second of a pass that takes a day, within these bounds.
-fn daily_rate(stored_bytes: u64, least: f64, most: f64) -> f64 {
-    (stored_bytes as f64 / DAY.as_secs_f64()).clamp(least, most)
 }
 
 /// How much one step reads. With small records, that takes about a millisecond.
@@ -244,17 +237,5 @@ impl IndexCheck {
         if let Err(error) = checked {
             cx.store.on_unreadable(cx.outbox, "index", &error);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn all_data_is_checked_daily_if_the_rate_allows_it() {
-        let limit = f64::from(4 << 20);
-        let hours = |bytes: u64| (bytes as f64 / daily_rate(bytes, limit / LEISURE, limit) / 3600.0).round() as u64;
-        assert_eq!([1 << 30, 100 << 30, 1 << 40].map(hours), [1, 24, 73]);
     }
 }

@@ -1,0 +1,193 @@
+//! The members' wall clocks, and whether a majority agrees with this node's.
+
+use std::collections::BTreeMap;
+
+use annulus_causality::{Instant, MAX_SKEW};
+use annulus_ring::NodeId;
+
+use crate::settings::Now;
+
+/// Clocks agree when they are within this many milliseconds of each other. Two majorities share a member, so the times that two
+/// nodes use are at most twice this apart. That is [`MAX_SKEW`], so no node refuses another's timestamps.
+pub(super) const TOLERANCE: i64 = MAX_SKEW.as_millis() as i64 / 2;
+/// A clock must move by more than this, in milliseconds, before the verdict is computed again.
+pub(super) const NOTICED_STEP: u64 = 100;
+
+/// The members' wall clocks, as far as this node knows them.
+///
+/// Each clock is stored as its difference from this node's monotonic clock, in milliseconds. So a silent peer's clock advances,
+/// too, and setting this machine's wall clock changes none of the others.
+#[derive(Debug)]
+pub(crate) struct ClusterTime {
+    pub(super) peers: BTreeMap<NodeId, i64>,
+    pub(super) own: i64,
+    /// This machine's uncorrected wall clock at the last input.
+    pub(super) wall_millis: u64,
+    verdict: Verdict,
+    /// The clock on which a majority last agreed. `None` if none has since this node started.
+    agreed: Option<i64>,
+    /// Whether a peer's clock is new or has moved since the last verdict, or the members have changed.
+    pub(super) is_outdated: bool,
+    pub(super) last_step: Instant,
+    /// Peers' clocks are ignored until then.
+    pub(super) reads_until: Instant,
+    /// When the last pause began, and until when requests may have waited for its end.
+    pub(super) pause: Option<(Instant, Instant)>,
+}
+
+/// Whether a majority of the members agrees with this node's clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Right,
+    /// A majority agrees on a different clock.
+    Wrong {
+        majority: i64,
+    },
+    /// No majority agrees: this node has heard from too few members since its start, or their clocks differ.
+    Unknown,
+}
+
+impl ClusterTime {
+    pub(crate) fn starting(now: Now) -> ClusterTime {
+        ClusterTime {
+            peers: BTreeMap::new(),
+            own: ahead_of_monotonic(now.wall_millis, now.monotonic),
+            wall_millis: now.wall_millis,
+            verdict: Verdict::Unknown,
+            agreed: None,
+            is_outdated: true,
+            last_step: now.monotonic,
+            reads_until: Instant::ZERO,
+            pause: None,
+        }
+    }
+
+    /// A peer sent its wall clock, in milliseconds since the Unix epoch.
+    pub(super) fn on_peer_time(&mut self, now: Instant, peer: NodeId, wall_millis: u64) {
+        let told = ahead_of_monotonic(wall_millis, now);
+        let is_new = !self.peers.contains_key(&peer);
+        let known = self.peers.entry(peer).or_insert(told);
+        if now < self.reads_until {
+            return;
+        }
+        let before = *known;
+        let behind = known.saturating_sub(told);
+        *known = match behind {
+            // A slow message makes the peer's clock look behind. So the stored clock goes back only a little at a time.
+            1..=TOLERANCE => known.saturating_sub(behind / 64),
+            _ => told,
+        };
+        self.is_outdated |= is_new || known.abs_diff(before) > NOTICED_STEP;
+    }
+
+    /// The members have changed, and perhaps the majority with them.
+    pub(crate) fn on_new_members(&mut self) {
+        self.is_outdated = true;
+    }
+
+    /// What a peer's wall clock shows now; `None` if the peer has not sent it since this node started.
+    pub(crate) fn of_peer(&self, now: Instant, peer: NodeId) -> Option<u64> {
+        self.peers.get(&peer).map(|&clock| wall_millis(clock, now))
+    }
+
+    /// This machine's uncorrected wall clock, to be sent to peers.
+    pub(crate) fn own_wall_millis(&self) -> u64 {
+        self.wall_millis
+    }
+
+    /// How far this machine's wall clock is ahead of the monotonic one. It changes if the wall clock is set.
+    pub(crate) fn wall_clock_offset(&self) -> i64 {
+        self.own
+    }
+
+    /// Whether a majority of the members agrees on the time.
+    pub(crate) fn is_known(&self) -> bool {
+        self.verdict != Verdict::Unknown
+    }
+
+    /// The correction that is added to this node's clock, in milliseconds.
+    pub(crate) fn correction(&self) -> i64 {
+        self.replacement().map_or(0, |clock| clock.saturating_sub(self.own))
+    }
+
+    /// The clock that this node uses instead of its own, if that is wrong.
+    pub(super) fn replacement(&self) -> Option<i64> {
+        match self.verdict {
+            Verdict::Right => None,
+            Verdict::Wrong { majority } => Some(majority),
+            Verdict::Unknown => self
+                .agreed
+                .filter(|agreed| agreed.abs_diff(self.own) > TOLERANCE.unsigned_abs()),
+        }
+    }
+
+    pub(super) fn judge(&mut self, me: NodeId, members: impl Iterator<Item = NodeId>) {
+        let mut count = 0;
+        let clocks = members.inspect(|_| count += 1).filter_map(|member| {
+            if member == me {
+                Some(self.own)
+            } else {
+                self.peers.get(&member).copied()
+            }
+        });
+        let mut clocks: Vec<i64> = clocks.collect();
+        clocks.sort_unstable();
+        let majority = count / 2 + 1;
+        let spread = |group: &[i64]| group[majority - 1].saturating_sub(group[0]);
+        // This node may not be a member of the ring, so its clock may not be in the group.
+        let has_own =
+            |group: &[i64]| group[majority - 1].max(self.own).saturating_sub(group[0].min(self.own)) <= TOLERANCE;
+        let agreeing = || clocks.windows(majority).filter(|group| spread(group) <= TOLERANCE);
+        self.verdict = match agreeing().min_by_key(|group| spread(group)) {
+            _ if agreeing().any(has_own) => Verdict::Right,
+            Some(group) => Verdict::Wrong {
+                majority: group[majority / 2],
+            },
+            None => Verdict::Unknown,
+        };
+        if self.is_known() {
+            self.agreed = Some(self.replacement().unwrap_or(self.own));
+        }
+        self.is_outdated = false;
+    }
+}
+
+pub(super) fn ahead_of_monotonic(wall_millis: u64, now: Instant) -> i64 {
+    i64::try_from(wall_millis).unwrap_or(i64::MAX) - monotonic_millis(now)
+}
+
+pub(super) fn wall_millis(ahead: i64, now: Instant) -> u64 {
+    u64::try_from(ahead.saturating_add(monotonic_millis(now))).unwrap_or(0)
+}
+
+fn monotonic_millis(now: Instant) -> i64 {
+    (now.nanos() / 1_000_000) as i64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_outside_the_ring_is_judged_by_a_majority_of_the_members() {
+        for (own, expected) in [
+            (100, Verdict::Right),
+            (-TOLERANCE, Verdict::Right),
+            (TOLERANCE + 1, Verdict::Wrong { majority: 0 }),
+        ] {
+            let mut time = ClusterTime {
+                peers: (1..=3).map(|peer| (NodeId(peer), 0)).collect(),
+                own,
+                wall_millis: 0,
+                verdict: Verdict::Unknown,
+                agreed: None,
+                is_outdated: true,
+                last_step: Instant::ZERO,
+                reads_until: Instant::ZERO,
+                pause: None,
+            };
+            time.judge(NodeId(9), (1..=3).map(NodeId));
+            assert_eq!(time.verdict, expected, "{own} ms ahead");
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! Decides when a batch is applied and synced, and keeps what waits for each sync.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use annulus_causality::Instant;
+use annulus_mutants::{Mutant, planted};
+use annulus_ring::{Group, NodeId};
+
+use crate::requester::TaskId;
+
+/// Something to acknowledge, or to continue, once it is durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Completion {
+    /// A write that this node coordinates is durable here.
+    Write(TaskId),
+    /// A write that a peer sent is durable here.
+    PeerWrite { peer: NodeId, request: u64 },
+    /// A delivered hint is durable here.
+    Hint { peer: NodeId, sequence: u64 },
+    /// A page of objects from another owner, sent for catching up, is durable here.
+    CaughtUp { peer: NodeId, request: u64 },
+    /// This node's count of the dots from finished incarnations of `peer` is durable here.
+    Counted { peer: NodeId },
+    /// A bucket's declaration that this node coordinates is durable here.
+    Declare(TaskId),
+    /// This node's vote for the first formation is durable.
+    Vote,
+    /// A topology is durable here.
+    Topology { epoch: u64, fingerprint: u64 },
+    /// A vote about the next topology is durable here. The number finds its answer in [`Votes`](crate::cluster::votes::Votes).
+    Voted { number: u64 },
+    /// What the answer to a request for changes shows is durable here. The number finds the answer in
+    /// [`Feeds`](crate::data::feeds::Feeds).
+    Changes { number: u64 },
+    /// The votes and entries of a group's replica with this ID are durable, up to the ready with this number.
+    Logged { group: Group, id: u64, number: u64 },
+    /// A declaration that a peer sent, or a promise to hold back writes for one, is durable here.
+    PeerDeclare { peer: NodeId, request: u64 },
+}
+
+/// While there are many concurrent writes, a batch waits this long for more of them. That gives fewer and larger batches and
+/// syncs.
+const COLLECT_FOR: Duration = Duration::from_millis(1);
+/// A batch with this many completions does not wait for more.
+const LARGE_BATCH: usize = 32;
+/// If recent batches had fewer completions than this on average, a batch does not wait. So a single writer is never delayed.
+const SMALL_BATCH: usize = 3;
+/// Writes that were acknowledged from memory cause at most one sync in this time.
+const UNAWAITED_EVERY: Duration = Duration::from_millis(5);
+
+/// Completions that wait for a sync, in the order of their batches.
+#[derive(Debug, Default)]
+pub(crate) struct Durable {
+    /// Completions of staged writes, which are not applied yet.
+    staged: Vec<Completion>,
+    /// Whether a staged write was acknowledged from memory.
+    has_unawaited: bool,
+    /// Completions of applied writes, each with its batch.
+    applied: VecDeque<(u64, Completion)>,
+    last_applied: u64,
+    last_synced: u64,
+    /// The first batch with writes or votes that is not durable yet, and the last one that is.
+    first_written: Option<u64>,
+    last_written: u64,
+    pub(super) syncing: bool,
+    /// When the last sync was requested.
+    pub(crate) sync_began: Instant,
+    /// How long the last two syncs took.
+    pub(super) sync_times: [Duration; 2],
+    /// When the current batch began to collect.
+    since: Option<Instant>,
+    /// Smoothed number of completions per batch, times eight.
+    average_size: usize,
+}
+
+impl Durable {
+    /// Queues `completion` until everything staged so far is durable.
+    pub(crate) fn after_sync(&mut self, completion: Completion) {
+        self.staged.push(completion);
+    }
+
+    /// A staged write does not wait for its sync.
+    pub(crate) fn note_unawaited(&mut self) {
+        self.has_unawaited = true;
+    }
+
+    pub(crate) fn has_unawaited(&self) -> bool {
+        self.has_unawaited
+    }
+
+    /// Whether the next batch has a vote, an entry or a topology. Others rely on these, so they must notice if the disk loses them.
+    pub(crate) fn has_staged_votes(&self) -> bool {
+        let mut staged = self.staged.iter();
+        staged.any(|completion| {
+            matches!(
+                completion,
+                Completion::Voted { .. } | Completion::Topology { .. } | Completion::Logged { .. }
+            )
+        })
+    }
+
+    /// Whether this batch survives power loss.
+    pub(crate) fn has_synced(&self, batch: u64) -> bool {
+        batch <= self.last_synced
+    }
+
+    /// The last batch that survives power loss; 0 if nothing was synced since the start.
+    pub(crate) fn last_synced(&self) -> u64 {
+        self.last_synced
+    }
+
+    /// Whether completions wait for a batch, or an applied batch waits for a sync. A running sync does not cover batches that
+    /// were applied after it began.
+    pub(crate) fn has_work(&self) -> bool {
+        !self.staged.is_empty() || (!self.syncing && self.last_synced < self.last_applied)
+    }
+
+    /// Whether to apply the staged batch now. It waits while a sync is running, because each batch needs its own sync. It also
+    /// waits a moment for more writes if there are many.
+    pub(crate) fn is_due(&mut self, now: Instant) -> bool {
+        self.since.get_or_insert(now);
+        !self.syncing && (self.staged.len() >= LARGE_BATCH || self.collects_until().is_none_or(|until| until <= now))
+    }
+
+    /// Lets what the last completions have staged become due. Otherwise it would wait for the next input.
+    pub(crate) fn schedule_staged(&mut self, now: Instant) {
+        if !self.staged.is_empty() {
+            self.since.get_or_insert(now);
+        }
+    }
+
+    /// When the staged batch becomes due; `None` if nothing is staged or a sync is running.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        if self.syncing { None } else { self.collects_until() }
+    }
+
+    fn collects_until(&self) -> Option<Instant> {
+        if self.has_unawaited && self.staged.is_empty() {
+            return self.since.map(|since| since.max(self.sync_began + UNAWAITED_EVERY));
+        }
+        let wait = if self.average_size < SMALL_BATCH * 8 {
+            Duration::ZERO
+        } else {
+            COLLECT_FOR
+        };
+        self.since.map(|since| since + wait)
+    }
+
+    /// The staged batch was applied with this number, or nothing was staged. Returns the batch to sync up to, if a sync must
+    /// begin.
+    pub(crate) fn on_applied(&mut self, batch: Option<u64>) -> Option<u64> {
+        if let Some(batch) = batch {
+            assert!(
+                batch > self.last_applied,
+                "batch numbers must increase, or a completion would come too early"
+            );
+            self.last_applied = batch;
+        }
+        (self.since, self.has_unawaited) = (None, false);
+        self.average_size = self.average_size - self.average_size / 8 + self.staged.len();
+        let waits_for = self.last_applied;
+        self.applied
+            .extend(self.staged.drain(..).map(|completion| (waits_for, completion)));
+        let needed = self.last_synced < self.last_applied && !self.syncing;
+        self.syncing |= needed;
+        needed.then_some(self.last_applied)
+    }
+
+    pub(crate) fn on_written(&mut self, batch: u64) {
+        self.first_written.get_or_insert(batch);
+    }
+
+    /// The last durable batch that is known to include writes or votes. It does not change while there are none.
+    pub(crate) fn last_written(&self) -> u64 {
+        self.last_written
+    }
+
+    pub(crate) fn on_synced(&mut self, batch: u64) {
+        self.last_synced = self.last_synced.max(batch);
+        self.syncing = false;
+        if self.first_written.is_some_and(|first| first <= batch) {
+            self.last_written = batch;
+            self.first_written = (batch < self.last_applied).then(|| batch + 1);
+        }
+    }
+
+    /// The next completion whose batch is durable.
+    pub(crate) fn next(&mut self) -> Option<Completion> {
+        let &(batch, completion) = self.applied.front()?;
+        if batch > self.last_synced && !planted(Mutant::AcknowledgeBeforeSync) {
+            return None;
+        }
+        self.applied.pop_front();
+        Some(completion)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_completion_waits_for_a_sync_that_covers_it() {
+        let mut durable = Durable::default();
+        durable.after_sync(Completion::Write(1));
+        assert_eq!(durable.on_applied(Some(1)), Some(1));
+        durable.after_sync(Completion::Write(2));
+        assert_eq!(durable.next(), None);
+        assert_eq!(durable.on_applied(Some(2)), None, "one sync at a time");
+        durable.on_synced(1);
+        assert_eq!(durable.next(), Some(Completion::Write(1)));
+        assert_eq!(durable.next(), None);
+        assert_eq!(durable.on_applied(None), Some(2));
+        durable.on_synced(2);
+        assert_eq!(durable.next(), Some(Completion::Write(2)));
+    }
+
+    #[test]
+    fn a_batch_applied_during_a_sync_gets_its_own_sync() {
+        let mut durable = Durable::default();
+        durable.after_sync(Completion::Write(1));
+        assert_eq!(durable.on_applied(Some(1)), Some(1));
+        durable.after_sync(Completion::Write(2));
+        assert_eq!(durable.on_applied(Some(2)), None);
+        assert!(!durable.has_work(), "the running sync comes first");
+        durable.on_synced(1);
+        assert!(durable.has_work() && durable.is_due(Instant::ZERO));
+        assert_eq!(durable.on_applied(None), Some(2));
+        assert!(!durable.has_work());
+    }
+
+    #[test]
+    fn writes_from_memory_share_a_sync_unless_another_one_waits() {
+        let mut durable = Durable::default();
+        durable.note_unawaited();
+        assert!(!durable.is_due(Instant::ZERO + COLLECT_FOR));
+        assert_eq!(durable.deadline(), Some(Instant::ZERO + UNAWAITED_EVERY));
+        durable.after_sync(Completion::Write(1));
+        assert!(durable.is_due(Instant::ZERO + COLLECT_FOR));
+    }
+
+    #[test]
+    fn a_completion_without_writes_waits_for_earlier_batches() {
+        let mut durable = Durable::default();
+        durable.after_sync(Completion::Write(1));
+        assert_eq!(durable.on_applied(Some(7)), Some(7));
+        durable.after_sync(Completion::Write(2));
+        assert_eq!(durable.on_applied(None), None);
+        assert_eq!(durable.next(), None);
+        durable.on_synced(7);
+        assert_eq!(durable.next(), Some(Completion::Write(1)));
+        assert_eq!(durable.next(), Some(Completion::Write(2)));
+    }
+}
