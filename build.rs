@@ -1,8 +1,8 @@
 //! Gives each build of the program its own version: the package's version, and the time and the hash of the commit, as in
-//! `0.1.0+20261222.0533.a1b2c3d`. So a package replaces an earlier one, and operators see which nodes have been upgraded.
+//! `0.2.0+20261222.0533.a1b2c3d`. So a package replaces an earlier one, and operators see which nodes have been upgraded.
 //!
-//! Debug builds and sources without git have only the package's version. Otherwise, developers would compile the program again after each
-//! commit.
+//! Sources without git have only the package's version. A build that is not for a release is `0.2.0+debug`, which `annulus bench` looks
+//! for. It names no commit, because developers would have to compile the program again after each one.
 
 use std::{env, path::Path, process::Command};
 
@@ -12,7 +12,8 @@ fn main() {
     let is_release = env::var("PROFILE").is_ok_and(|profile| profile == "release");
     // The sources may be in a folder of another repository.
     let commit = (is_release && Path::new(".git").exists()).then(commit).flatten();
-    let build = commit.map(|commit| format!("+{commit}")).unwrap_or_default();
+    let build = if is_release { commit } else { Some("debug".to_owned()) };
+    let build = build.map(|build| format!("+{build}")).unwrap_or_default();
     println!("cargo::rustc-env=BUILD_VERSION={version}{build}");
 }
 

@@ -1,7 +1,9 @@
 //! Bugs that can be planted on purpose, to test that the simulator finds them.
 //!
 //! `cargo xtask sim --mutants` plants each bug, and fails if the simulator does not find it. The bugs exist only in a build with
-//! the feature `planted`. In all other builds [`planted`] is always false.
+//! debug assertions, and only the simulator plants them. In a release build, [`planted`] is always false.
+
+use std::cell::Cell;
 
 /// Defines the bugs together with their list, so that none is left out of it.
 macro_rules! mutants {
@@ -288,36 +290,26 @@ impl Mutant {
     }
 }
 
-#[cfg(feature = "planted")]
-mod planting {
-    use std::cell::Cell;
+/// Whether this build can plant bugs. A release build cannot.
+pub const CAN_PLANT: bool = cfg!(debug_assertions);
 
-    use super::Mutant;
-
-    thread_local! {
-        static PLANTED: Cell<Option<Mutant>> = const { Cell::new(None) };
-    }
-
-    /// Plants a bug in this thread only, and removes the previous one.
-    pub fn plant(mutant: Option<Mutant>) {
-        PLANTED.set(mutant);
-    }
-
-    /// Whether this bug is planted in this thread.
-    pub fn planted(mutant: Mutant) -> bool {
-        PLANTED.get() == Some(mutant)
-    }
+thread_local! {
+    static PLANTED: Cell<Option<Mutant>> = const { Cell::new(None) };
 }
 
-#[cfg(feature = "planted")]
-pub use planting::{plant, planted};
+/// Plants a bug in this thread only, and removes the previous one. It has no effect unless [`CAN_PLANT`].
+pub fn plant(mutant: Option<Mutant>) {
+    PLANTED.set(mutant);
+}
 
-/// Does nothing, because no bug can be planted in this build.
-#[cfg(not(feature = "planted"))]
-pub const fn plant(_mutant: Option<Mutant>) {}
+/// Whether this bug is planted in this thread.
+#[inline]
+pub fn planted(mutant: Mutant) -> bool {
+    CAN_PLANT && is_planted(mutant)
+}
 
-/// Always false, because no bug can be planted in this build.
-#[cfg(not(feature = "planted"))]
-pub const fn planted(_mutant: Mutant) -> bool {
-    false
+// Not inlined, so that its many callers do not compile the access to the thread-local.
+#[inline(never)]
+fn is_planted(mutant: Mutant) -> bool {
+    PLANTED.get() == Some(mutant)
 }

@@ -34,9 +34,6 @@ fn main() -> ExitCode {
             path.display()
         ));
     }
-    if !history.strong.is_empty() && !strong::CHECKS_ORDER {
-        return refuse("annulus-check: the history has strong buckets; build this program with `--features porcupine`");
-    }
     let violations = check(&history);
     let strong = strong::judge(&history.strong, &strong::Rules::default());
     match print(&history, &violations, &strong) {

@@ -4,9 +4,7 @@
 //! [`MOST_ATTEMPTS`] requests, or after [`MOST_UNKNOWN`] such writes.
 
 mod attempt;
-#[cfg(feature = "porcupine")]
 mod model;
-#[cfg(feature = "porcupine")]
 mod search;
 
 use std::collections::BTreeMap;
@@ -15,8 +13,6 @@ use std::time::Duration;
 
 pub use attempt::{Action, Attempt, Condition, Line, Outcome, Request, Seen};
 
-/// Whether this build has the feature `porcupine`. Without it, [`judge`] checks only retries and stale reads.
-pub const CHECKS_ORDER: bool = cfg!(feature = "porcupine");
 /// After so many requests about a tag, clients should use another one.
 pub const MOST_ATTEMPTS: usize = 300;
 /// After so many writes to a tag whose outcome stays unknown, clients should use another one.
@@ -107,13 +103,6 @@ pub fn judge(attempts: &[Attempt], rules: &Rules) -> Vec<Violation> {
         search::order(ordered, rules).into_iter().for_each(report);
     }
     violations
-}
-
-#[cfg(not(feature = "porcupine"))]
-mod search {
-    pub(super) fn order(_: Vec<super::Attempt>, _: &super::Rules) -> Option<(super::Promise, String)> {
-        None
-    }
 }
 
 /// Attempts with one idempotency key are one operation. It lasts from the first start to the first answer.

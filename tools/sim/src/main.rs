@@ -168,18 +168,15 @@ fn main() -> ExitCode {
             eprintln!("error: unknown mutant `{name}`; the known ones are {known}");
             return ExitCode::from(2);
         }
-        Some(_) | None if (arguments.mutants.is_some() || arguments.mutant.is_some()) && !cfg!(feature = "mutants") => {
-            eprintln!(
-                "error: this build cannot plant bugs; use `cargo xtask sim`, which enables the feature `mutants`"
-            );
+        Some(_) | None
+            if (arguments.mutants.is_some() || arguments.mutant.is_some()) && !annulus_mutants::CAN_PLANT =>
+        {
+            eprintln!("error: this build cannot plant bugs; use `cargo xtask sim`, which has debug assertions");
             return ExitCode::from(2);
         }
         Some((_, mutant)) => mutant,
         None => None,
     };
-    if !annulus_checker::strong::CHECKS_ORDER {
-        eprintln!("warning: this build does not check that strong buckets are linearizable; use `cargo xtask sim`");
-    }
     annulus_mutants::plant(mutant);
     // A panic is reported as a broken promise, together with its seed. Its backtrace is shown only on request.
     if std::env::var_os("RUST_BACKTRACE").is_none() {

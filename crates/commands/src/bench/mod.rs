@@ -19,7 +19,7 @@ use annulus_client::{Client, Put};
 use annulus_workload::{Distribution, Keys, Mix, Workload};
 use indicatif::ProgressBar;
 use rand::{SeedableRng, rngs::StdRng};
-use tokio::task::JoinSet;
+use tokio::{task::JoinSet, time::timeout};
 
 use self::{
     load::Load,
@@ -27,6 +27,7 @@ use self::{
     tally::{Summary, Tally},
 };
 use super::{
+    absent::PATIENCE,
     each::each,
     failure::Failure,
     output,
@@ -124,6 +125,7 @@ impl Bench {
             mix,
             values: load::Values::new(self.value_size as usize, self.seed),
         });
+        warn_of_debug_builds(&load.client).await;
         if !self.no_load && mix.has_reads() {
             self.write_every_key(&load).await?;
         }
@@ -214,6 +216,26 @@ impl Bench {
         }
         progress.abort();
         Ok(tally)
+    }
+}
+
+/// Says on stderr which programs are not release builds, because their figures mislead.
+async fn warn_of_debug_builds(client: &Client) {
+    // The token may lack the right to list the members. If no node answers, the measurement says so.
+    let members = timeout(PATIENCE, client.cluster()).await.ok().and_then(Result::ok);
+    let members = members.map(|cluster| cluster.nodes).unwrap_or_default();
+    let debug = members.iter().filter(|member| member.version.ends_with("+debug"));
+    let names: Vec<&str> = debug.map(|member| member.name.as_str()).collect();
+    if !names.is_empty() {
+        eprintln!(
+            "warning: these nodes are not release builds, so they are slower: {}; to measure, use `scripts/cluster up --release`",
+            names.join(", ")
+        );
+    }
+    if cfg!(debug_assertions) {
+        eprintln!(
+            "warning: this program is not a release build, so it may limit the rate; to measure, use target/release/annulus"
+        );
     }
 }
 

@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use annulus_checker::strong::{
-    Action, Attempt, CHECKS_ORDER, Condition, Line, MOST_ATTEMPTS, MOST_UNKNOWN, Outcome, Request, Rules, Seen, judge,
+    Action, Attempt, Condition, Line, MOST_ATTEMPTS, MOST_UNKNOWN, Outcome, Request, Rules, Seen, judge,
 };
 use annulus_checker::{Fault, History, Record};
 use annulus_client::{Bucket, Client, Conflicts, Consistency};
@@ -20,7 +20,6 @@ use crate::cluster::{await_groups, until};
 use crate::error::Error;
 use crate::run::SETTLE_TIMEOUT;
 use crate::run::record::{Class, Recorder, Sample};
-use crate::say::say;
 use wire::{Call, Wire};
 
 /// The bucket of registers and accounts.
@@ -295,9 +294,6 @@ impl<'a> Workload<'a> {
 
 /// Judges the requests to strong buckets, and describes each broken promise.
 pub(crate) fn violations(history: &History) -> Vec<String> {
-    if !CHECKS_ORDER && !history.strong.is_empty() {
-        say("linearizability is NOT checked: this program was built without --features annulus-checker/porcupine");
-    }
     let violations = judge(&history.strong, &Rules::default());
     violations.iter().map(ToString::to_string).collect()
 }
