@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn version_is_found_in_the_output_of_each_program() {
         for (text, expected) in [
-            ("annulus 0.1.0\n", "0.1.0"),
+            ("annulus 0.2.0\n", "0.2.0"),
             (
                 "Redis server v=7.0.15 sha=00000000:0 malloc=jemalloc-5.3.0 bits=64",
                 "7.0.15",

@@ -28,7 +28,7 @@ pub(crate) enum Command {
     /// Measure what it costs to catch up and to add a node: network traffic, time and disk space
     #[command(after_help = FIGURES_HELP, args_override_self = true)]
     Figures(Figures),
-    /// Restart all nodes one after the other behind a load balancer, or upgrade them. No request may fail
+    /// Restart all nodes one after the other behind a load balancer. No request may fail
     #[command(after_help = ROLLING_HELP, args_override_self = true)]
     Rolling(Rolling),
     /// Take a region of a running cluster away under load, bring it back, and say what that cost
@@ -55,9 +55,8 @@ const FIGURES_HELP: &str = "All sizes are derived from --keys. Nodes use free po
     2 if the measurement failed, 130 if it was interrupted.";
 
 const ROLLING_HELP: &str = "Three nodes run with free ports and a temporary directory. Clients read, write, delete and count through a load \
-    balancer that checks the health of the nodes, and follow the changes. With --from, the first node also goes back to the old \
-    program once, and strong buckets must be refused until the upgrade is over.\n\nExit status: 0 if no request failed and every promise was kept, 1 otherwise, 2 if the run could not be \
-    carried out, 130 if it was interrupted.";
+    balancer that checks the health of the nodes, and follow the changes.\n\nExit status: 0 if no request failed and every promise \
+    was kept, 1 otherwise, 2 if the run could not be carried out, 130 if it was interrupted.";
 
 const DRILL_HELP: &str = "Exit status: 0 if the other regions served all requests and no acknowledged write is lost, 1 otherwise, 2 if the drill \
     could not be carried out, 130 if it was interrupted. The region is always brought back.";
@@ -209,12 +208,9 @@ pub(crate) struct Figures {
 /// The options of `rolling`.
 #[derive(Args)]
 pub(crate) struct Rolling {
-    /// How many times to restart every node, not counting the upgrade
+    /// How many times to restart every node
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) rounds: u32,
-    /// An earlier annulus binary, which all nodes run at first
-    #[arg(long, value_name = "FILE")]
-    pub(crate) from: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) tested: Tested,
 }
@@ -290,10 +286,9 @@ impl Modes {
 }
 
 impl Rolling {
-    /// Resolves the paths of the programs. Reports errors before any process is started.
+    /// Resolves the path of the program. Reports errors before any process is started.
     pub(crate) fn complete(&mut self) -> Result<(), String> {
         self.tested.annulus = program("annulus", &self.tested.annulus)?;
-        self.from = self.from.as_deref().map(|from| program("from", from)).transpose()?;
         Ok(())
     }
 }

@@ -208,11 +208,6 @@ impl Cluster {
         self.nodes.iter().map(|node| node.http).collect()
     }
 
-    /// Starts nodes with this program from now on.
-    pub(crate) fn set_program(&mut self, binary: &Path) {
-        binary.clone_into(&mut self.binary);
-    }
-
     /// The directory of a node. Its data is in the subdirectory `data`.
     pub(crate) fn home(&self, index: usize) -> &Path {
         &self.nodes[index].home
@@ -236,7 +231,6 @@ impl Cluster {
             .arg("serve")
             .args(&node.arguments)
             .envs(node.environment.iter().map(|(name, value)| (name, value)))
-            // Not a flag: earlier versions would refuse it.
             .env("ANNULUS_DRAIN_DELAY", self.drain_delay);
         let process = Process::start(&mut command, &node.log).map_err(|error| Error::file(&self.binary, error))?;
         self.pids[index].store(process.id(), Ordering::Relaxed);

@@ -25,9 +25,6 @@ type Answer = Response<Either<Incoming, Full<Bytes>>>;
 struct Backend {
     address: SocketAddr,
     is_healthy: AtomicBool,
-    /// Taken out by hand, whatever its health is.
-    is_out: AtomicBool,
-    in_progress: AtomicUsize,
 }
 
 pub(super) struct Balancer {
@@ -38,15 +35,10 @@ pub(super) struct Balancer {
 
 impl Balancer {
     /// Starts to balance requests over these nodes, and returns the URL for clients.
-    pub(super) async fn start(
-        nodes: impl Iterator<Item = SocketAddr>,
-        host: &str,
-    ) -> Result<(Arc<Self>, String), Error> {
+    pub(super) async fn start(nodes: impl Iterator<Item = SocketAddr>, host: &str) -> Result<String, Error> {
         let backend = |address| Backend {
             address,
             is_healthy: AtomicBool::new(false),
-            is_out: AtomicBool::new(false),
-            in_progress: AtomicUsize::new(0),
         };
         let balancer = Arc::new(Balancer {
             backends: nodes.map(backend).collect(),
@@ -58,22 +50,8 @@ impl Balancer {
         for index in 0..balancer.backends.len() {
             tokio::spawn(Arc::clone(&balancer).check(index));
         }
-        tokio::spawn(Arc::clone(&balancer).accept(listener));
-        Ok((balancer, url))
-    }
-
-    /// Sends no more requests to a node, and waits until it has answered all. Nodes that cannot drain by themselves need this.
-    pub(super) async fn take_out(&self, index: usize) {
-        let backend = &self.backends[index];
-        backend.is_out.store(true, Ordering::Relaxed);
-        while backend.in_progress.load(Ordering::Relaxed) > 0 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    }
-
-    /// Sends requests to the node again as soon as it is healthy.
-    pub(super) fn put_back(&self, index: usize) {
-        self.backends[index].is_out.store(false, Ordering::Relaxed);
+        tokio::spawn(balancer.accept(listener));
+        Ok(url)
     }
 
     async fn check(self: Arc<Self>, index: usize) {
@@ -110,10 +88,7 @@ impl Balancer {
         *request.uri_mut() = uri;
         request.headers_mut().remove(header::CONNECTION);
         request.headers_mut().remove(header::HOST);
-        backend.in_progress.fetch_add(1, Ordering::Relaxed);
-        let answer = self.client.request(request).await;
-        backend.in_progress.fetch_sub(1, Ordering::Relaxed);
-        Ok(match answer {
+        Ok(match self.client.request(request).await {
             Ok(mut answer) => {
                 answer.headers_mut().remove(header::CONNECTION);
                 answer.map(Either::Left)
@@ -126,7 +101,7 @@ impl Balancer {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let count = self.backends.len();
         let mut turns = (turn..turn + count).map(|turn| &self.backends[turn % count]);
-        turns.find(|backend| backend.is_healthy.load(Ordering::Relaxed) && !backend.is_out.load(Ordering::Relaxed))
+        turns.find(|backend| backend.is_healthy.load(Ordering::Relaxed))
     }
 }
 

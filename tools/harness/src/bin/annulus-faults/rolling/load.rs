@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use annulus_checker::{Action, Counted, Operation, Outcome, Replaces};
 use annulus_client::{
-    Change, Client, Context, Error as ClientError, Event, FeedOptions, KeyState, Options, Outcome as Left, Put, Read,
-    Replicas, Since, Written,
+    Change, Client, Context, Error as ClientError, Event, FeedOptions, KeyState, Options, Put, Read, Replicas, Since,
+    Written,
 };
 use annulus_harness::{Driver, Pace};
 use rand::RngExt;
@@ -29,14 +29,6 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// Pause between two increments.
 const INCREMENT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The stops of nodes that run an earlier program. It did not finish the requests of other nodes before it stopped. Only increments notice
-/// that: nobody else may begin them again.
-#[derive(Default)]
-pub(super) struct Stops {
-    pub(super) begun: AtomicU64,
-    pub(super) ended: AtomicU64,
-}
-
 /// A client that reads and writes.
 struct User {
     number: u32,
@@ -56,9 +48,6 @@ pub(super) struct Load {
     failures: Mutex<Vec<String>>,
     /// Increments that succeeded.
     pub(super) incremented: AtomicI64,
-    /// Increments with an unknown outcome during the stop of a node that [forgets](Stops) them.
-    pub(super) forgotten: AtomicI64,
-    pub(super) stops: Stops,
     /// The last state of each key that the change feed returned.
     pub(super) fed: Mutex<BTreeMap<Vec<u8>, Vec<u64>>>,
 }
@@ -73,8 +62,6 @@ impl Load {
             requests: AtomicU64::new(0),
             failures: Mutex::default(),
             incremented: AtomicI64::new(0),
-            forgotten: AtomicI64::new(0),
-            stops: Stops::default(),
             fed: Mutex::default(),
         }
     }
@@ -134,12 +121,8 @@ impl Load {
 
     async fn increment(&self, client: &Client) -> Result<(), Error> {
         let (by_one, options) = (Change::Increment(1), Options::default());
-        let ended = self.stops.ended.load(Ordering::Relaxed);
         let changed = client.change(COUNTERS, COUNTER, &by_one, None, &options).await;
-        let is_unknown = matches!(&changed, Err(error) if error.outcome() == Some(Left::Unknown));
-        if is_unknown && self.stops.begun.load(Ordering::Relaxed) > ended {
-            self.forgotten.fetch_add(1, Ordering::Relaxed);
-        } else if self.count("increment", changed).is_some() {
+        if self.count("increment", changed).is_some() {
             self.incremented.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())

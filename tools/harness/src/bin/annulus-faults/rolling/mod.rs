@@ -1,11 +1,8 @@
-//! The command `rolling`: restarts all nodes one after the other under load, perhaps with another program. No request may fail.
-//!
-//! Strong buckets must be refused until all nodes are upgraded, so their clients begin then.
+//! The command `rolling`: restarts all nodes one after the other under load. No request may fail.
 
 mod balancer;
 mod load;
 
-use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -24,7 +21,7 @@ use crate::run::{SETTLE_TIMEOUT, declare};
 use crate::say::say;
 use crate::strong::{self, Expects};
 use balancer::Balancer;
-use load::{COUNTER, COUNTERS, Load, Stops, lock};
+use load::{COUNTER, COUNTERS, Load, lock};
 
 const NODES: usize = 3;
 const KEYS: usize = 24;
@@ -40,8 +37,7 @@ const DRAIN_DELAY: &str = "500ms";
 pub(crate) async fn run(arguments: &Rolling) -> Result<Option<bool>, Error> {
     let mut interrupts = Interrupts::new()?;
     let home = TempDir::with_prefix("annulus-rolling-")?;
-    let first = arguments.from.as_deref().unwrap_or(&arguments.tested.annulus);
-    let mut cluster = Cluster::plain(first, home.path(), NODES)?;
+    let mut cluster = Cluster::plain(&arguments.tested.annulus, home.path(), NODES)?;
     cluster.drain_delay = DRAIN_DELAY;
     let good = tokio::select! {
         good = roll(arguments, &mut cluster) => good?,
@@ -56,7 +52,7 @@ pub(crate) async fn run(arguments: &Rolling) -> Result<Option<bool>, Error> {
 async fn roll(arguments: &Rolling, cluster: &mut Cluster) -> Result<bool, Error> {
     cluster.restore()?;
     await_ready(cluster).await?;
-    let (balancer, url) = Balancer::start(cluster.http().into_iter(), &loopback()).await?;
+    let url = Balancer::start(cluster.http().into_iter(), &loopback()).await?;
     let recorder = Recorder::new();
     declare(&cluster.urls(), &recorder).await?;
     let counter = Bucket {
@@ -65,23 +61,19 @@ async fn roll(arguments: &Rolling, cluster: &mut Cluster) -> Result<bool, Error>
     };
     let direct = Client::new(cluster.urls())?;
     direct.declare_bucket(COUNTERS, &counter).await?;
+    strong::declare(&cluster.urls()).await?;
     tokio::time::sleep(Duration::from_secs(1)).await;
 
     let load = Load::new(url.clone(), keys(KEYS), recorder);
     let strong = strong::Workload::new(vec![url], load.recorder(), Expects::NoFailure);
     let work = async {
         let restarts = async {
-            let upgrades = upgrade(arguments, cluster, &balancer, &load.stops).await;
-            let upgrades = upgrades.inspect_err(|_| load.driver.stop())?;
-            let rounds = async {
-                let restarts = restart_all(arguments, cluster, &balancer).await;
-                load.driver.stop();
-                restarts
-            };
-            let (restarts, ()) = tokio::join!(rounds, strong.run(&load.driver, STRONG_CLIENTS, rand::random()));
-            Ok::<_, Error>(upgrades + restarts?)
+            let restarts = restart_all(arguments.rounds, cluster).await;
+            load.driver.stop();
+            restarts
         };
-        let (restarts, worked) = tokio::join!(restarts, load.run());
+        let strong_clients = strong.run(&load.driver, STRONG_CLIENTS, rand::random());
+        let (restarts, worked, ()) = tokio::join!(restarts, load.run(), strong_clients);
         let (restarts, ()) = (restarts?, worked?);
         say(format_args!(
             "{} requests, and {} to strong buckets, during {restarts} restarts; checking the history",
@@ -106,84 +98,27 @@ async fn roll(arguments: &Rolling, cluster: &mut Cluster) -> Result<bool, Error>
     Ok(problems.is_empty())
 }
 
-/// Upgrades all nodes if they run an earlier program, and then declares the strong buckets. Returns how many restarts there were.
-async fn upgrade(
-    arguments: &Rolling,
-    cluster: &mut Cluster,
-    balancer: &Balancer,
-    stops: &Stops,
-) -> Result<usize, Error> {
-    let new = arguments.tested.annulus.as_path();
-    let mut restarts = 0;
-    if let Some(old) = &arguments.from {
-        // An operator may change their mind about the first node, also after a refused declaration.
-        restart(cluster, balancer, 0, new, Some(stops)).await?;
-        check_strong_is_refused(cluster).await?;
-        restart(cluster, balancer, 0, old, None).await?;
-        for index in 0..cluster.len() {
-            check_strong_is_refused(cluster).await?;
-            restart(cluster, balancer, index, new, Some(stops)).await?;
-        }
-        restarts = 2 + cluster.len();
-    }
-    strong::declare(&cluster.urls()).await?;
-    Ok(restarts)
-}
-
-/// While some node runs an earlier program, every node must refuse a strong bucket, and must not declare an eventual one instead.
-async fn check_strong_is_refused(cluster: &Cluster) -> Result<(), Error> {
-    for (index, node) in observers(&cluster.urls()).iter().enumerate() {
-        match node.declare_bucket(strong::VALUES, &strong::declaration()).await {
-            // An earlier program does not know the member `consistency`. The present one says which nodes must be upgraded.
-            Err(error) if error.status() == Some(400) => {}
-            Err(error) if error.status() == Some(503) && error.to_string().contains("upgrade") => {}
-            answer => {
-                return Err(Error::NotReady(format!(
-                    "{} has not refused a strong bucket during the upgrade: {answer:?}",
-                    name(index)
-                )));
-            }
-        }
-    }
-    Ok(())
-}
-
 /// Restarts the nodes one after the other, and returns how many restarts there were.
-async fn restart_all(arguments: &Rolling, cluster: &mut Cluster, balancer: &Balancer) -> Result<usize, Error> {
+async fn restart_all(rounds: u32, cluster: &mut Cluster) -> Result<usize, Error> {
     let mut restarts = 0;
-    for _ in 0..arguments.rounds {
+    for _ in 0..rounds {
         for index in 0..cluster.len() {
-            restart(cluster, balancer, index, &arguments.tested.annulus, None).await?;
+            restart(cluster, index).await?;
             restarts += 1;
         }
     }
     Ok(restarts)
 }
 
-/// Restarts a node with this program, and waits until the next one may follow. `earlier` is set if the node still runs a program that does
-/// not tell balancers that it stops.
-async fn restart(
-    cluster: &mut Cluster,
-    balancer: &Balancer,
-    index: usize,
-    program: &Path,
-    earlier: Option<&Stops>,
-) -> Result<(), Error> {
+/// Restarts a node, and waits until the next one may follow.
+async fn restart(cluster: &mut Cluster, index: usize) -> Result<(), Error> {
     let since = Instant::now();
-    if let Some(stops) = earlier {
-        balancer.take_out(index).await;
-        stops.begun.fetch_add(1, Ordering::Relaxed);
-    }
     cluster.terminate(index);
     let end = Instant::now() + PATIENCE;
     while !cluster.has_ended(index, end) {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let stopped = since.elapsed();
-    if let Some(stops) = earlier {
-        stops.ended.fetch_add(1, Ordering::Relaxed);
-    }
-    cluster.set_program(program);
     cluster.start(index)?;
     let node = &observers(&cluster.urls()[index..=index])[0];
     let caught_up = until(Instant::now() + PATIENCE, async || {
@@ -197,10 +132,8 @@ async fn restart(
             name(index)
         )));
     }
-    balancer.put_back(index);
-    let file = program.file_name().unwrap_or_default().display().to_string();
     say(format_args!(
-        "{} stopped within {:.1} s, and runs {file} after {:.1} s",
+        "{} stopped within {:.1} s, and is ready again after {:.1} s",
         name(index),
         stopped.as_secs_f64(),
         since.elapsed().as_secs_f64()
@@ -231,13 +164,8 @@ async fn check(load: &Load, cluster: &Cluster, direct: &Client) -> Result<Vec<St
         .first()
         .map(|value| String::from_utf8_lossy(&value.bytes).into_owned());
     let counted = counted.and_then(|text| text.parse().ok()).unwrap_or(0);
-    let [incremented, forgotten] = [&load.incremented, &load.forgotten].map(|count| count.load(Ordering::Relaxed));
-    if forgotten > 0 {
-        say(format_args!(
-            "{forgotten} increments have an unknown outcome, because the earlier program forgot them when it stopped"
-        ));
-    }
-    if !(incremented..=incremented + forgotten).contains(&counted) {
+    let incremented = load.incremented.load(Ordering::Relaxed);
+    if counted != incremented {
         problems.push(format!("the counter is {counted} after {incremented} increments"));
     }
 

@@ -23,7 +23,7 @@ use crate::run::record::{Class, Recorder, Sample};
 use wire::{Call, Wire};
 
 /// The bucket of registers and accounts.
-pub(crate) const VALUES: &str = "strong";
+const VALUES: &str = "strong";
 const COUNTERS: &str = "strong-counters";
 /// Keys of each tag.
 const KEYS: usize = 3;
