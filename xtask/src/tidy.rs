@@ -1,4 +1,4 @@
-//! Checks rules that the compiler does not: dependencies between crates, lint rules of deterministic crates, and file heads.
+//! Checks rules that the compiler does not: dependencies between crates, lint rules of deterministic crates, file heads, and the chart's versions.
 
 use std::fs;
 use std::path::Path;
@@ -105,6 +105,7 @@ pub(crate) fn check(root: &Path) -> Result<(), String> {
     crate::layers::check(root, &mut problems);
     purity(root, &mut problems);
     files(root, &mut problems);
+    chart(root, &mut problems);
     if problems.is_empty() {
         println!("tidy: no problems");
         return Ok(());
@@ -150,6 +151,30 @@ fn purity(root: &Path, problems: &mut Vec<String>) {
                 "{} must name disallowed-methods and disallowed-types",
                 path.display()
             ));
+        }
+    }
+}
+
+/// The Helm chart must name this version and this protocol. Otherwise it would not refuse a rolling upgrade that cannot work.
+fn chart(root: &Path, problems: &mut Vec<String>) {
+    const CHART: &str = "packaging/helm/annulus/Chart.yaml";
+    const PROTOCOL: &str = "crates/coordinator/src/protocol.rs";
+    let source = fs::read_to_string(root.join(PROTOCOL)).unwrap_or_default();
+    let mut lines = source.lines();
+    let Some(protocol) = lines.find_map(|line| line.strip_prefix("pub const PROTOCOL: u64 = ")?.strip_suffix(';'))
+    else {
+        problems.push(format!("{PROTOCOL} has no constant PROTOCOL: update xtask/src/tidy.rs"));
+        return;
+    };
+    let version = env!("CARGO_PKG_VERSION");
+    let chart = fs::read_to_string(root.join(CHART)).unwrap_or_default();
+    for expected in [
+        format!("version: {version}"),
+        format!("appVersion: {version}"),
+        format!("annulus/protocol: \"{protocol}\""),
+    ] {
+        if !chart.lines().any(|line| line.trim() == expected) {
+            problems.push(format!("{CHART} must have the line `{expected}`"));
         }
     }
 }

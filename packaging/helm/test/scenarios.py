@@ -21,6 +21,7 @@ PORTS = f"ports.http={HTTP_PORT},ports.peer=41701"
 # These only save time.
 QUICK = "minReadySeconds=1,options.drain-delay=1s,options.partitions=64"
 BUCKETS = ["eventual", "strong"]
+STOPPED = "--for=jsonpath={.status.replicas}=0"
 
 
 class Release:
@@ -45,8 +46,8 @@ class Release:
     def install(self, *values: str) -> None:
         self.helm("install", "annulus", str(CHART), *[f"--set={each}" for each in (PORTS, *values)])
 
-    def upgrade(self, values: str) -> str:
-        return self.helm("upgrade", "annulus", str(CHART), "--reset-then-reuse-values", f"--set={values}")
+    def upgrade(self, values: str, *options: str) -> str:
+        return self.helm("upgrade", "annulus", str(CHART), "--reset-then-reuse-values", f"--set={values}", *options)
 
     def pod(self, name: str = "annulus-0") -> Pod:
         return until(name, lambda: self.kubelet.pod(self.namespace, name))
@@ -184,7 +185,7 @@ def failures(kubelet: Kubelet) -> None:
         release.upgrade("bootstrap=false,options.cache-bytes=64MiB")
         until("the upgrade", lambda: one_at_a_time(release) and all(pod.deleted.is_set() for pod in first))
         release.await_nodes(3)
-        release.check_data("a rolling upgrade")
+        release.check_data("a rolling restart")
 
         release.api.call("DELETE", f"{release.objects}/persistentvolumeclaims/data-annulus-0")
         lost = release.pod()
@@ -201,7 +202,21 @@ def failures(kubelet: Kubelet) -> None:
     until("the end of all pods", lambda: all(pod.deleted.is_set() for pod in pods))
     release.await_nodes(3)
     release.check_data("all pods were killed, and got new addresses")
+    change_protocol(release)
     release.helm("uninstall", "annulus")
+
+
+def change_protocol(release: Release) -> None:
+    """The chart refuses to replace nodes of another protocol one at a time. The steps in its refusal work."""
+    run("kubectl", "annotate", "-n", release.namespace, "--overwrite", "statefulset/annulus", "annulus/protocol=1")
+    said = refusal(lambda: release.upgrade("image.tag=next"))
+    assert "all of them must stop first" in said, said
+    run(*said[said.index("`kubectl scale") :].split("`")[1].split())
+    run("kubectl", "wait", "-n", release.namespace, "statefulset/annulus", STOPPED, "--timeout=3m")
+    notes = release.upgrade("image.tag=next", "--force-conflicts")
+    assert "ring add" not in notes, notes
+    release.await_nodes(3)
+    release.check_data("an upgrade that stops all nodes")
 
 
 def one_at_a_time(release: Release) -> bool:

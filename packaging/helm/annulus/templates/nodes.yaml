@@ -28,10 +28,12 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "annulus.metadata" (list . "node" "") | nindent 2 }}
+  annotations:
+    annulus/protocol: {{ get .Chart.Annotations "annulus/protocol" | quote }}
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ $name }}-nodes
-  # No node is ready before it has found the others. Upgrades still restart one at a time.
+  # No node is ready before it has found the others. A new template still restarts one at a time.
   podManagementPolicy: Parallel
   minReadySeconds: {{ .Values.minReadySeconds }}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
