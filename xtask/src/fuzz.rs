@@ -4,6 +4,9 @@
 use std::path::Path;
 use std::process::Command;
 
+/// How long CI runs each target.
+pub(crate) const SECONDS: u32 = 6;
+
 const TARGETS: [&str; 9] = [
     "message",
     "frame",
@@ -23,10 +26,14 @@ const FLAGS: &str = "--cfg fuzzing -C debug-assertions -C passes=sancov-module -
 const PLATFORM: &str = "x86_64-unknown-linux-gnu";
 const BUILT: &str = "fuzz/target";
 
-/// The command that builds the targets. `None` if this machine cannot.
-pub(crate) fn build(root: &Path) -> Option<Command> {
+/// Whether this machine can build the targets.
+pub(crate) fn can_build() -> bool {
     let compiler = Command::new("c++").arg("--version").output();
-    let can_link = compiler.is_ok_and(|output| output.status.success());
+    compiler.is_ok_and(|output| output.status.success()) && cfg!(all(target_arch = "x86_64", target_os = "linux"))
+}
+
+/// The command that builds the targets.
+pub(crate) fn build(root: &Path) -> Command {
     let mut build = Command::new("cargo");
     build.args([
         "build",
@@ -38,11 +45,11 @@ pub(crate) fn build(root: &Path) -> Option<Command> {
         PLATFORM,
     ]);
     build.env("RUSTFLAGS", FLAGS).env("CARGO_TARGET_DIR", root.join(BUILT));
-    (can_link && cfg!(all(target_arch = "x86_64", target_os = "linux"))).then_some(build)
+    build
 }
 
 pub(crate) fn smoke(root: &Path, seconds: u32) -> Result<(), String> {
-    let Some(mut build) = build(root) else {
+    if !can_build() {
         println!(
             "fuzz-smoke: libFuzzer needs a C++ compiler and Linux on x86-64; running the property tests on random bytes instead"
         );
@@ -58,8 +65,8 @@ pub(crate) fn smoke(root: &Path, seconds: u32) -> Result<(), String> {
             "annulus-ring",
             "bytes",
         ]);
-    };
-    crate::run(&mut build)?;
+    }
+    crate::run(&mut build(root))?;
     let built = root.join(BUILT);
     for target in TARGETS {
         println!("fuzz-smoke: {target}");

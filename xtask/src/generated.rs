@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io, thread};
 
-use crate::clients::{self, Node};
-use crate::{openapi, programs};
+use crate::clients::Node;
+use crate::{openapi, programs, python};
 
 const GUIDE: &str = "docs/other-languages.md";
 /// The node in the guide's programs.
@@ -118,7 +118,7 @@ fn code(guide: &str, heading: &str, kind: &str) -> Result<String, String> {
 
 /// Installs the generator and Go, and returns a `PATH` that has them.
 fn install(root: &Path) -> Result<OsString, String> {
-    let mut folders = vec![clients::install(root, &[GENERATOR])?];
+    let mut folders = vec![python::install(root, "generated", &[GENERATOR])?];
     folders.extend(go(root)?);
     folders.extend(env::split_paths(&env::var_os("PATH").unwrap_or_default()));
     env::join_paths(folders).map_err(|error| error.to_string())

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use crate::programs;
 
@@ -31,14 +31,15 @@ const REQUESTS: u64 = 500;
 /// A count may be below its budget by this percentage. A larger budget would hide the next change.
 const SLACK: u64 = 12;
 
+const NO_VALGRIND: &str = "Instructions were not counted, because valgrind is not installed.";
+
+pub(crate) fn has_valgrind() -> bool {
+    Command::new("valgrind").arg("--version").output().is_ok()
+}
+
 pub(crate) fn check(root: &Path) -> Result<(), String> {
-    if Command::new("valgrind")
-        .arg("--version")
-        .stdout(Stdio::null())
-        .status()
-        .is_err()
-    {
-        println!("Instructions were not counted, because valgrind is not installed.");
+    if !has_valgrind() {
+        println!("{NO_VALGRIND}");
         return Ok(());
     }
     let program = test_program(root)?;
@@ -62,7 +63,7 @@ pub(crate) fn check(root: &Path) -> Result<(), String> {
         }
     }
     if wrong.is_empty() {
-        count_processes(root)
+        Ok(())
     } else {
         Err(format!(
             "the instruction counts of {} are above their budgets, or more than {SLACK} % below. Find out why. If the change is intended, \
@@ -81,7 +82,11 @@ pub(crate) fn release_build() -> Command {
 
 /// Counts whole processes of the release build, with HTTP, sockets and the disk. Other load on the machine adds to these counts, so a failed
 /// count is repeated once.
-fn count_processes(root: &Path) -> Result<(), String> {
+pub(crate) fn check_release(root: &Path) -> Result<(), String> {
+    if !has_valgrind() {
+        println!("{NO_VALGRIND}");
+        return Ok(());
+    }
     crate::run(&mut release_build())?;
     programs::build(root)?;
     let mut count = Command::new("scripts/bench");

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::{clients, programs};
+use crate::programs;
 
-const TESTS: &str = "packaging/helm/test";
+pub(crate) const TESTS: &str = "packaging/helm/test";
 
 /// The test sets a feature gate of this version of Kubernetes.
 const PACKAGES: [&str; 4] = [
@@ -16,16 +16,11 @@ const PACKAGES: [&str; 4] = [
 ];
 
 pub(crate) fn smoke(root: &Path) -> Result<(), String> {
-    let python = clients::install(root, &["--editable", "clients/python[dev]"])?;
-    for linter in [&["ruff", "check"][..], &["ruff", "format", "--check"], &["mypy"]] {
-        let mut command = Command::new(python.join(linter[0]));
-        crate::run_in(&root.join(TESTS), command.args(&linter[1..]))?;
-    }
     programs::run_with(root, Command::new("scripts/package").arg("image"))?;
     let mut path = tools(root)?.into_os_string();
     path.push(":");
     path.push(std::env::var_os("PATH").unwrap_or_default());
-    let mut test = Command::new(python.join("python"));
+    let mut test = Command::new("python3");
     crate::run(test.arg(root.join(TESTS).join("run.py")).env("PATH", path))
 }
 

@@ -25,7 +25,7 @@ const SOURCE: &str = "registry+https://github.com/rust-lang/crates.io-index";
 
 pub(crate) fn check(root: &Path) -> Result<(), String> {
     let output = Command::new("cargo")
-        .args(["metadata", "--format-version", "1", "--locked", crate::programs::JUDGE])
+        .args(["metadata", "--format-version", "1", "--locked", "--all-features"])
         .current_dir(root)
         .output()
         .map_err(|error| format!("cannot run cargo metadata: {error}"))?;

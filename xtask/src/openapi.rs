@@ -4,6 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use crate::programs;
+
 pub(crate) const FILE: &str = "crates/api/openapi.json";
 
 pub(crate) fn write(root: &Path) -> Result<(), String> {
@@ -20,19 +22,11 @@ pub(crate) fn check(root: &Path) -> Result<(), String> {
 }
 
 fn generate(root: &Path) -> Result<Vec<u8>, String> {
-    let mut command = Command::new("cargo");
-    command.args([
-        "run",
-        "--quiet",
-        "-p",
-        "annulus-api",
-        "--features",
-        "openapi",
-        "--example",
-        "openapi",
-    ]);
+    // Only the crate `api` and the generator of schemas are compiled for this. All else has the features of the tests.
+    crate::cargo(&["dev", "--quiet", "--features=annulus-api/openapi", "--example=openapi"])?;
+    let mut command = Command::new(programs::folder(root).join("examples/openapi"));
     let output = command.current_dir(root).stderr(Stdio::inherit()).output();
-    match output.map_err(|error| format!("cannot run cargo: {error}"))? {
+    match output.map_err(|error| format!("cannot run {command:?}: {error}"))? {
         output if output.status.success() => Ok(output.stdout),
         _ => Err("the description could not be generated".to_owned()),
     }

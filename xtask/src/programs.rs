@@ -11,25 +11,21 @@ const VARIABLES: [(&str, &str); 4] = [
     ("ANNULUS_REPLICATION_BIN", "examples/replication"),
 ];
 
-/// Cargo chooses the features of dependencies for all selected packages together. With the whole workspace and an example, they are
-/// those of `cargo test --workspace`. With a single package, cargo would build many crates again.
-pub(crate) const BUILD: [&str; 7] = [
-    "build",
+/// `cargo dev` shares its files with `cargo test --workspace`. See `.cargo/config.toml`.
+const BUILD: [&str; 8] = [
+    "dev",
     "--quiet",
-    "--workspace",
     "--bin=annulus",
     "--bin=annulus-compare",
+    "--bin=annulus-faults",
     "--bin=annulus-lower-bound",
+    "--bin=annulus-sim",
     "--example=replication",
 ];
-
-/// The feature that judges histories of strong buckets. It changes the features of `rand`, so the other programs are built without it.
-pub(crate) const JUDGE: &str = "--features=annulus-checker/porcupine";
 
 /// Builds the programs, unless the tests have done that, and returns their folder.
 pub(crate) fn build(root: &Path) -> Result<PathBuf, String> {
     crate::cargo(&BUILD)?;
-    crate::cargo(&["build", "--quiet", "--workspace", "--bin=annulus-faults", JUDGE])?;
     Ok(folder(root))
 }
 

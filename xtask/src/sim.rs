@@ -5,9 +5,6 @@ use std::process::{Command, ExitCode};
 
 use crate::programs;
 
-/// Compiles in the code for planted bugs. It makes a run a little slower.
-const MUTANTS: &str = "--features=annulus-sim/mutants";
-
 /// The runs for CI: fixed seeds, a few of them twice, and all planted bugs.
 const SMOKE: [&[&str]; 4] = [
     &["--first-seed", "0", "--seeds", "300"],
@@ -16,39 +13,47 @@ const SMOKE: [&[&str]; 4] = [
     &["--mutants"],
 ];
 
-pub(crate) fn run(arguments: &[String]) -> ExitCode {
-    let mut command = Command::new("cargo");
-    command.args(["run", "--quiet", "--profile=sim", "-p", "annulus-sim", programs::JUDGE]);
-    if arguments.iter().any(|argument| argument.starts_with("--mutant")) {
-        command.arg(MUTANTS);
-    }
-    match command.arg("--").args(arguments).current_dir(crate::root()).status() {
+/// How the simulator is compiled. Both builds have all assertions, and can plant bugs.
+#[derive(Clone, Copy)]
+pub(crate) enum Build {
+    /// That of the tests. It is ready soon after a change.
+    Dev,
+    /// It runs faster, but takes minutes to build.
+    Optimised,
+}
+
+/// Returns the exit status of the simulator, or 2 if it cannot run.
+pub(crate) fn run(root: &Path, kind: Build, arguments: &[String]) -> ExitCode {
+    let status = build(root, kind).and_then(|program| {
+        let status = Command::new(&program).args(arguments).current_dir(root).status();
+        status.map_err(|error| format!("cannot run {}: {error}", program.display()))
+    });
+    match status {
         Ok(status) => ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)),
         Err(error) => {
-            eprintln!("xtask: cannot run cargo: {error}");
+            eprintln!("xtask: {error}");
             ExitCode::from(2)
         }
     }
 }
 
 pub(crate) fn smoke(root: &Path) -> Result<(), String> {
-    let program = build_for_smoke(root)?;
+    let program = build(root, Build::Dev)?;
     let run = |arguments: &&[&str]| crate::run(Command::new(&program).args(*arguments));
     SMOKE.iter().try_for_each(run)
 }
 
-/// For so few runs, an optimised build costs more time than it saves. This one shares its dependencies with the other programs.
-pub(crate) fn build_for_smoke(root: &Path) -> Result<PathBuf, String> {
-    crate::cargo(&[
-        "build",
-        "--quiet",
-        "--workspace",
-        "--bin=annulus-sim",
-        programs::JUDGE,
-        MUTANTS,
-    ])?;
-    // A build of the tests replaces the program by one without these features.
-    let [built, kept] = ["annulus-sim", "annulus-sim-smoke"].map(|name| programs::folder(root).join(name));
-    std::fs::copy(&built, &kept).map_err(|error| format!("cannot copy {}: {error}", built.display()))?;
-    Ok(kept)
+fn build(root: &Path, kind: Build) -> Result<PathBuf, String> {
+    let (arguments, folder): (&[&str], _) = match kind {
+        Build::Dev => (&["dev"], "debug"),
+        Build::Optimised => (&["build", "--profile=sim", "--package=annulus-sim"], "sim"),
+    };
+    // Not `crate::cargo`, which would add a line to the simulator's output.
+    let mut cargo = Command::new("cargo");
+    cargo.args(arguments).args(["--quiet", "--bin=annulus-sim"]);
+    match cargo.current_dir(root).status() {
+        Ok(status) if status.success() => Ok(programs::target(root).join(folder).join("annulus-sim")),
+        Ok(_) => Err("the simulator could not be built".to_owned()),
+        Err(error) => Err(format!("cannot run cargo: {error}")),
+    }
 }
